@@ -206,3 +206,16 @@ fn kernel_adds_and_removes_veth_pairs() {
         converge(fabric, &Overlays::new()).await;
     });
 }
+
+#[test]
+#[ignore = "requires root"]
+fn tunnel_limits_its_source_ports() {
+    in_new_namespace("sport", async |fabric| {
+        converge(fabric, &Overlays::from([(Vni(4096), overlay("192.0.2.1"))])).await;
+        let mut show = std::process::Command::new("nsenter");
+        show.arg(format!("--net={}", fabric.namespace(Vni(4096)).display())).args(["ip", "-details", "link"]);
+        let links = crate::common::machines::run(&mut show).unwrap();
+        converge(fabric, &Overlays::new()).await;
+        assert!(links.contains("srcport 49152 49280"), "{links}");
+    });
+}

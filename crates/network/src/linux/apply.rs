@@ -17,7 +17,6 @@ use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkMessage};
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState};
 use rtnetlink::{AddressMessageBuilder, LinkBridge, LinkBridgePort, LinkUnspec, LinkVeth, LinkVxlan};
 use rustix::io::Errno;
-use seams::Tasks;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -28,6 +27,10 @@ use std::time::Duration;
 /// namespace, and rejects a replacement until then.
 const MAX_TUNNEL_ATTEMPTS: u32 = 40;
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The range of a VXLAN device's UDP source ports, without its end. By default, almost every connection in the tunnel
+/// gets another port, and both hosts then run their NAT rules and add a conntrack entry for each direction. 128 ports
+/// still spread the traffic over receive queues and equal-cost paths.
+pub(super) const SOURCE_PORTS: (u16, u16) = (49_152, 49_280);
 
 /// A network's namespace, open for changes.
 struct OpenNetwork<'a> {
@@ -42,7 +45,6 @@ struct OpenNetwork<'a> {
 pub(super) async fn apply(
     namespaces: &Namespaces,
     tunnels: &EncryptedTunnels,
-    tasks: &Tasks,
     steps: &[OverlayStep],
 ) -> Result<(), FabricError> {
     let mut open: Option<OpenNetwork<'_>> = None;
@@ -50,7 +52,7 @@ pub(super) async fn apply(
         let failed = |error: io::Error| FabricError::new(describe(step), error);
         if step.change == OverlayChange::Remove {
             open = None;
-            remove(namespaces, tasks, step.network).await.map_err(failed)?;
+            remove(namespaces, step.network).await.map_err(failed)?;
             tunnels.remove(step.network);
             continue;
         }
@@ -58,11 +60,11 @@ pub(super) async fn apply(
             Some(open) => open,
             None => {
                 let namespace = namespaces.create(step.network).await.map_err(failed)?;
-                let netlink = Netlink::inside(tasks, &namespace).await.map_err(failed)?;
+                let netlink = Netlink::inside(&namespace).await.map_err(failed)?;
                 open.insert(OpenNetwork { tunnels, namespace, netlink, tunnel: None })
             }
         };
-        open.change(tasks, step).await.map_err(failed)?;
+        open.change(step).await.map_err(failed)?;
     }
     Ok(())
 }
@@ -85,10 +87,10 @@ fn describe(step: &OverlayStep) -> String {
     }
 }
 
-async fn remove(namespaces: &Namespaces, tasks: &Tasks, network: Vni) -> io::Result<()> {
+async fn remove(namespaces: &Namespaces, network: Vni) -> io::Result<()> {
     if let Some(namespace) = namespaces.open(network).await? {
         // Remove the tunnel explicitly, because namespace cleanup is asynchronous.
-        Netlink::inside(tasks, &namespace).await?.remove_link(TUNNEL).await?;
+        Netlink::inside(&namespace).await?.remove_link(TUNNEL).await?;
     }
     namespaces.remove(network).await
 }
@@ -124,11 +126,11 @@ pub(super) async fn add_tunnel(host: &Netlink, message: impl Fn() -> LinkMessage
 // === impl OpenNetwork ===
 
 impl OpenNetwork<'_> {
-    async fn change(&mut self, tasks: &Tasks, step: &OverlayStep) -> io::Result<()> {
+    async fn change(&mut self, step: &OverlayStep) -> io::Result<()> {
         match &step.change {
             OverlayChange::Remove => Ok(()),
             OverlayChange::ConfigureBridge(bridge) => self.create_bridge(bridge).await,
-            OverlayChange::CreateTunnel(tunnel) => self.create_tunnel(tasks, step.network, tunnel).await,
+            OverlayChange::CreateTunnel(tunnel) => self.create_tunnel(step.network, tunnel).await,
             OverlayChange::SetKeys(keys) => {
                 self.tunnels.set_keys(step.network, keys);
                 Ok(())
@@ -158,7 +160,7 @@ impl OpenNetwork<'_> {
             }
             OverlayChange::AddVeth(veth) => {
                 self.tunnels.check(step.network)?;
-                self.add_veth(tasks, veth).await
+                self.add_veth(veth).await
             }
             OverlayChange::RemoveVeth(name) => self.remove_veth(name).await,
         }
@@ -214,13 +216,13 @@ impl OpenNetwork<'_> {
         Ok(())
     }
 
-    async fn create_tunnel(&mut self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
+    async fn create_tunnel(&mut self, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
         self.tunnel = None;
         self.netlink.remove_link(TUNNEL).await?;
         if tunnel.encrypted_for.is_some() {
             self.tunnels.create(network, tunnel, &self.namespace, TUNNEL).await?;
         } else {
-            self.create_vxlan(tasks, network, tunnel).await?;
+            self.create_vxlan(network, tunnel).await?;
         }
         let (bridge, index) = (self.index(BRIDGE).await?, self.index(TUNNEL).await?);
         self.netlink
@@ -231,13 +233,14 @@ impl OpenNetwork<'_> {
         Ok(())
     }
 
-    async fn create_vxlan(&self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
+    async fn create_vxlan(&self, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
         // A VXLAN device sends its UDP packets in the namespace that it was created from. Create the device from the
         // host's namespace, and place it in the network's namespace.
-        let host = Netlink::host(tasks)?;
+        let host = Netlink::host()?;
         let message = || {
             let message =
                 LinkVxlan::new(TUNNEL, network.0).port(tunnel.port).learning(false).proxy(true).udp_csum(true);
+            let message = message.port_range(SOURCE_PORTS.0, SOURCE_PORTS.1);
             let message = match tunnel.local {
                 IpAddr::V4(local) => message.local(local),
                 IpAddr::V6(local) => message.local6(local),
@@ -248,9 +251,9 @@ impl OpenNetwork<'_> {
         Ok(())
     }
 
-    async fn add_veth(&self, tasks: &Tasks, veth: &Veth) -> io::Result<()> {
+    async fn add_veth(&self, veth: &Veth) -> io::Result<()> {
         self.remove_veth(&veth.name).await?;
-        let host = Netlink::host(tasks)?;
+        let host = Netlink::host()?;
         let missing = || io::Error::other("its bridge does not exist");
         let bridge = self.netlink.link(BRIDGE).await?.ok_or_else(missing)?;
         let (inner, outer) = (veth.name.bridge_end(), veth.name.container_end());

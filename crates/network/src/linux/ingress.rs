@@ -1,7 +1,7 @@
 //! Reads and changes the ingress network in the host's network namespace.
 
-use super::apply::{add_tunnel, address_message, neighbor_entry, vxlan_fdb_entry};
-use super::netlink::{Link, Netlink, entry_address, entry_mac};
+use super::apply::{SOURCE_PORTS, add_tunnel, address_message, neighbor_entry, vxlan_fdb_entry};
+use super::netlink::{Link, Neighbor, Netlink};
 use super::{firewall, sysctl};
 use crate::balance::MESH_LINK;
 use crate::fabric::FabricError;
@@ -12,7 +12,7 @@ use crate::ingress::{
 use crate::{Mac, VethName};
 use ipnet::{IpNet, Ipv4Net};
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourMessage, NeighbourState};
+use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RuleUidRange};
 use rtnetlink::{LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder};
@@ -39,7 +39,7 @@ struct KernelRoute {
 /// The addresses, neighbors and routes of all interfaces.
 struct KernelDump {
     addresses: Vec<(u32, IpNet)>,
-    neighbors: Vec<NeighbourMessage>,
+    neighbors: Vec<Neighbor>,
     routes: Vec<KernelRoute>,
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn read_state(host: &Netlink) -> io::Result<Ingress> {
     let observed = KernelDump {
         addresses: host.addresses().await?,
         neighbors: host.neighbors(AddressFamily::Inet).await?,
-        routes: host.routes().await?.iter().filter_map(KernelRoute::parse).collect(),
+        routes: host.routes(|route| KernelRoute::parse(&route)).await?,
     };
     for (name, link) in veths {
         found.containers.insert(name, observed.container(link));
@@ -64,14 +64,14 @@ pub(super) async fn read_state(host: &Netlink) -> io::Result<Ingress> {
     let Some(link) = tunnel else { return Ok(found) };
     found.tunnel = observed.tunnel(link);
     let fdb = host.neighbors_of(link.index, AddressFamily::Bridge).await?;
-    let fdb = fdb.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
-    let nodes: BTreeMap<Mac, IpAddr> = fdb.filter_map(|entry| entry_mac(entry).zip(entry_address(entry))).collect();
+    let fdb = fdb.iter().filter(|entry| entry.flags.contains(NeighbourFlags::Own));
+    let nodes: BTreeMap<Mac, IpAddr> = fdb.filter_map(|entry| Some((entry.mac, entry.address?))).collect();
     let peers = observed
         .static_neighbors(link)
         .filter_map(|(at, mac)| Some((at, IngressPeer { mac, node: *nodes.get(&mac)? })));
     found.peers = peers.collect();
     let routes = observed.routes.iter().filter(|route| route.link == link.index);
-    found.routes = routes.filter_map(|route| Some((route.route, route.via?))).collect();
+    found.routes.extend(routes.filter_map(|route| Some((route.route, route.via?))));
     Ok(found)
 }
 
@@ -163,6 +163,7 @@ async fn create_tunnel(host: &Netlink, tunnel: &IngressTunnel) -> io::Result<()>
     host.remove_link(MESH_LINK).await?;
     let message = || {
         let message = LinkVxlan::new(MESH_LINK, tunnel.vni.0).port(tunnel.port).learning(false).udp_csum(true);
+        let message = message.port_range(SOURCE_PORTS.0, SOURCE_PORTS.1);
         let message = match tunnel.local {
             IpAddr::V4(local) => message.local(local),
             IpAddr::V6(local) => message.local6(local),
@@ -212,10 +213,10 @@ impl KernelDump {
 
     /// Returns the permanent neighbor entries of an interface.
     fn static_neighbors(&self, link: &Link) -> impl Iterator<Item = (Ipv4Addr, Mac)> {
-        let is_ours = |entry: &&NeighbourMessage| entry.header.state == NeighbourState::Permanent;
-        let of_link = self.neighbors.iter().filter(|entry| entry.header.ifindex == link.index).filter(is_ours);
-        of_link.filter_map(|entry| match entry_address(entry)? {
-            IpAddr::V4(address) => Some((address, entry_mac(entry)?)),
+        let is_ours = |entry: &&Neighbor| entry.state == NeighbourState::Permanent;
+        let of_link = self.neighbors.iter().filter(|entry| entry.link == link.index).filter(is_ours);
+        of_link.filter_map(|entry| match entry.address? {
+            IpAddr::V4(address) => Some((address, entry.mac)),
             IpAddr::V6(_) => None,
         })
     }

@@ -144,7 +144,7 @@ impl LinuxFabric {
     }
 
     async fn host_netlink(&self) -> Result<Netlink, FabricError> {
-        Netlink::host(&self.tasks).map_err(|error| FabricError::new("open a netlink socket", error))
+        Netlink::host().map_err(|error| FabricError::new("open a netlink socket", error))
     }
 }
 
@@ -186,14 +186,14 @@ impl Fabric for LinuxFabric {
             let failed = |error| FabricError::new(format!("read the state of network {network}"), error);
             overlays.insert(
                 network,
-                observe::read_overlay(&self.namespaces, &self.tunnels, &self.tasks, network).await.map_err(failed)?,
+                observe::read_overlay(&self.namespaces, &self.tunnels, network).await.map_err(failed)?,
             );
         }
         Ok(overlays)
     }
 
     async fn apply(&self, steps: &[OverlayStep]) -> Result<(), FabricError> {
-        apply::apply(&self.namespaces, &self.tunnels, &self.tasks, steps).await
+        apply::apply(&self.namespaces, &self.tunnels, steps).await
     }
 
     async fn read_ingress(&self) -> Result<Ingress, FabricError> {

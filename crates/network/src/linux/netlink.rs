@@ -2,34 +2,50 @@
 
 use crate::Mac;
 use crate::namespace::inside;
-use futures::StreamExt as _;
+use bytes::BytesMut;
 use ipnet::IpNet;
 use model::Vni;
+use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
-    NetlinkPayload,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_MULTIPART, NLM_F_REPLACE, NLM_F_REQUEST,
+    NetlinkMessage, NetlinkPayload,
 };
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
-use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage};
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteScope};
 use rtnetlink::packet_route::rule::RuleMessage;
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
-use rtnetlink::{Handle, RouteMessageBuilder};
-use seams::Tasks;
+use rtnetlink::proto::{NetlinkCodec, NetlinkMessageCodec as _};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use tokio::task::JoinHandle;
+use tokio::sync::Mutex;
 
 /// The maximum number of attempts for a dump that concurrent changes interrupt.
 const MAX_DUMP_ATTEMPTS: usize = 10;
+/// The size of the receive buffer. The kernel sends a dump in datagrams of up to 32 KiB.
+const DATAGRAM_BYTES: usize = 64 << 10;
 
-/// A netlink connection. It is closed on drop, because it keeps its namespace alive.
-pub(super) struct Netlink {
-    handle: Handle,
-    connection: JoinHandle<()>,
+/// A netlink socket and the sequence number of its last request. It keeps its namespace alive until it is dropped.
+///
+/// Requests read the socket directly. The connection task of `rtnetlink` would queue all parsed messages of a dump,
+/// which take tens of megabytes on a large network.
+pub(super) struct Netlink(Mutex<(TokioSocket, u32)>);
+
+/// The relevant fields of a neighbor or FDB entry.
+pub(super) struct Neighbor {
+    pub(super) link: u32,
+    pub(super) state: NeighbourState,
+    pub(super) flags: NeighbourFlags,
+    pub(super) mac: Mac,
+    /// The neighbor's address, or the node of a VXLAN FDB entry.
+    pub(super) address: Option<IpAddr>,
 }
 
 /// The relevant fields of a network interface.
@@ -51,45 +67,74 @@ pub(super) struct Link {
 
 impl Netlink {
     /// Connects in this process's namespace.
-    pub(super) fn host(tasks: &Tasks) -> io::Result<Netlink> {
-        let (connection, handle, _) = rtnetlink::new_connection()?;
-        Ok(Netlink { handle, connection: tasks.spawn("netlink", connection) })
+    pub(super) fn host() -> io::Result<Netlink> {
+        Ok(Netlink(Mutex::new((TokioSocket::new(NETLINK_ROUTE)?, 0))))
     }
 
     /// Connects in another namespace.
-    pub(super) async fn inside(tasks: &Tasks, namespace: &Arc<OwnedFd>) -> io::Result<Netlink> {
-        let (connection, handle, _) = inside(namespace, rtnetlink::new_connection).await?;
-        Ok(Netlink { handle, connection: tasks.spawn("netlink", connection) })
+    pub(super) async fn inside(namespace: &Arc<OwnedFd>) -> io::Result<Netlink> {
+        inside(namespace, Netlink::host).await
     }
 
     async fn request(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
-        let mut request = NetlinkMessage::from(message);
-        request.header.flags = NLM_F_REQUEST | flags;
-        for _ in 1..MAX_DUMP_ATTEMPTS {
-            let (messages, is_complete) = self.request_once(request.clone()).await?;
-            if is_complete {
-                return Ok(messages);
-            }
-        }
-        Ok(self.request_once(request).await?.0)
+        self.request_parsed(message, flags, Some).await
     }
 
-    /// Returns the response and whether it is consistent. An interrupted dump may omit entries that existed throughout.
-    async fn request_once(
+    /// Sends a request, and keeps only what `parse` extracts from each message of the response.
+    async fn request_parsed<T: Send>(
         &self,
-        request: NetlinkMessage<RouteNetlinkMessage>,
-    ) -> io::Result<(Vec<RouteNetlinkMessage>, bool)> {
-        let mut responses = self.handle.clone().request(request).map_err(io::Error::other)?;
-        let (mut messages, mut is_complete) = (Vec::new(), true);
-        while let Some(response) = responses.next().await {
-            is_complete &= response.header.flags & NLM_F_DUMP_INTR == 0;
-            match response.payload {
-                NetlinkPayload::InnerMessage(message) => messages.push(message),
-                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
-                _ => {}
+        message: RouteNetlinkMessage,
+        flags: u16,
+        parse: impl Fn(RouteNetlinkMessage) -> Option<T> + Sync,
+    ) -> io::Result<Vec<T>> {
+        let mut found = Vec::new();
+        for _ in 0..MAX_DUMP_ATTEMPTS {
+            found.clear();
+            if self.request_once(message.clone(), flags, &mut |response| found.extend(parse(response))).await? {
+                break;
             }
         }
-        Ok((messages, is_complete))
+        Ok(found)
+    }
+
+    /// Returns whether the response is consistent. An interrupted dump may omit entries that existed throughout.
+    async fn request_once(
+        &self,
+        message: RouteNetlinkMessage,
+        flags: u16,
+        receive: &mut (dyn FnMut(RouteNetlinkMessage) + Send),
+    ) -> io::Result<bool> {
+        let mut guard = self.0.lock().await;
+        let (socket, sequence) = &mut *guard;
+        *sequence = sequence.wrapping_add(1);
+        let mut request = NetlinkMessage::from(message);
+        (request.header.flags, request.header.sequence_number) = (NLM_F_REQUEST | flags, *sequence);
+        request.finalize();
+        let mut buffer = BytesMut::with_capacity(DATAGRAM_BYTES);
+        NetlinkCodec::encode(request, &mut buffer)?;
+        socket.send(&buffer).await?;
+        let mut is_complete = true;
+        loop {
+            buffer.clear();
+            buffer.reserve(DATAGRAM_BYTES);
+            socket.recv(&mut buffer).await?;
+            while let Some(response) = NetlinkCodec::decode::<RouteNetlinkMessage>(&mut buffer)? {
+                // Skip the response to a canceled request.
+                if response.header.sequence_number != *sequence {
+                    continue;
+                }
+                is_complete &= response.header.flags & NLM_F_DUMP_INTR == 0;
+                match response.payload {
+                    NetlinkPayload::InnerMessage(message) => receive(message),
+                    NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                    NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => return Ok(is_complete),
+                    _ => continue,
+                }
+                if response.header.flags & NLM_F_MULTIPART == 0 && flags & (NLM_F_ACK | NLM_F_DUMP) == 0 {
+                    return Ok(is_complete);
+                }
+            }
+        }
     }
 
     pub(super) async fn links(&self) -> io::Result<Vec<Link>> {
@@ -155,21 +200,26 @@ impl Netlink {
     }
 
     /// Returns the neighbor entries, or the FDB entries for the bridge family.
-    pub(super) async fn neighbors(&self, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
+    pub(super) async fn neighbors(&self, family: AddressFamily) -> io::Result<Vec<Neighbor>> {
         let mut message = NeighbourMessage::default();
         message.header.family = family;
-        let messages = self.request(RouteNetlinkMessage::GetNeighbour(message), NLM_F_DUMP).await?;
-        let neighbours = messages.into_iter().filter_map(|message| match message {
-            RouteNetlinkMessage::NewNeighbour(entry) => Some(entry),
+        let parse = |message: RouteNetlinkMessage| match message {
+            RouteNetlinkMessage::NewNeighbour(entry) => Some(Neighbor {
+                link: entry.header.ifindex,
+                state: entry.header.state,
+                flags: entry.header.flags,
+                mac: entry_mac(&entry)?,
+                address: entry_address(&entry),
+            }),
             _ => None,
-        });
-        Ok(neighbours.collect())
+        };
+        self.request_parsed(RouteNetlinkMessage::GetNeighbour(message), NLM_F_DUMP, parse).await
     }
 
     /// Returns the neighbor or FDB entries of one interface.
-    pub(super) async fn neighbors_of(&self, link: u32, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
+    pub(super) async fn neighbors_of(&self, link: u32, family: AddressFamily) -> io::Result<Vec<Neighbor>> {
         let mut entries = self.neighbors(family).await?;
-        entries.retain(|entry| entry.header.ifindex == link);
+        entries.retain(|entry| entry.link == link);
         Ok(entries)
     }
 
@@ -181,15 +231,14 @@ impl Netlink {
         ignore_not_found(self.request(RouteNetlinkMessage::DelNeighbour(entry), NLM_F_ACK).await)
     }
 
-    /// Returns the IPv4 routes of all tables.
-    pub(super) async fn routes(&self) -> io::Result<Vec<RouteMessage>> {
+    /// Returns what `parse` extracts from the IPv4 routes of all tables.
+    pub(super) async fn routes<T: Send>(&self, parse: impl Fn(RouteMessage) -> Option<T> + Sync) -> io::Result<Vec<T>> {
         let message = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let messages = self.request(RouteNetlinkMessage::GetRoute(message), NLM_F_DUMP).await?;
-        let routes = messages.into_iter().filter_map(|message| match message {
-            RouteNetlinkMessage::NewRoute(route) => Some(route),
+        let parse = |message: RouteNetlinkMessage| match message {
+            RouteNetlinkMessage::NewRoute(route) => parse(route),
             _ => None,
-        });
-        Ok(routes.collect())
+        };
+        self.request_parsed(RouteNetlinkMessage::GetRoute(message), NLM_F_DUMP, parse).await
     }
 
     /// Returns the outgoing interface and source address for a destination, if it has a route.
@@ -239,12 +288,6 @@ impl Netlink {
 
     pub(super) async fn remove_policy(&self, rule: RuleMessage) -> io::Result<()> {
         ignore_not_found(self.request(RouteNetlinkMessage::DelRule(rule), NLM_F_ACK).await)
-    }
-}
-
-impl Drop for Netlink {
-    fn drop(&mut self) {
-        self.connection.abort();
     }
 }
 
@@ -310,7 +353,7 @@ fn mac_of(bytes: &[u8]) -> Option<Mac> {
 }
 
 /// Returns an entry's MAC address.
-pub(super) fn entry_mac(entry: &NeighbourMessage) -> Option<Mac> {
+fn entry_mac(entry: &NeighbourMessage) -> Option<Mac> {
     entry.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::LinkLayerAddress(mac) => mac_of(mac),
         _ => None,
@@ -318,7 +361,7 @@ pub(super) fn entry_mac(entry: &NeighbourMessage) -> Option<Mac> {
 }
 
 /// Returns a neighbor's address, or the node of a VXLAN FDB entry.
-pub(super) fn entry_address(entry: &NeighbourMessage) -> Option<IpAddr> {
+fn entry_address(entry: &NeighbourMessage) -> Option<IpAddr> {
     entry.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some((*address).into()),
         NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => Some((*address).into()),

@@ -1,7 +1,7 @@
 //! Reads the kernel's state for one overlay network.
 
 use super::namespace::Namespaces;
-use super::netlink::{Link, Netlink, entry_address, entry_mac};
+use super::netlink::{Link, Netlink};
 use super::{BRIDGE, TUNNEL};
 use crate::VethName;
 use crate::namespace::inside;
@@ -10,7 +10,6 @@ use crate::tunnel::EncryptedTunnels;
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
-use seams::Tasks;
 use std::io;
 use std::net::IpAddr;
 
@@ -25,12 +24,11 @@ pub(super) const BRIDGE_NF_SYSCTLS: [&str; 3] = [
 pub(super) async fn read_overlay(
     namespaces: &Namespaces,
     tunnels: &EncryptedTunnels,
-    tasks: &Tasks,
     network: Vni,
 ) -> io::Result<Overlay> {
     let mut overlay = Overlay::default();
     let Some(namespace) = namespaces.open(network).await? else { return Ok(overlay) };
-    let netlink = Netlink::inside(tasks, &namespace).await?;
+    let netlink = Netlink::inside(&namespace).await?;
     let links = netlink.links().await?;
     overlay.veths = links.iter().filter_map(|link| VethName::from_bridge_end(&link.name)).collect();
     let Some(bridge) = links.iter().find(|link| link.name == BRIDGE) else { return Ok(overlay) };
@@ -54,21 +52,22 @@ pub(super) async fn read_overlay(
         if overlay.tunnel.as_ref().is_some_and(|t| t.encrypted_for.is_some()) { bridge.index } else { tunnel.index };
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let entries = netlink.neighbors_of(neighbor_link, family).await?;
-        let entries = entries.iter().filter(|entry| entry.header.state == NeighbourState::Permanent);
-        overlay.neighbors.extend(entries.filter_map(|entry| entry_address(entry).zip(entry_mac(entry))));
+        let entries = entries.iter().filter(|entry| entry.state == NeighbourState::Permanent);
+        overlay.neighbors.extend(entries.filter_map(|entry| Some((entry.address?, entry.mac))));
     }
     // Each remote MAC address has two FDB entries. The bridge's entry points to the tunnel, and the tunnel's entry
     // points to the remote node.
-    let entries = netlink.neighbors_of(tunnel.index, AddressFamily::Bridge).await?;
-    let vxlan_fdb = entries.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
-    let bridge_fdb = entries.iter().filter(|entry| entry.header.state == NeighbourState::Noarp);
-    let nodes: std::collections::BTreeMap<_, _> =
-        vxlan_fdb.filter_map(|entry| entry_mac(entry).zip(entry_address(entry))).collect();
-    for mac in bridge_fdb.filter_map(entry_mac) {
-        overlay.fdb.insert(mac, nodes.get(&mac).copied().or_else(|| tunnels.node(network, mac)));
-    }
-    for mac in nodes.keys() {
-        overlay.fdb.entry(*mac).or_insert(None);
+    let mut entries = netlink.neighbors_of(tunnel.index, AddressFamily::Bridge).await?;
+    entries.sort_unstable_by_key(|entry| entry.mac);
+    for pair in entries.chunk_by(|one, next| one.mac == next.mac) {
+        let mac = pair[0].mac;
+        let node =
+            pair.iter().filter(|entry| entry.flags.contains(NeighbourFlags::Own)).find_map(|entry| entry.address);
+        if pair.iter().any(|entry| entry.state == NeighbourState::Noarp) {
+            overlay.fdb.insert(mac, node.or_else(|| tunnels.node(network, mac)));
+        } else if node.is_some() {
+            overlay.fdb.insert(mac, None);
+        }
     }
     Ok(overlay)
 }

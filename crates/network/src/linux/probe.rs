@@ -51,9 +51,9 @@ impl Underlay for LinuxFabric {
     async fn routes(&self) -> Result<Vec<IpNet>, FabricError> {
         let failed = |error: io::Error| FabricError::new("list this host's routes", error);
         let host = self.host_netlink().await?;
-        let (routes, links) = (host.routes().await.map_err(failed)?, host.links().await.map_err(failed)?);
+        let links = host.links().await.map_err(failed)?;
         let own: Vec<u32> = links.iter().filter(|link| link.name.starts_with("slw")).map(|link| link.index).collect();
-        let mut found: Vec<IpNet> = routes.iter().filter_map(|route| destination(route, &own)).collect();
+        let mut found: Vec<IpNet> = host.routes(|route| destination(&route, &own)).await.map_err(failed)?;
         found.sort_unstable();
         found.dedup();
         found.truncate(MAX_ROUTES);
