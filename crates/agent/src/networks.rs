@@ -5,7 +5,7 @@
 
 use crate::assignment::{InvalidUpdate, MAX_NETWORK_RECORDS};
 use bytes::Bytes;
-use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeRecord, ServiceRecord, persisted};
+use model::{KeysRecord, Network, NetworkId, NodeRecord, PackedEndpoint, ServiceRecord, persisted};
 use network::DesiredNetworks;
 use rpc::proto::dispatcher as proto;
 use seams::{Disk, Tasks};
@@ -24,6 +24,11 @@ const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between writes is also at least this many times the duration of the last write, because the file is
 /// tens of megabytes for a large network.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
+/// A state with more endpoints than this is encoded into a buffer of [`LARGE_BUFFER_BYTES`].
+const LARGE_STATE_ENDPOINTS: usize = 1000;
+/// glibc returns a buffer of more than 32 MiB to the kernel when it is freed, and its unused part never occupies
+/// memory. Freeing a smaller one makes glibc retain up to twice that size from then on (see `man 3 mallopt`).
+const LARGE_BUFFER_BYTES: usize = 33 << 20;
 
 /// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,
 /// and the managers resend the state.
@@ -61,7 +66,7 @@ struct NetworkDelta {
     network: Option<Arc<Network>>,
     keys: Option<Arc<KeysRecord>>,
     services: Vec<Arc<ServiceRecord>>,
-    endpoints: Vec<Arc<EndpointRecord>>,
+    endpoints: Vec<PackedEndpoint>,
     nodes: Vec<Arc<NodeRecord>>,
     removed: Vec<String>,
     digest: u64,
@@ -75,7 +80,7 @@ struct SavedNetworks {
     port: u16,
     networks: Vec<Arc<Network>>,
     services: Vec<Arc<ServiceRecord>>,
-    endpoints: Vec<Arc<EndpointRecord>>,
+    endpoints: Vec<PackedEndpoint>,
     nodes: Vec<Arc<NodeRecord>>,
     #[serde(default)]
     keys: Vec<Arc<KeysRecord>>,
@@ -112,15 +117,15 @@ impl NetworksDelta {
 impl NetworkDelta {
     fn parse(change: &proto::NetworkChange) -> Result<NetworkDelta, InvalidUpdate> {
         let id: NetworkId = change.network_id.parse().map_err(|_| invalid("invalid network ID"))?;
-        let network = (!change.network.is_empty()).then(|| record(&change.network, &id, |n: &Network| &n.id));
-        let keys = (!change.keys.is_empty()).then(|| record(&change.keys, &id, |k: &KeysRecord| &k.network));
+        let network = (!change.network.is_empty()).then(|| record(&change.network, &id, |n: &Arc<Network>| &n.id));
+        let keys = (!change.keys.is_empty()).then(|| record(&change.keys, &id, |k: &Arc<KeysRecord>| &k.network));
         Ok(NetworkDelta {
             complete: change.whole,
             network: network.transpose()?,
             keys: keys.transpose()?,
-            services: records(&change.services, &id, |s: &ServiceRecord| &s.network)?,
-            endpoints: records(&change.endpoints, &id, |e: &EndpointRecord| &e.network)?,
-            nodes: records(&change.nodes, &id, |n: &NodeRecord| &n.network)?,
+            services: records(&change.services, &id, |s: &Arc<ServiceRecord>| &s.network)?,
+            endpoints: records(&change.endpoints, &id, |e: &PackedEndpoint| &e.network)?,
+            nodes: records(&change.nodes, &id, |n: &Arc<NodeRecord>| &n.network)?,
             removed: change.gone.clone(),
             digest: change.digest,
             id,
@@ -136,7 +141,7 @@ fn records<T: DeserializeOwned>(
     all: &[Bytes],
     network: &NetworkId,
     network_of: impl Fn(&T) -> &NetworkId,
-) -> Result<Vec<Arc<T>>, InvalidUpdate> {
+) -> Result<Vec<T>, InvalidUpdate> {
     all.iter().map(|bytes| record(bytes, network, &network_of)).collect()
 }
 
@@ -144,13 +149,9 @@ fn record<T: DeserializeOwned>(
     bytes: &[u8],
     network: &NetworkId,
     network_of: impl Fn(&T) -> &NetworkId,
-) -> Result<Arc<T>, InvalidUpdate> {
+) -> Result<T, InvalidUpdate> {
     let record: T = persisted::decode(bytes).map_err(invalid)?;
-    if network_of(&record) == network {
-        Ok(Arc::new(record))
-    } else {
-        Err(invalid("a record belongs to a different network"))
-    }
+    if network_of(&record) == network { Ok(record) } else { Err(invalid("a record belongs to a different network")) }
 }
 
 // === impl ReceivedNetworks ===
@@ -194,14 +195,14 @@ impl ReceivedNetworks {
                 // so try all three.
                 if let (Ok(service), Ok(task), Ok(node)) = (gone.parse(), gone.parse(), gone.parse()) {
                     desired.services.remove(&(id.clone(), service));
-                    desired.endpoints.remove(&(id.clone(), task));
+                    desired.endpoints.remove(&id, &task);
                     desired.nodes.remove(&(id.clone(), node));
                 }
             }
             desired.networks.extend(change.network.map(|network| (id.clone(), network)));
             desired.keys.extend(change.keys.map(|keys| (id.clone(), keys)));
             desired.services.extend(change.services.into_iter().map(|s| ((id.clone(), s.service.clone()), s)));
-            desired.endpoints.extend(change.endpoints.into_iter().map(|e| ((id.clone(), e.task.clone()), e)));
+            desired.endpoints.extend(change.endpoints);
             desired.nodes.extend(change.nodes.into_iter().map(|n| ((id.clone(), n.node.clone()), n)));
             known.insert(id, NetworkVersion { index, digest: change.digest });
         }
@@ -217,7 +218,7 @@ fn remove_network(desired: &mut DesiredNetworks, id: &NetworkId) {
     desired.networks.remove(id);
     desired.keys.remove(id);
     desired.services.retain(|(network, _), _| network != id);
-    desired.endpoints.retain(|(network, _), _| network != id);
+    desired.endpoints.remove_network(id);
     desired.nodes.retain(|(network, _), _| network != id);
 }
 
@@ -244,7 +245,7 @@ pub(crate) async fn read(disk: &dyn Disk, path: &Path, data_path: Option<SocketA
         port: saved.port,
         networks: saved.networks.into_iter().map(|n| (n.id.clone(), n)).collect(),
         services: saved.services.into_iter().map(|s| ((s.network.clone(), s.service.clone()), s)).collect(),
-        endpoints: saved.endpoints.into_iter().map(|e| ((e.network.clone(), e.task.clone()), e)).collect(),
+        endpoints: saved.endpoints.into_iter().collect(),
         nodes: saved.nodes.into_iter().map(|n| ((n.network.clone(), n.node.clone()), n)).collect(),
         keys: saved.keys.into_iter().map(|k| (k.network.clone(), k)).collect(),
         ..DesiredNetworks::clone(&empty.desired)
@@ -305,7 +306,9 @@ async fn write(disk: &dyn Disk, path: &Path, state: &ReceivedNetworks) -> std::i
         nodes: desired.nodes.values().cloned().collect(),
         keys: desired.keys.values().cloned().collect(),
     };
-    let bytes = rmp_serde::to_vec_named(&saved).map_err(std::io::Error::other)?;
+    let is_large = saved.endpoints.len() > LARGE_STATE_ENDPOINTS;
+    let mut bytes: Vec<u8> = Vec::with_capacity(if is_large { LARGE_BUFFER_BYTES } else { 0 });
+    rmp_serde::encode::write_named(&mut bytes, &saved).map_err(std::io::Error::other)?;
     disk.write_atomic(path, Bytes::from(bytes), 0o600).await
 }
 

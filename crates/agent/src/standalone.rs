@@ -9,7 +9,7 @@ use crate::{AgentContext, TASK_LABEL};
 use async_trait::async_trait;
 use engine::{EngineError, NetworkMember, NetworkState};
 use ipnet::IpNet;
-use model::{AddressRequest, EndpointRecord, NetworkId, ReportedAttachment, StandaloneContainer};
+use model::{AddressRequest, NetworkId, PackedEndpoint, ReportedAttachment, StandaloneContainer};
 use network::DesiredNetworks;
 use network::driver::{self, AddressAllocator, DriverState};
 use parking_lot::Mutex;
@@ -153,7 +153,7 @@ impl StandaloneContainers {
             let at = (network.clone(), **a);
             a.is_ipv6() == is_ipv6 && !in_use.contains(&at) && !pending.contains_key(&at)
         };
-        let address = *own.flat_map(|e| &e.addresses).find(is_free)?;
+        let address = *own.flat_map(|e| e.addresses()).find(is_free)?;
         let subnets = &desired.networks.get(network)?.subnets;
         let subnet = subnets.iter().find(|s| s.subnet.contains(&address))?;
         IpNet::new(address, subnet.subnet.prefix_len()).ok()
@@ -411,8 +411,8 @@ impl Reporter {
 }
 
 /// Returns whether the record describes a standalone container of this node.
-fn is_local_standalone(endpoint: &EndpointRecord, desired: &DesiredNetworks) -> bool {
-    endpoint.is_standalone && endpoint.data_path == desired.data_path
+fn is_local_standalone(endpoint: &PackedEndpoint, desired: &DesiredNetworks) -> bool {
+    endpoint.is_standalone && endpoint.data_path() == desired.data_path
 }
 
 /// Returns the endpoints on attachable networks, except those with a task's address.
@@ -420,9 +420,9 @@ fn engine_endpoints<'a>(
     desired: &'a DesiredNetworks,
     driver: &'a DriverState,
 ) -> impl Iterator<Item = (&'a String, &'a driver::Endpoint, &'a NetworkId)> {
-    let tasks = desired.endpoints.values().filter(|e| !e.is_standalone && e.data_path == desired.data_path);
+    let tasks = desired.endpoints.values().filter(|e| !e.is_standalone && e.data_path() == desired.data_path);
     let task_addresses: BTreeSet<(&NetworkId, IpAddr)> =
-        tasks.flat_map(|e| e.addresses.iter().map(|a| (&e.network, *a))).collect();
+        tasks.flat_map(|e| e.addresses().iter().map(move |a| (&e.network, *a))).collect();
     driver.endpoints.iter().filter_map(move |(id, engine_endpoint)| {
         let network = &driver.networks.get(&engine_endpoint.network)?.id;
         let is_attachable = desired.networks.get(network).is_some_and(|network| network.spec.attachable);
@@ -469,8 +469,8 @@ fn build_report(
     for (id, engine_endpoint, network) in engine_endpoints(desired, driver) {
         let addresses: Vec<IpAddr> = engine_endpoint.addresses.iter().map(IpNet::addr).collect();
         let member = members.get(id);
-        let is_known = |e: &&Arc<EndpointRecord>| {
-            is_local_standalone(e, desired) && e.is_ready && e.addresses.iter().any(|a| addresses.contains(a))
+        let is_known = |e: &&PackedEndpoint| {
+            is_local_standalone(e, desired) && e.is_ready && e.addresses().iter().any(|a| addresses.contains(a))
         };
         // A task's container is reported only if a user connected it to this network manually. The lack of a task
         // record for the address is not proof of a manual connection, because the managers may not have announced a

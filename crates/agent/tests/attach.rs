@@ -246,8 +246,9 @@ async fn assigned(service: ServiceSetup) -> (Fixture, Task) {
     }
     put_service(&mut desired, &front, 1, "web", "10.0.1.2");
     // Make all records belong to the task's service.
-    for endpoint in desired.endpoints.values_mut() {
-        Arc::make_mut(endpoint).service = task.service_id.clone();
+    for endpoint in desired.endpoints.clone().values() {
+        let record = model::EndpointRecord { service: task.service_id.clone(), ..endpoint.unpack() };
+        desired.endpoints.insert(record.into());
     }
     let (_, mut record) = desired.services.pop_first().unwrap();
     Arc::make_mut(&mut record).service = task.service_id.clone();

@@ -222,7 +222,7 @@ async fn worker_shows_networks_in_use() {
     *world.swarm.networks.lock() = vec![NetworkView {
         network: state.network(&id).expect("the network").clone(),
         services: vec![Arc::new(service)],
-        endpoints: state.tasks().map(|t| Arc::new(record(t))).collect(),
+        endpoints: state.tasks().map(|t| record(t).into()).collect(),
         nodes: Vec::new(),
     }];
     *world.swarm.store.lock() = Err(NotManager::Worker);

@@ -127,7 +127,7 @@ fn on_front(n: u64, node: u64) -> Task {
 
 /// Returns whether each endpoint is ready.
 fn ready(state: &DesiredNetworks) -> Vec<(TaskId, bool)> {
-    state.endpoints.values().map(|e| (e.task.clone(), e.is_ready)).collect()
+    state.endpoints.values().map(|e| (e.task(), e.is_ready)).collect()
 }
 
 // Promise: network-told, network-resume
@@ -145,7 +145,7 @@ async fn network_state_survives_restart_without_manager() {
     let both = [(id(5), true), (id(6), true)];
     let state = first.wait_for_networks("both run", |w| ready(w) == both).await;
     assert_eq!((state.networks.len(), state.port), (1, 4789), "the port is the cluster's");
-    let data_paths: Vec<String> = state.endpoints.values().map(|e| e.data_path.to_string()).collect();
+    let data_paths: Vec<String> = state.endpoints.values().map(|e| e.data_path().to_string()).collect();
     assert_eq!(data_paths, ["10.0.0.1", "10.0.0.2"]);
     second.wait_for_networks("both run", |w| ready(w) == both).await;
 

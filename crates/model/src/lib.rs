@@ -38,6 +38,7 @@ mod mode;
 mod network;
 mod node;
 mod normalize;
+mod packed_endpoint;
 mod placement;
 mod policy;
 mod ports;
@@ -83,7 +84,7 @@ pub use generic::InvalidGenericResource;
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };
-pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, image_key};
+pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, familiar_name, image_key};
 pub use listeners::{Listeners, most_common_route_port};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
@@ -96,6 +97,7 @@ pub use node::{
     Platform, Resources, Role,
 };
 pub use normalize::are_same_ports;
+pub use packed_endpoint::{EndpointGroup, PackedEndpoint};
 pub use placement::{GenericRequest, GenericResource, Placement, Preference};
 pub use policy::{
     AllowedDevices, Autopilot, Backoff, ClusterPolicy, HostAccessDenied, HostPolicy, RebalancePolicy, ReservedHost,

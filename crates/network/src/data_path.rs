@@ -436,6 +436,8 @@ impl DataPath {
         if let Some(desired) = desired {
             let (segments, ingress) = self.desired_kernel_state(&mut known, &state, &desired).await?;
             let (steps, changes) = (plan_steps(&segments, &known.overlays), plan_changes(&ingress, &known.ingress));
+            // On a large network, the observed state can reuse this memory.
+            drop((segments, ingress));
             networks.servers.stop_affected(&steps).await;
             result = self.apply_steps(&mut known, &steps).await;
             result = result.and(self.change_ingress(&mut known, &changes).await);

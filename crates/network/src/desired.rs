@@ -1,6 +1,9 @@
 //! The desired network state that a node receives from the managers.
 
-use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, ServiceId, ServiceRecord, TaskId};
+use crate::endpoints::EndpointTable;
+use model::{
+    EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, PackedEndpoint, ServiceId, ServiceRecord,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -18,7 +21,7 @@ pub struct DesiredNetworks {
     /// The services on each network.
     pub services: BTreeMap<(NetworkId, ServiceId), Arc<ServiceRecord>>,
     /// The containers on each network, including this node's.
-    pub endpoints: BTreeMap<(NetworkId, TaskId), Arc<EndpointRecord>>,
+    pub endpoints: EndpointTable,
     /// The keys of encrypted networks.
     pub keys: BTreeMap<NetworkId, Arc<KeysRecord>>,
     /// All nodes of the swarm, as members of the ingress network.
@@ -71,7 +74,7 @@ impl DesiredNetworks {
             port,
             networks: BTreeMap::new(),
             services: BTreeMap::new(),
-            endpoints: BTreeMap::new(),
+            endpoints: EndpointTable::default(),
             keys: BTreeMap::new(),
             nodes: BTreeMap::new(),
             has_egress: BTreeSet::new(),
@@ -82,13 +85,21 @@ impl DesiredNetworks {
     /// Returns a copy in which containers on these nodes get no new connections, as long as their service has ready
     /// containers elsewhere.
     pub fn avoiding(self: &Arc<Self>, nodes: &BTreeSet<NodeId>) -> Arc<DesiredNetworks> {
-        let ready = || self.endpoints.iter().filter(|(_, endpoint)| endpoint.is_ready);
-        let (avoided, others): (Vec<_>, Vec<_>) = ready().partition(|(_, endpoint)| nodes.contains(&endpoint.node));
-        let others: BTreeSet<_> = others.iter().map(|(_, other)| (&other.network, &other.service)).collect();
         let mut desired = Arc::clone(self);
-        for (id, endpoint) in avoided.into_iter().filter(|(_, e)| others.contains(&(&e.network, &e.service))) {
-            let endpoint = EndpointRecord { is_ready: false, ..EndpointRecord::clone(endpoint) };
-            Arc::make_mut(&mut desired).endpoints.insert(id.clone(), Arc::new(endpoint));
+        if nodes.is_empty() {
+            return desired;
+        }
+        let (mut avoided, mut others) = (Vec::new(), BTreeSet::new());
+        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.is_ready) {
+            if nodes.contains(endpoint.node()) {
+                avoided.push(endpoint);
+            } else {
+                others.insert((&endpoint.network, &endpoint.service));
+            }
+        }
+        for endpoint in avoided.into_iter().filter(|e| others.contains(&(&e.network, &e.service))) {
+            let endpoint = EndpointRecord { is_ready: false, ..endpoint.unpack() };
+            Arc::make_mut(&mut desired).endpoints.insert(endpoint.into());
         }
         desired
     }
@@ -96,26 +107,27 @@ impl DesiredNetworks {
     /// Returns the data path addresses of the other known nodes, possibly with duplicates.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = IpAddr> {
         // Without an ingress network, nodes are known only through their containers.
-        let nodes = self.nodes.values().map(|node| node.data_path).chain(self.endpoints.values().map(|e| e.data_path));
+        let nodes =
+            self.nodes.values().map(|node| node.data_path).chain(self.endpoints.values().map(|e| e.data_path()));
         nodes.filter(|node| node.is_ipv4() == self.data_path.is_ipv4() && *node != self.data_path)
     }
 
     /// Returns the containers on a network.
-    pub fn endpoints_on(&self, network: &NetworkId) -> impl Iterator<Item = &Arc<EndpointRecord>> {
-        self.endpoints.values().filter(move |e| e.network == *network)
+    pub fn endpoints_on(&self, network: &NetworkId) -> impl Iterator<Item = &PackedEndpoint> {
+        self.endpoints.on(network)
     }
 
     /// Returns true if the address belongs to a task on this node, so that its container may use it without an
     /// allocation request.
     pub fn is_local_task_address(&self, network: &NetworkId, address: IpAddr) -> bool {
-        let is_here = |e: &EndpointRecord| !e.is_standalone && e.data_path == self.data_path;
-        self.endpoints_on(network).any(|endpoint| is_here(endpoint) && endpoint.addresses.contains(&address))
+        let is_here = |e: &PackedEndpoint| !e.is_standalone && e.data_path() == self.data_path;
+        self.endpoints_on(network).any(|endpoint| is_here(endpoint) && endpoint.addresses().contains(&address))
     }
 
     /// Returns true if the address belongs to a ready container on this node.
     pub(crate) fn is_ready_local_address(&self, network: &NetworkId, address: IpAddr) -> bool {
-        let is_serving = |e: &Arc<EndpointRecord>| e.is_ready && e.data_path == self.data_path;
-        self.endpoints_on(network).any(|endpoint| is_serving(endpoint) && endpoint.addresses.contains(&address))
+        let is_serving = |e: &PackedEndpoint| e.is_ready && e.data_path() == self.data_path;
+        self.endpoints_on(network).any(|endpoint| is_serving(endpoint) && endpoint.addresses().contains(&address))
     }
 
     /// Returns true if any service on the ingress network has published ports or routes.
@@ -132,7 +144,7 @@ impl DesiredNetworks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{id, no_networks, put_container, put_network};
+    use crate::testing::{edit_container, id, no_networks, put_container, put_network};
 
     // Promise: rollout-lost
     #[test]
@@ -143,13 +155,12 @@ mod tests {
         for (service, number, node) in services {
             let is_ready = number != 32;
             put_container(&mut desired, &front, (service, number), "c", "10.0.1.9", is_ready);
-            let endpoint = desired.endpoints.get_mut(&(front.clone(), id(number))).unwrap();
-            Arc::make_mut(endpoint).node = id(node);
+            edit_container(&mut desired, &front, number, |record| record.node = id(node));
         }
         let desired = Arc::new(desired);
         let ready = |nodes: &[usize]| {
             let avoiding = desired.avoiding(&nodes.iter().map(|node| id(*node)).collect());
-            let is_ready = |number: &usize| avoiding.endpoints[&(front.clone(), id(*number))].is_ready;
+            let is_ready = |number: &usize| avoiding.endpoints.get(&front, &id(*number)).unwrap().is_ready;
             [11, 12, 21, 31, 32].into_iter().filter(is_ready).collect::<Vec<_>>()
         };
         assert_eq!(ready(&[]), [11, 12, 21, 31]);

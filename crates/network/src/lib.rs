@@ -24,6 +24,7 @@ pub mod testing;
 
 mod data_path;
 mod desired;
+mod endpoints;
 mod fabric;
 mod mac;
 mod namespace;
@@ -33,6 +34,7 @@ mod underlay;
 
 pub use data_path::DataPath;
 pub use desired::DesiredNetworks;
+pub use endpoints::EndpointTable;
 pub use fabric::{DnsSockets, Fabric, FabricError, MemoryFabric, PortBinding, Uplink};
 pub use mac::{InvalidMac, Mac};
 pub use overlay::VethName;

@@ -145,7 +145,19 @@ pub fn put_container_on(
         is_starting: false,
         network_order: 0,
     };
-    desired.endpoints.insert((network.clone(), id(number)), Arc::new(record));
+    desired.endpoints.insert(record.into());
+}
+
+/// Changes an existing container.
+pub fn edit_container(
+    desired: &mut DesiredNetworks,
+    network: &NetworkId,
+    number: usize,
+    edit: impl FnOnce(&mut EndpointRecord),
+) {
+    let mut record = desired.endpoints.get(network, &id(number)).expect("a container").unpack();
+    edit(&mut record);
+    desired.endpoints.insert(record.into());
 }
 
 /// Builds network 1, `front`, with one service whose containers are ready. Each container is given as its addresses and

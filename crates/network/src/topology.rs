@@ -8,10 +8,9 @@ use crate::driver::{DriverNetwork, DriverState, DriverSubnet, MTU, parse_mtu};
 use crate::overlay::{Bridge, Overlay, Overlays, Tunnel};
 use crate::{DesiredNetworks, Mac, Uplink, tunnel};
 use ipnet::IpNet;
-use model::{EndpointRecord, Network, Vni};
-use std::collections::{BTreeMap, BTreeSet};
+use model::{Network, PackedEndpoint, Vni};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 /// The VXLAN encapsulation overhead: the Ethernet, IP, UDP and VXLAN headers.
 const OVERHEAD_V4: u32 = 50;
@@ -72,9 +71,9 @@ fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
 /// Adds the neighbor and FDB entries of containers on other nodes.
 fn add_remote_endpoints(overlay: &mut Overlay, desired: &DesiredNetworks, state: &DriverState, network: &Network) {
     for (address, endpoint) in remote_addresses(desired, state, network) {
-        let Some(mac) = Mac::derive(endpoint.addresses.iter().copied()) else { continue };
-        overlay.neighbors.insert(address, mac);
-        overlay.fdb.insert(mac, Some(endpoint.data_path));
+        let Some(mac) = Mac::derive(endpoint.addresses().iter().copied()) else { continue };
+        overlay.neighbors.insert(*address, mac);
+        overlay.fdb.insert(mac, Some(endpoint.data_path()));
     }
 }
 
@@ -83,20 +82,17 @@ fn remote_addresses<'a>(
     desired: &'a DesiredNetworks,
     state: &DriverState,
     network: &Network,
-) -> BTreeMap<IpAddr, &'a EndpointRecord> {
+) -> Vec<(&'a IpAddr, &'a PackedEndpoint)> {
     let here: BTreeSet<IpAddr> = local_addresses(state, network.vni).collect();
-    let is_remote = |endpoint: &&Arc<EndpointRecord>| endpoint.data_path != desired.data_path;
-    let mut nodes: BTreeMap<IpAddr, &EndpointRecord> = BTreeMap::new();
-    for endpoint in desired.endpoints_on(&network.id).filter(is_remote) {
-        for address in endpoint.addresses.iter().filter(|address| !here.contains(address)) {
-            // A reused address belongs to the ready container, not to the one that is stopping.
-            let known = nodes.entry(*address).or_insert(endpoint);
-            if endpoint.is_ready && !known.is_ready {
-                *known = endpoint;
-            }
-        }
+    let mut found = Vec::new();
+    for endpoint in desired.endpoints_on(&network.id).filter(|endpoint| endpoint.data_path() != desired.data_path) {
+        found.extend(endpoint.addresses().iter().filter(|at| !here.contains(*at)).map(|at| (at, endpoint)));
     }
-    nodes
+    // A reused address belongs to the ready container, not to the one that is stopping.
+    let rank = |endpoint: &'a PackedEndpoint| (!endpoint.is_ready, endpoint.task_bytes());
+    found.sort_unstable_by(|a, b| a.0.cmp(b.0).then_with(|| rank(a.1).cmp(&rank(b.1))));
+    found.dedup_by_key(|(address, _)| **address);
+    found
 }
 
 fn local_addresses(state: &DriverState, network: Vni) -> impl Iterator<Item = IpAddr> {

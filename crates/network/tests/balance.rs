@@ -81,7 +81,7 @@ add element ip swarmlite services { 10.1.0.3 : goto to_0a010003 }
 "
     );
 
-    desired.endpoints.clear();
+    desired.endpoints = Default::default();
     desired.services.retain(|_, service| service.name.as_str() != "new");
     let third = rules_of(&desired);
     assert!(third.forbids_more_than(&second));
@@ -157,7 +157,7 @@ add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xf
     );
 
     desired.services.clear();
-    desired.endpoints.clear();
+    desired.endpoints = Default::default();
     let nothing = mesh_rules(&desired, []).changes_from(&both).unwrap();
     assert_eq!(
         nothing.as_str(),

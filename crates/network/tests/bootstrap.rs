@@ -1,9 +1,10 @@
 //! Load balancing for services that have no healthy task yet.
 
-use std::sync::Arc;
 use swarmlite_network::DesiredNetworks;
 use swarmlite_network::balance::{Rules as _, mesh_rules, vip_rules};
-use swarmlite_network::testing::{NODE, id, no_networks, publish, put_container, put_network, put_nodes, put_service};
+use swarmlite_network::testing::{
+    NODE, edit_container, id, no_networks, publish, put_container, put_network, put_nodes, put_service,
+};
 
 /// A service with a starting task at `10.1.0.11` and a stopping task at `10.1.0.12`.
 fn starting_service(network: &str) -> DesiredNetworks {
@@ -12,7 +13,7 @@ fn starting_service(network: &str) -> DesiredNetworks {
     put_service(&mut desired, &network, 1, "etcd", "10.1.0.2");
     put_container(&mut desired, &network, (1, 11), "etcd.1", "10.1.0.11", false);
     put_container(&mut desired, &network, (1, 12), "etcd.2", "10.1.0.12", false);
-    Arc::make_mut(desired.endpoints.get_mut(&(network, id(11))).unwrap()).is_starting = true;
+    edit_container(&mut desired, &network, 11, |record| record.is_starting = true);
     desired
 }
 

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use swarmlite_network::DesiredNetworks;
 use swarmlite_network::dns::{DnsState, QueryOutcome, Transport, respond};
-use swarmlite_network::testing::{address, id, no_networks, put_container, put_network, put_service};
+use swarmlite_network::testing::{address, edit_container, id, no_networks, put_container, put_network, put_service};
 
 /// The default client of these tests: `web.1` on `front`.
 const CLIENT: &str = "10.1.0.11";
@@ -57,8 +57,7 @@ fn sample_networks() -> (DesiredNetworks, NetworkId) {
 }
 
 fn yet_to_start(desired: &mut DesiredNetworks, network: &NetworkId, container: usize) {
-    let record = desired.endpoints.get_mut(&(network.clone(), id(container))).unwrap();
-    Arc::make_mut(record).is_yet_to_start = true;
+    edit_container(desired, network, container, |record| record.is_yet_to_start = true);
 }
 
 fn dns_state(desired: DesiredNetworks) -> DnsState {
@@ -151,8 +150,7 @@ fn alias_resolves_to_reachable_containers() {
     let (mut desired, front) = sample_networks();
     for (name, containers) in [("mq", &[11, 13, 32][..]), ("new", &[31, 32][..]), ("next", &[71][..])] {
         for container in containers {
-            let record = desired.endpoints.get_mut(&(front.clone(), id(*container))).unwrap();
-            Arc::make_mut(record).aliases.push(name.into());
+            edit_container(&mut desired, &front, *container, |record| record.aliases.push(name.into()));
         }
     }
     let names = dns_state(desired);
@@ -322,7 +320,7 @@ proptest! {
             let at = format!("10.1.0.{}", 100 + other);
             match kind {
                 0 | 1 => put_container(&mut desired, &front, (1 + other, 11 + number), &format!("c{other}"), &at, kind == 0),
-                2 => drop(desired.endpoints.remove(&(front.clone(), id(11 + number)))),
+                2 => desired.endpoints.remove(&front, &id(11 + number)),
                 3 => put_service(&mut desired, &front, 1 + number, &format!("s{other} shared"), &at),
                 _ if other == 0 => {
                     if desired.networks.remove(&front).is_none() {
@@ -351,9 +349,9 @@ fn standalone_container_has_names() {
     // A standalone container has a different task ID on each network.
     for (number, network, at) in [(71, &front, "10.1.0.71"), (72, &back, "10.2.0.72")] {
         put_container(&mut desired, network, (70, number), "tool", at, true);
-        let record = desired.endpoints.get_mut(&(network.clone(), id(number))).unwrap();
-        let record = Arc::make_mut(record);
-        (record.is_standalone, record.aliases) = (true, vec!["Helper".into()]);
+        edit_container(&mut desired, network, number, |record| {
+            (record.is_standalone, record.aliases) = (true, vec!["Helper".into()]);
+        });
     }
     let names = dns_state(desired.clone());
     let found =
@@ -362,7 +360,7 @@ fn standalone_container_has_names() {
     assert_eq!(found(&names, CLIENT, "helper.front"), set("10.1.0.71"));
     assert_eq!(found(&names, "10.1.0.71", "web"), set("10.1.0.2"));
     assert_eq!(found(&names, "10.1.0.71", "db"), set("10.2.0.2"), "it is on the other network, too");
-    desired.endpoints.remove(&(front.clone(), id(71)));
+    desired.endpoints.remove(&front, &id(71));
     names.update(Arc::new(desired));
     assert_eq!(
         respond_to(&names, &front, "10.1.0.12", Transport::Udp, &query("helper.front", TYPE::A)),
@@ -379,7 +377,7 @@ fn two_stacks() -> (DesiredNetworks, [(NetworkId, &'static str); 3]) {
         let network = put_network(&mut desired, number, name, &format!("10.{number}.0.0/24"));
         put_stack_service(&mut desired, number, 1, "ours_web", "");
         put_container(&mut desired, &network, (1, 11), "ours_web.1.x", at, true);
-        Arc::make_mut(desired.endpoints.get_mut(&(network, id(11))).unwrap()).network_order = order;
+        edit_container(&mut desired, &network, 11, |record| record.network_order = order);
     }
     (desired, client.map(|(number, _, at)| (id(number), at)))
 }
@@ -405,7 +403,7 @@ fn names_prefer_the_own_stack_then_the_network_order() {
     put_stack_service(&mut desired, 2, 7, "third_log log", "10.2.0.7");
     put_stack_service(&mut desired, 3, 8, "third_auth auth", "10.3.0.8");
     put_stack_service(&mut desired, 1, 8, "third_auth auth", "10.1.0.8");
-    Arc::make_mut(desired.endpoints.get_mut(&(id(2), id(31))).unwrap()).aliases.push("mq".into());
+    edit_container(&mut desired, &id(2), 31, |record| record.aliases.push("mq".into()));
     let names = dns_state(desired);
     for (name, expected, reason) in [
         ("db", "10.2.0.3", "own stack on a later network"),
@@ -438,4 +436,18 @@ fn the_ingress_network_resolves_no_names() {
     let found = |name| respond_to(&names, network, from, Transport::Udp, &query(name, TYPE::A));
     assert_eq!(records(&found("published")), set("10.2.0.2"));
     assert_eq!(found("unrelated"), QueryOutcome::Forward);
+}
+
+#[test]
+fn reused_address_belongs_to_the_new_container() {
+    let (mut desired, front) = sample_networks();
+    put_container(&mut desired, &front, (1, 81), "new", "10.1.0.80", true);
+    put_container(&mut desired, &front, (1, 82), "stopping", "10.1.0.80", false);
+    let names = dns_state(desired.clone());
+    let question = query("80.0.1.10.in-addr.arpa", TYPE::PTR);
+    let owner = || records(&respond_to(&names, &front, CLIENT, Transport::Udp, &question));
+    assert_eq!(owner(), set("new.front"));
+    desired.endpoints.remove(&front, &id(82));
+    names.update(Arc::new(desired));
+    assert_eq!(owner(), set("new.front"));
 }

@@ -383,7 +383,7 @@ fn kernel_connections_drain_then_reset_on_loss() {
     check_echo(&mut busy).unwrap();
     // The container's node is lost and sends nothing more.
     ip(&format!("-n {} link set eth0 down", fixture.lab.host(NODES[1])));
-    fixture.desired.endpoints.remove(&(fixture.ingress.clone(), id(1)));
+    fixture.desired.endpoints.remove(&fixture.ingress, &id(1));
     let since = Instant::now();
     let reader = std::thread::spawn(move || waiting.read(&mut [0]).map_err(|error| error.kind()));
     fixture.sync();

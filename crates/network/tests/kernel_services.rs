@@ -58,7 +58,7 @@ async fn kernel_vip_balances_and_drains_connections() {
     check_echo(&mut busy).unwrap();
 
     // Connections to a lost container are reset immediately, although it sends nothing.
-    desired.endpoints.remove(&(front.clone(), id(1)));
+    desired.endpoints.remove(&front, &id(1));
     ip(&format!("-n {} link set eth0 down", lab.host(one)));
     let since = Instant::now();
     let reader = std::thread::spawn(move || waiting.read(&mut [0]).map_err(|error| error.kind()));
@@ -69,7 +69,7 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert!(since.elapsed() < Duration::from_secs(3), "{:?}", since.elapsed());
 
     // Without a ready backend, connections are refused. A container that is its own backend reaches itself.
-    desired.endpoints.clear();
+    desired.endpoints = Default::default();
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let refused = lab.connect(three, "10.1.0.2:80").unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
@@ -169,7 +169,7 @@ async fn kernel_udp_flow_moves_to_ready_backend() {
     put_container(&mut desired, &front, (1, 2), "dns.2", two, true);
     assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 1);
     assert_eq!(udp_responder(&socket).unwrap(), two);
-    desired.endpoints.clear();
+    desired.endpoints = Default::default();
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     // The kernel returns `EPERM` for a datagram that a local rule rejects.
     assert_eq!(udp_responder(&socket).unwrap_err().kind(), ErrorKind::PermissionDenied);

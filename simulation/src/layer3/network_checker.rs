@@ -71,9 +71,9 @@ impl NetworkChecker {
             .filter(|n| !self.global_networks.contains(*n) && on.is_none_or(|on| !on.contains(*n)));
         let unneeded =
             unneeded.map(|n| Violation::new("S35", format!("{name} received network {n}, which it never needed")));
-        let early = received.endpoints.values().filter(|e| e.is_ready && !self.started_tasks.contains(&e.task));
+        let early = received.endpoints.values().filter(|e| e.is_ready && !self.started_tasks.contains(&e.task()));
         let early =
-            early.map(|e| Violation::new("S36", format!("{name} sends connections to {}, which has not run", e.name)));
+            early.map(|e| Violation::new("S36", format!("{name} sends connections to {}, which has not run", e.name())));
         unneeded.chain(early).collect()
     }
 
@@ -84,10 +84,11 @@ impl NetworkChecker {
         let Some(received) = host.network.desired_networks() else {
             return vec![format!("L12: {name} has not received any network configuration")];
         };
+        let endpoints: Vec<_> = received.endpoints.values().map(|e| e.unpack()).collect();
         let known = NetworkView {
             networks: received.networks.keys().collect(),
             services: received.services.values().map(|s| &**s).collect(),
-            endpoints: received.endpoints.values().map(|e| &**e).collect(),
+            endpoints: endpoints.iter().collect(),
         };
         let mut out: Vec<String> = check_network_view(snapshot, id, &known).iter().map(ToString::to_string).collect();
         let mut report = |problem: String| out.push(format!("L12: {name} {problem}"));
@@ -124,7 +125,7 @@ impl NetworkChecker {
         // Tasks keep their ingress addresses after the last published port is removed. A node that runs none of those
         // tasks then needs no routes to those addresses.
         let needs_ingress = !ingress.containers.is_empty() || snapshot.services().any(|s| s.needs_ingress());
-        let remote = received.endpoints.values().filter(|e| e.is_ready && e.data_path != received.data_path);
+        let remote = received.endpoints.values().filter(|e| e.is_ready && e.data_path() != received.data_path);
         for endpoint in remote.filter(|e| needs_ingress || is_overlay(&&e.network)) {
             let segment = received.networks.get(&endpoint.network).and_then(|n| segments.get(&n.vni));
             let next_hop = |to: &IpAddr| match (segment, to) {
@@ -132,8 +133,8 @@ impl NetworkChecker {
                 (None, IpAddr::V4(to)) => Some(ingress.peers.get(ingress.routes.get(&IngressRoute::to(*to))?)?.node),
                 (None, IpAddr::V6(_)) => None,
             };
-            if endpoint.addresses.iter().any(|address| next_hop(address) != Some(endpoint.data_path)) {
-                report(format!("has no route to {}", endpoint.name));
+            if endpoint.addresses().iter().any(|address| next_hop(address) != Some(endpoint.data_path())) {
+                report(format!("has no route to {}", endpoint.name()));
             }
         }
         let sandboxes = host.network.fabric.sandboxes();

@@ -2,7 +2,7 @@ use super::*;
 use crate::AgentConfig;
 use engine::embedded::{EmbeddedEngine, EmbeddedOptions};
 use model::testing::{self, id};
-use model::{EndpointMode, ServiceId, ServiceName, SharedKey, TaskId};
+use model::{EndpointMode, EndpointRecord, ServiceId, ServiceName, SharedKey, TaskId};
 
 fn data_path() -> Option<SocketAddr> {
     Some("192.0.2.1:4789".parse().unwrap())
@@ -75,7 +75,7 @@ fn delta(changes: Vec<proto::NetworkChange>) -> Result<NetworksDelta, InvalidUpd
 
 fn tasks(state: &ReceivedNetworks) -> Vec<TaskId> {
     let tasks: std::collections::BTreeSet<TaskId> =
-        state.desired.endpoints.keys().map(|(_, task)| task.clone()).collect();
+        state.desired.endpoints.values().map(PackedEndpoint::task).collect();
     tasks.into_iter().collect()
 }
 

@@ -4,7 +4,7 @@
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
 use engine::{ContainerPhase, ContainerState, Health};
-use model::{Attachment, EndpointRecord, ServiceRecord, Task, TaskState, limits};
+use model::{Attachment, PackedEndpoint, ServiceRecord, Task, TaskState, limits};
 use network::DesiredNetworks;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,7 +130,7 @@ fn publishes(task: &Task, desired: &DesiredNetworks) -> bool {
 fn shutdown_delay(task: &Task, desired: &DesiredNetworks) -> Duration {
     let delays = task.attachments.iter().filter_map(|at| {
         let is_ready_peer =
-            |other: &Arc<EndpointRecord>| other.is_ready && other.service == task.service_id && other.task != task.id;
+            |other: &PackedEndpoint| other.is_ready && other.service == task.service_id && other.task() != task.id;
         let delay = service(task, at, desired)?.shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT);
         desired.endpoints_on(&at.network).any(is_ready_peer).then_some(delay)
     });

@@ -1,5 +1,6 @@
 use super::*;
 use crate::testing::task_id;
+use model::EndpointRecord;
 use model::testing::{self, id};
 use network::driver::{DriverNetwork, Endpoint};
 
@@ -32,7 +33,7 @@ fn add_endpoint(desired: &mut DesiredNetworks, n: u8, at: &str, node: &str, is_s
         is_starting: false,
         network_order: 0,
     };
-    desired.endpoints.insert((network, task_id(n)), Arc::new(record));
+    desired.endpoints.insert(record.into());
 }
 
 /// Returns the driver's state for containers with these addresses.

@@ -1,6 +1,6 @@
 //! A node's view of swarm networks, which [`Swarm`](super::Swarm) provides because workers have no store.
 
-use model::{EndpointRecord, Network, NodeRecord, ServiceRecord};
+use model::{Network, NodeRecord, PackedEndpoint, ServiceRecord};
 use std::sync::Arc;
 
 /// A network that this node uses, with its members.
@@ -11,7 +11,7 @@ pub struct NetworkView {
     /// The services.
     pub services: Vec<Arc<ServiceRecord>>,
     /// The containers.
-    pub endpoints: Vec<Arc<EndpointRecord>>,
+    pub endpoints: Vec<PackedEndpoint>,
     /// All nodes if this is the ingress network, otherwise empty.
     pub nodes: Vec<Arc<NodeRecord>>,
 }

@@ -16,6 +16,7 @@ use model::{NetworkId, PortConfig, Protocol, PublishMode, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::sync::Arc;
 
 /// The tunnel interface to the other nodes. It shares the prefix of the containers' interfaces, so that one rule can
 /// match both.
@@ -53,12 +54,12 @@ pub struct Mesh {
     /// The backends of each port. A port without backends is closed, like one that is not published.
     ports: PortTable,
     /// All containers on the ingress network, and whether each is ready.
-    containers: BTreeMap<Ipv4Addr, bool>,
+    containers: Arc<BTreeMap<Ipv4Addr, bool>>,
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
     /// node. That is the case if the client is the container itself or the node that hosts the container. For the
     /// hosting node, only its mesh address is listed here. Only the hosting node knows its other addresses, so it
     /// masquerades connections from those addresses itself.
-    masqueraded: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
+    masqueraded: Arc<BTreeSet<(Ipv4Addr, Ipv4Addr)>>,
     /// The subnets of other swarm networks. Clients from them need masquerading, because a container would reply
     /// through that network.
     networks: BTreeSet<Ipv4Net>,
@@ -103,13 +104,14 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
     let nodes = peers(desired, &network.id);
     let mut ready: BTreeMap<&ServiceId, Vec<(Ipv4Addr, bool)>> = BTreeMap::new();
     let mut has_own = false;
+    let (masqueraded, containers) = (Arc::make_mut(&mut rules.masqueraded), Arc::make_mut(&mut rules.containers));
     for endpoint in desired.endpoints_on(&network.id) {
-        let is_here = endpoint.data_path == desired.data_path;
+        let is_here = endpoint.data_path() == desired.data_path;
         has_own |= is_here;
-        let node = nodes.get(&endpoint.data_path).filter(|_| !is_here).map(|node| node.address);
-        for address in endpoint.addresses.iter().filter_map(v4) {
-            rules.masqueraded.insert((node.unwrap_or(address), address));
-            rules.containers.insert(address, endpoint.is_ready);
+        let node = nodes.get(&endpoint.data_path()).filter(|_| !is_here).map(|node| node.address);
+        for address in endpoint.addresses().iter().filter_map(v4) {
+            masqueraded.insert((node.unwrap_or(address), address));
+            containers.insert(address, endpoint.is_ready);
             if endpoint.is_ready {
                 ready.entry(&endpoint.service).or_default().push((address, is_here));
             }
@@ -235,6 +237,7 @@ impl Rules for Mesh {
         //   other node. The other node may forward the connection back to a container on this node. The container then
         //   sees its gateway as the client, and replies go back through the other node.
         // - Packets from the tunnel cannot reach the host's own services.
+        // - Unrelated packets leave `arriving` at its first rule. Invalid ones do not, because they have no `ct mark`.
         let _ = write!(
             text,
             "{TABLE} {{
@@ -273,6 +276,7 @@ impl Rules for Mesh {
  }}
  chain arriving {{
   type filter hook prerouting priority -150; policy accept;
+  ct mark 0 iifname != \"{links}*\" accept
   iifname \"{links}*\" ct state invalid drop
   ct state invalid fib daddr type local meta l4proto . th dport @open drop
   ct state invalid fib daddr type local ip daddr . meta l4proto . th dport @bound_open drop

@@ -9,10 +9,13 @@ pub struct NftScript(String);
 
 /// Writes a command that adds or deletes elements of a set or map in the mesh's table.
 pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl IntoIterator<Item = String>) {
-    let elements: Vec<String> = elements.into_iter().collect();
-    if !elements.is_empty() {
-        let _ = writeln!(text, "{verb} element ip swarmlite_mesh {set} {{ {} }}", elements.join(", "));
+    let mut elements = elements.into_iter();
+    let Some(first) = elements.next() else { return };
+    let _ = write!(text, "{verb} element ip swarmlite_mesh {set} {{ {first}");
+    for element in elements {
+        let _ = write!(text, ", {element}");
     }
+    text.push_str(" }\n");
 }
 
 /// Writes an expression that picks a random target for each new connection.

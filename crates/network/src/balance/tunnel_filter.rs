@@ -35,7 +35,10 @@ pub fn tunnel_filter(
     if networks.is_empty() {
         return TunnelFilter::default();
     }
-    TunnelFilter { local: Some((local, desired.port)), networks, nodes: desired.peer_addresses().collect() }
+    // `collect` would buffer and sort one address for every container.
+    let mut nodes = BTreeSet::new();
+    nodes.extend(desired.peer_addresses());
+    TunnelFilter { local: Some((local, desired.port)), networks, nodes }
 }
 
 // === impl TunnelFilter ===

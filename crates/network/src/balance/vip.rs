@@ -3,7 +3,7 @@
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
 use crate::DesiredNetworks;
-use model::{EndpointRecord, NetworkId, Protocol};
+use model::{NetworkId, PackedEndpoint, Protocol};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -57,7 +57,7 @@ pub fn vip_rules<'a>(desired: &DesiredNetworks, networks: impl IntoIterator<Item
             services.map(|service| (&service.service, (&service.addresses, Vec::new()))).collect();
         for endpoint in desired.endpoints_on(network) {
             if let Some((_, endpoints)) = by_service.get_mut(&endpoint.service) {
-                endpoints.push(&**endpoint);
+                endpoints.push(endpoint);
             }
         }
         for (addresses, endpoints) in by_service.values() {
@@ -135,16 +135,16 @@ impl Rules for VipRules {
   type {address} : verdict
  }}
 {balance}{passing} chain refuse {{
-  {table} daddr @virtual meta l4proto tcp reject with tcp reset
-  {table} daddr @virtual reject
+  meta l4proto tcp reject with tcp reset
+  reject
  }}
  chain refuse_own {{
   type filter hook output priority 0; policy accept;
-  jump refuse
+  {table} daddr @virtual jump refuse
  }}
  chain refuse_passing {{
   type filter hook forward priority 0; policy accept;
-  jump refuse
+  {table} daddr @virtual jump refuse
  }}
 }}
 "
@@ -255,14 +255,14 @@ fn chain_name(address: IpAddr) -> String {
 // === impl Backends ===
 
 impl Backends {
-    fn of(address: IpAddr, endpoints: &[&EndpointRecord]) -> Backends {
+    fn of(address: IpAddr, endpoints: &[&PackedEndpoint]) -> Backends {
         let (mut ready, mut others) = (Vec::new(), Vec::new());
         // The replicas of a clustered application often become healthy only after they reach each other, so starting
         // tasks receive connections while none is healthy.
         let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
         for endpoint in endpoints {
             let is_target = if has_ready { endpoint.is_ready } else { endpoint.is_starting };
-            let of_family = endpoint.addresses.iter().filter(|other| other.is_ipv4() == address.is_ipv4());
+            let of_family = endpoint.addresses().iter().filter(|other| other.is_ipv4() == address.is_ipv4());
             if is_target { &mut ready } else { &mut others }.extend(of_family.copied());
         }
         ready.sort_unstable();

@@ -131,7 +131,7 @@ impl ContainerDns {
         let task_endpoint = endpoints.iter().find(|(id, endpoint, network)| {
             let has = |address: &IpAddr| endpoint.addresses.iter().any(|a| a.addr() == *address);
             let is_match =
-                || desired.endpoints_on(&network.id).any(|e| !e.is_standalone && e.addresses.iter().any(has));
+                || desired.endpoints_on(&network.id).any(|e| !e.is_standalone && e.addresses().iter().any(has));
             *is_task_cache.entry((*id).clone()).or_insert_with(is_match)
         });
         // Prefer an address that the managers know, because it also identifies the container's other networks.

@@ -2,16 +2,17 @@
 
 use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
+use crate::endpoints::TaskEntry;
 use model::{
-    EndpointMode, EndpointRecord, NameKind, NameTable, Network, NetworkId, ServiceId, ServiceRecord, TaskId,
-    resolve_name,
+    EndpointMode, NameKind, NameTable, Network, NetworkId, PackedEndpoint, ServiceId, ServiceRecord, resolve_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The names on all networks of this node.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub struct Zones {
     zones: BTreeMap<NetworkId, Zone>,
     /// Clients that are also on an engine network with external connectivity.
@@ -19,7 +20,7 @@ pub struct Zones {
 }
 
 /// The names on one network, in lowercase because DNS is case-insensitive.
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 struct Zone {
     network: Arc<Network>,
     /// `.NETWORK`, the optional suffix of every name on this network.
@@ -27,24 +28,22 @@ struct Zone {
     services: BTreeMap<ServiceId, Service>,
     /// The services by name and alias. An alias that several services share resolves to all of them.
     by_name: BTreeMap<String, BTreeSet<ServiceId>>,
-    /// The containers by name and alias, usually one for each.
-    containers: BTreeMap<String, Vec<Arc<EndpointRecord>>>,
-    by_address: BTreeMap<IpAddr, Owner>,
+    by_vip: BTreeMap<IpAddr, Arc<ServiceRecord>>,
+    /// The containers by address, name and alias, usually one for each.
+    containers: ContainerIndex,
 }
+
+/// Containers by the hash of a key, which is much smaller than the key. `None` is only the lower bound of a search.
+#[derive(Debug, Default)]
+struct ContainerIndex(BTreeSet<(u64, Option<TaskEntry>)>);
 
 /// A service on a network. `record` is `None` if its containers arrived before the service.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 struct Service {
     record: Option<Arc<ServiceRecord>>,
-    endpoints: BTreeMap<TaskId, Arc<EndpointRecord>>,
+    endpoints: BTreeSet<TaskEntry>,
     /// The container addresses that lookups return.
     task_addresses: Vec<IpAddr>,
-}
-
-#[derive(Debug, PartialEq)]
-enum Owner {
-    Service(Arc<ServiceRecord>),
-    Container(Arc<EndpointRecord>),
 }
 
 /// The difference between two desired states.
@@ -52,7 +51,7 @@ enum Owner {
 pub(super) struct ZoneChanges {
     networks: Vec<Change<Network>>,
     services: Vec<Change<ServiceRecord>>,
-    endpoints: Vec<Change<EndpointRecord>>,
+    endpoints: Vec<(Option<PackedEndpoint>, Option<PackedEndpoint>)>,
 }
 
 #[derive(Debug)]
@@ -79,7 +78,7 @@ pub(super) struct DnsClient<'a> {
 #[derive(Debug)]
 enum Target<'a> {
     Service(&'a Service),
-    Container(&'a Arc<EndpointRecord>),
+    Container(&'a PackedEndpoint),
 }
 
 /// The result of a lookup.
@@ -100,7 +99,7 @@ impl ZoneChanges {
         ZoneChanges {
             networks: changes(old.map(|old| &old.networks), &new.networks),
             services: changes(old.map(|old| &old.services), &new.services),
-            endpoints: changes(old.map(|old| &old.endpoints), &new.endpoints),
+            endpoints: new.endpoints.changes_from(&old.map(|old| old.endpoints.clone()).unwrap_or_default()),
         }
     }
 }
@@ -135,8 +134,8 @@ impl Zones {
                 touched.insert((record.network.clone(), record.service.clone()));
             }
         }
-        for change in &changes.endpoints {
-            for (record, is_new) in change.each() {
+        for (old, new) in &changes.endpoints {
+            for (record, is_new) in old.iter().map(|old| (old, false)).chain(new.iter().map(|new| (new, true))) {
                 let Some(zone) = self.zones.get_mut(&record.network) else { continue };
                 if is_new {
                     zone.put_endpoint(record)
@@ -164,8 +163,8 @@ impl Zones {
             suffix: format!(".{}", lower(network.spec.name.as_str())),
             services: BTreeMap::new(),
             by_name: BTreeMap::new(),
-            containers: BTreeMap::new(),
-            by_address: BTreeMap::new(),
+            by_vip: BTreeMap::new(),
+            containers: ContainerIndex::default(),
         };
         now.services_on(&network.id).for_each(|service| zone.put_service(service));
         now.endpoints_on(&network.id).for_each(|endpoint| zone.put_endpoint(endpoint));
@@ -179,7 +178,7 @@ impl Zones {
         let queried = self.zones.get(network)?;
         let mut zones = vec![queried];
         let mut stack = None;
-        if let Some(Owner::Container(client)) = queried.by_address.get(&from) {
+        if let Some(client) = queried.container_at(from) {
             zones.extend(
                 self.zones.iter().filter(|(id, zone)| *id != network && zone.has(client)).map(|(_, zone)| zone),
             );
@@ -216,7 +215,7 @@ impl Zone {
             self.by_name.entry(name).or_default().insert(record.service.clone());
         }
         for address in &record.addresses {
-            self.by_address.insert(*address, Owner::Service(record.clone()));
+            self.by_vip.insert(*address, record.clone());
         }
         self.services.entry(record.service.clone()).or_default().record = Some(record.clone());
     }
@@ -230,47 +229,37 @@ impl Zone {
                 }
             }
         }
-        self.free(&record.addresses, |owner| matches!(owner, Owner::Service(o) if o.service == record.service));
+        for address in &record.addresses {
+            // The address may already have a new owner.
+            if self.by_vip.get(address).is_some_and(|owner| owner.service == record.service) {
+                self.by_vip.remove(address);
+            }
+        }
         if let Some(service) = self.services.get_mut(&record.service) {
             service.record = None;
         }
     }
 
-    fn put_endpoint(&mut self, record: &Arc<EndpointRecord>) {
-        for name in names_of_container(record) {
-            let same_name = self.containers.entry(name).or_default();
-            same_name.retain(|other| other.task != record.task);
-            same_name.push(record.clone());
-            same_name.sort_unstable_by(|a, b| a.task.cmp(&b.task));
+    fn put_endpoint(&mut self, record: &PackedEndpoint) {
+        for key in container_keys(&self.network, record) {
+            self.containers.0.replace((key, Some(TaskEntry(record.clone()))));
         }
-        for address in &record.addresses {
-            self.by_address.insert(*address, Owner::Container(record.clone()));
-        }
-        let service = self.services.entry(record.service.clone()).or_default();
-        service.endpoints.insert(record.task.clone(), record.clone());
+        self.services.entry(record.service.clone()).or_default().endpoints.replace(TaskEntry(record.clone()));
     }
 
-    fn remove_endpoint(&mut self, record: &EndpointRecord) {
-        for name in names_of_container(record) {
-            let Some(same_name) = self.containers.get_mut(&name) else { continue };
-            same_name.retain(|other| other.task != record.task);
-            if same_name.is_empty() {
-                self.containers.remove(&name);
-            }
+    fn remove_endpoint(&mut self, record: &PackedEndpoint) {
+        for key in container_keys(&self.network, record) {
+            self.containers.0.remove(&(key, Some(TaskEntry(record.clone()))));
         }
-        self.free(&record.addresses, |owner| matches!(owner, Owner::Container(o) if o.task == record.task));
         if let Some(service) = self.services.get_mut(&record.service) {
-            service.endpoints.remove(&record.task);
+            service.endpoints.remove(record.task_bytes());
         }
     }
 
-    /// Releases the addresses, unless they already have a new owner.
-    fn free(&mut self, addresses: &[IpAddr], is_owner: impl Fn(&Owner) -> bool) {
-        for address in addresses {
-            if self.by_address.get(address).is_some_and(&is_owner) {
-                self.by_address.remove(address);
-            }
-        }
+    /// Returns the container with this address. A reused address does not belong to the one that is stopping.
+    fn container_at(&self, address: IpAddr) -> Option<&PackedEndpoint> {
+        let found = self.containers.candidates(hash(address)).filter(|c| c.addresses().contains(&address));
+        found.max_by_key(|c| (c.is_ready, c.is_starting, c.is_yet_to_start))
     }
 
     /// Recomputes a service's addresses after a change, or removes it if it is empty.
@@ -280,19 +269,25 @@ impl Zone {
             self.services.remove(id);
             return;
         }
-        service.task_addresses = resolvable_addresses(service.endpoints.values()).flatten().copied().collect();
+        if !self.network.spec.ingress {
+            let containers = service.endpoints.iter().map(|entry| &entry.0);
+            service.task_addresses = resolvable_addresses(containers).flatten().copied().collect();
+            service.task_addresses.shrink_to_fit();
+        }
     }
 
-    fn has(&self, container: &EndpointRecord) -> bool {
+    fn has(&self, container: &PackedEndpoint) -> bool {
         // A standalone container has a different task ID on each network.
-        let is_match = |service: &Service| container.is_standalone || service.endpoints.contains_key(&container.task);
+        let is_match =
+            |service: &Service| container.is_standalone || service.endpoints.contains(container.task_bytes());
         self.services.get(&container.service).is_some_and(is_match)
     }
 
     /// Returns this network's position in the container's list of networks.
-    fn order_for(&self, container: &EndpointRecord) -> usize {
-        let here = self.services.get(&container.service).and_then(|service| service.endpoints.get(&container.task));
-        here.map_or(0, |here| here.network_order)
+    fn order_for(&self, container: &PackedEndpoint) -> usize {
+        let here =
+            self.services.get(&container.service).and_then(|service| service.endpoints.get(container.task_bytes()));
+        here.map_or(0, |here| here.0.network_order)
     }
 
     fn stack_of(&self, service: &ServiceId) -> Option<&str> {
@@ -301,9 +296,9 @@ impl Zone {
 
     /// Returns the fully qualified name for an address.
     fn name_of(&self, address: IpAddr) -> Option<String> {
-        let name = match self.by_address.get(&address)? {
-            Owner::Service(record) => record.name.as_str(),
-            Owner::Container(record) => &record.name,
+        let name = match self.by_vip.get(&address) {
+            Some(service) => service.name.as_str(),
+            None => self.container_at(address)?.name(),
         };
         Some(format!("{name}{}", self.suffix))
     }
@@ -324,10 +319,21 @@ impl<'a> NameTable for &'a Zone {
                 services.map(|service| (service.stack(), Target::Service(service))).collect()
             }
             NameKind::Container => {
-                let containers = zone.containers.get(name).into_iter().flatten();
+                let has_name = |c: &&PackedEndpoint| c.names().any(|own| own.eq_ignore_ascii_case(name));
+                let containers = zone.containers.candidates(hash(name)).filter(has_name);
                 containers.map(|container| (zone.stack_of(&container.service), Target::Container(container))).collect()
             }
         }
+    }
+}
+
+// === impl ContainerIndex ===
+
+impl ContainerIndex {
+    /// Returns the containers with this hash, in task order. The caller must compare the key, because hashes collide.
+    fn candidates(&self, hash: u64) -> impl Iterator<Item = &PackedEndpoint> {
+        let found = self.0.range((hash, None::<TaskEntry>)..).take_while(move |(other, _)| *other == hash);
+        found.filter_map(|(_, entry)| entry.as_ref().map(|entry| &entry.0))
     }
 }
 
@@ -387,11 +393,11 @@ impl<'a> DnsClient<'a> {
 /// Returns the addresses of the ready containers, or of the running ones if none is ready. The replicas of a clustered
 /// application often become healthy only after they find each other.
 fn resolvable_addresses<'a>(
-    containers: impl Iterator<Item = &'a Arc<EndpointRecord>> + Clone,
+    containers: impl Iterator<Item = &'a PackedEndpoint> + Clone,
 ) -> impl Iterator<Item = &'a [IpAddr]> {
     let has_ready = containers.clone().any(|container| container.is_ready);
-    let is_resolvable = move |c: &&Arc<EndpointRecord>| if has_ready { c.is_ready } else { !c.is_yet_to_start };
-    containers.filter(is_resolvable).map(|container| container.addresses.as_slice())
+    let is_resolvable = move |c: &&PackedEndpoint| if has_ready { c.is_ready } else { !c.is_yet_to_start };
+    containers.filter(is_resolvable).map(|container| container.addresses())
 }
 
 fn lower(name: &str) -> String {
@@ -403,7 +409,14 @@ fn names_of(record: &ServiceRecord) -> impl Iterator<Item = String> {
     std::iter::once(record.name.as_str()).chain(record.aliases.iter().map(String::as_str)).map(lower)
 }
 
-/// A container's name and aliases.
-fn names_of_container(record: &EndpointRecord) -> impl Iterator<Item = String> {
-    std::iter::once(&record.name).chain(&record.aliases).map(|name| lower(name))
+/// Returns a container's keys in the index. The ingress network has no names.
+fn container_keys(network: &Network, record: &PackedEndpoint) -> Vec<u64> {
+    let names = record.names().filter(|_| !network.spec.ingress).map(|name| hash(lower(name)));
+    names.chain(record.addresses().iter().map(hash)).collect()
+}
+
+fn hash(key: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish()
 }

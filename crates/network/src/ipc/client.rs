@@ -34,6 +34,8 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 const STAND_IN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of address replies that wait to be written.
 const MAX_QUEUED_REPLIES: usize = 64;
+/// The maximum number of endpoints in one message, which bounds the buffers of both processes.
+const MAX_ENDPOINTS_PER_PART: usize = 256;
 
 /// A callback that starts answering DNS queries in place of the data path process with the given PID, while that
 /// process is replaced.
@@ -160,8 +162,8 @@ pub async fn retire(socket: &Path) -> io::Result<bool> {
         Ok(Err(error)) => return Err(error),
         Err(_) => return Err(ErrorKind::TimedOut.into()),
     };
-    frames::write(&mut stream, &FromDaemon::Update(Box::new(DesiredUpdate::between(&empty_state(), &empty_state()))))
-        .await?;
+    let update = DesiredUpdate::without_endpoints(&empty_state(), &empty_state());
+    frames::write(&mut stream, &FromDaemon::Update(Box::new(update))).await?;
     // Close only the sending side. If the data path failed to write its status, it would discard the unread update.
     tokio::io::AsyncWriteExt::shutdown(&mut stream).await?;
     let since = Instant::now();
@@ -184,8 +186,7 @@ impl DataPathClient {
         loop {
             let (stream, welcome) = handshake;
             let replaces = may_be_replaced && welcome.build != build_id();
-            let (has_state, is_supervised) = (welcome.has_state, welcome.is_supervised);
-            if let Err(error) = self.run_session(stream, has_state, replaces).await {
+            if let Err(error) = self.run_session(stream, &welcome, replaces).await {
                 match replaces {
                     true => tracing::info!("replacing the data path process with the daemon's build"),
                     false => {
@@ -197,7 +198,7 @@ impl DataPathClient {
             // keep replacing each other's data path forever.
             may_be_replaced = false;
             handshake = loop {
-                match self.launcher.connect_or_start(is_supervised).await {
+                match self.launcher.connect_or_start(welcome.is_supervised).await {
                     Ok(handshake) => break handshake,
                     Err(reason) => {
                         tracing::warn!(why = reason, "the data path process is unavailable; retrying");
@@ -209,13 +210,19 @@ impl DataPathClient {
         }
     }
 
-    async fn run_session(&mut self, stream: UnixStream, has_state: bool, replaces: bool) -> io::Result<()> {
+    async fn run_session(&mut self, stream: UnixStream, welcome: &Welcome, replaces: bool) -> io::Result<()> {
         let (reader, writer) = stream.into_split();
         let (reply_sender, replies) = mpsc::channel(MAX_QUEUED_REPLIES);
         let mut desired = self.desired.clone();
         desired.mark_changed();
-        let sender =
-            UpdateSender { desired, is_synced: self.is_synced.clone(), replies, waits_for_sync: has_state, replaces };
+        let sender = UpdateSender {
+            desired,
+            is_synced: self.is_synced.clone(),
+            replies,
+            waits_for_sync: welcome.has_state,
+            replaces,
+            max_endpoints: if welcome.accepts_parts { MAX_ENDPOINTS_PER_PART } else { usize::MAX },
+        };
         tokio::select! {
             biased;
             result = self.receive(reader, reply_sender) => result,
@@ -255,6 +262,8 @@ struct UpdateSender {
     waits_for_sync: bool,
     /// Whether the data path is to be replaced instead of receiving the next update.
     replaces: bool,
+    /// The maximum number of endpoints in one message.
+    max_endpoints: usize,
 }
 
 // === impl UpdateSender ===
@@ -279,9 +288,12 @@ impl UpdateSender {
                         // The data path finishes its pending requests and exits.
                         FromDaemon::Exit
                     } else {
-                        let update = DesiredUpdate::between(&sent, &now);
+                        let parts = DesiredUpdate::parts(&sent, &now, self.max_endpoints);
                         sent = now;
-                        FromDaemon::Update(Box::new(update))
+                        for part in parts {
+                            frames::write(&mut writer, &FromDaemon::Update(Box::new(part))).await?;
+                        }
+                        continue;
                     }
                 }
                 else => return Ok(()),

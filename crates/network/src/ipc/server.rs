@@ -7,7 +7,7 @@ use crate::driver::{AddressAllocator, DriverState, NO_DAEMON};
 use crate::{DesiredNetworks, FabricError, frames};
 use async_trait::async_trait;
 use ipnet::IpNet;
-use model::AddressRequest;
+use model::{AddressRequest, EndpointRecord};
 use parking_lot::Mutex;
 use seams::Tasks;
 use std::collections::BTreeMap;
@@ -144,6 +144,7 @@ impl DaemonSessions {
             unavailable: follow.unavailable.clone(),
             has_state: self.desired.borrow().is_some(),
             is_supervised: follow.is_supervised,
+            accepts_parts: true,
         };
         frames::write(&mut writer, &FromDataPath::Welcome(welcome)).await?;
         let (requests, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
@@ -230,13 +231,14 @@ fn merge_shared_host<'a>(
     for other in others {
         all.networks.extend(other.networks.clone());
         all.services.extend(other.services.clone());
-        all.endpoints.extend(other.endpoints.clone());
+        all.endpoints.extend(other.endpoints.values().cloned());
         all.keys.extend(other.keys.clone());
         all.has_egress.extend(other.has_egress.clone());
     }
     all.nodes.retain(|_, node| node.data_path == all.data_path);
-    for endpoint in all.endpoints.values_mut().filter(|endpoint| endpoint.data_path != all.data_path) {
-        Arc::make_mut(endpoint).data_path = all.data_path;
+    let merged = all.endpoints.clone();
+    for endpoint in merged.values().filter(|endpoint| endpoint.data_path() != first.data_path) {
+        all.endpoints.insert(EndpointRecord { data_path: first.data_path, ..endpoint.unpack() }.into());
     }
     Arc::new(all)
 }
@@ -252,6 +254,7 @@ impl SessionHandle<'_> {
         let mut state = empty_state();
         loop {
             match frames::read(&mut reader).await? {
+                FromDaemon::Update(part) if part.has_more => part.apply(&mut state),
                 FromDaemon::Update(update) => {
                     update.apply(&mut state);
                     let mut sessions = self.daemons.sessions.lock();

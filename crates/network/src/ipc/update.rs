@@ -2,7 +2,7 @@
 
 use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
-use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, ServiceId, ServiceRecord, TaskId};
+use model::{KeysRecord, Network, NetworkId, NodeId, NodeRecord, PackedEndpoint, ServiceId, ServiceRecord, TaskId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ pub(super) struct DesiredUpdate {
     port: u16,
     networks: MapDelta<NetworkId, Network>,
     services: MapDelta<(NetworkId, ServiceId), ServiceRecord>,
-    endpoints: MapDelta<(NetworkId, TaskId), EndpointRecord>,
+    endpoints: EndpointDelta,
     keys: MapDelta<NetworkId, KeysRecord>,
     nodes: MapDelta<(NetworkId, NodeId), NodeRecord>,
     /// The whole of [`DesiredNetworks::has_egress`], not a delta. It is empty on most nodes.
@@ -23,6 +23,15 @@ pub(super) struct DesiredUpdate {
     outward: BTreeSet<(NetworkId, IpAddr)>,
     #[serde(default)]
     mapped_hosts_dir: Option<PathBuf>,
+    /// Whether another part follows. The state takes effect only after the last part.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_more: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct EndpointDelta {
+    put: Vec<((NetworkId, TaskId), PackedEndpoint)>,
+    gone: Vec<(NetworkId, TaskId)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,17 +43,45 @@ struct MapDelta<K, V> {
 // === impl DesiredUpdate ===
 
 impl DesiredUpdate {
-    pub(super) fn between(before: &DesiredNetworks, now: &DesiredNetworks) -> DesiredUpdate {
+    /// Returns the update from `before` to `now` in one or more parts, each with at most `max_endpoints` endpoints.
+    pub(super) fn parts(
+        before: &DesiredNetworks,
+        now: &DesiredNetworks,
+        max_endpoints: usize,
+    ) -> impl Iterator<Item = DesiredUpdate> + use<> {
+        let mut changes = now.endpoints.changes_from(&before.endpoints).into_iter();
+        let empty = DesiredNetworks::empty(now.data_path, now.port);
+        let mut last = Some(DesiredUpdate::without_endpoints(before, now));
+        std::iter::from_fn(move || {
+            let mut part = if changes.len() > max_endpoints {
+                DesiredUpdate { has_more: true, ..DesiredUpdate::without_endpoints(&empty, &empty) }
+            } else {
+                last.take()?
+            };
+            let key = |endpoint: &PackedEndpoint| (endpoint.network.clone(), endpoint.task());
+            for (old, new) in changes.by_ref().take(max_endpoints) {
+                match new {
+                    Some(new) => part.endpoints.put.push((key(&new), new)),
+                    None => part.endpoints.gone.extend(old.as_ref().map(key)),
+                }
+            }
+            Some(part)
+        })
+    }
+
+    /// Returns the update of everything except the endpoints.
+    pub(super) fn without_endpoints(before: &DesiredNetworks, now: &DesiredNetworks) -> DesiredUpdate {
         DesiredUpdate {
             data_path: now.data_path,
             port: now.port,
             networks: MapDelta::between(&before.networks, &now.networks),
             services: MapDelta::between(&before.services, &now.services),
-            endpoints: MapDelta::between(&before.endpoints, &now.endpoints),
+            endpoints: EndpointDelta::default(),
             keys: MapDelta::between(&before.keys, &now.keys),
             nodes: MapDelta::between(&before.nodes, &now.nodes),
             outward: now.has_egress.clone(),
             mapped_hosts_dir: now.mapped_hosts_dir.clone(),
+            has_more: false,
         }
     }
 
@@ -52,7 +89,8 @@ impl DesiredUpdate {
         (desired.data_path, desired.port) = (self.data_path, self.port);
         self.networks.apply(&mut desired.networks);
         self.services.apply(&mut desired.services);
-        self.endpoints.apply(&mut desired.endpoints);
+        self.endpoints.gone.iter().for_each(|(network, task)| desired.endpoints.remove(network, task));
+        desired.endpoints.extend(self.endpoints.put.into_iter().map(|(_, endpoint)| endpoint));
         self.keys.apply(&mut desired.keys);
         self.nodes.apply(&mut desired.nodes);
         desired.has_egress = self.outward;
@@ -100,7 +138,7 @@ mod tests {
         put_container(&mut now, &front, (1, 13), "c", "10.0.1.10", true);
         put_container(&mut now, &front, (1, 12), "c", "10.0.1.11", true);
         put_container(&mut now, &back, (1, 15), "c", "10.0.2.9", true);
-        now.endpoints.retain(|(_, task), _| *task != crate::testing::id(11));
+        now.endpoints.remove(&front, &crate::testing::id(11));
         now.port = 4000;
         now.mapped_hosts_dir = Some("/var/lib/docker/containers".into());
         now.has_egress.insert((back, "10.0.2.9".parse().unwrap()));
@@ -109,12 +147,18 @@ mod tests {
             (update.endpoints.put.len(), update.endpoints.gone.len(), update.networks.put.len())
         };
         for (from, to, expected) in [(&before, &now, (3, 1, 1)), (&now, &before, (2, 2, 0)), (&now, &now, (0, 0, 0))] {
-            let update = DesiredUpdate::between(from, to);
-            assert_eq!(size(&update), expected);
-            let bytes = rmp_serde::to_vec_named(&update).unwrap();
-            let mut applied = from.clone();
-            rmp_serde::from_slice::<DesiredUpdate>(&bytes).unwrap().apply(&mut applied);
-            assert_eq!(applied, *to);
+            let whole: Vec<_> = DesiredUpdate::parts(from, to, usize::MAX).map(|update| size(&update)).collect();
+            assert_eq!(whole, [expected]);
+            for max_endpoints in 1..=5 {
+                let mut applied = from.clone();
+                for part in DesiredUpdate::parts(from, to, max_endpoints) {
+                    assert!(part.endpoints.put.len() + part.endpoints.gone.len() <= max_endpoints);
+                    let bytes = rmp_serde::to_vec_named(&part).unwrap();
+                    rmp_serde::from_slice::<DesiredUpdate>(&bytes).unwrap().apply(&mut applied);
+                    assert_eq!(part.has_more, applied != *to);
+                }
+                assert_eq!(applied, *to);
+            }
         }
     }
 }

@@ -50,4 +50,7 @@ pub(super) struct Welcome {
     pub(super) has_state: bool,
     /// Whether a service manager restarts the process when it exits.
     pub(super) is_supervised: bool,
+    /// Whether the data path accepts an update in several parts. Earlier releases would act on each part.
+    #[serde(default)]
+    pub(super) accepts_parts: bool,
 }

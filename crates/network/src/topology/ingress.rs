@@ -53,7 +53,7 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
     result.peers =
         peers.iter().map(|(node, peer)| (peer.address, IngressPeer { mac: Mac(peer.mac), node: *node })).collect();
     for (address, endpoint) in remote_addresses(desired, state, network) {
-        if let (IpAddr::V4(container), Some(peer)) = (address, peers.get(&endpoint.data_path)) {
+        if let (IpAddr::V4(container), Some(peer)) = (*address, peers.get(&endpoint.data_path())) {
             result.routes.insert(IngressRoute::to(container), peer.address);
         }
     }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::driver::Endpoint;
-use crate::testing::{NODE, UPLINK, address as ip, front, id, network, no_networks};
+use crate::testing::{NODE, UPLINK, address as ip, edit_container, front, id, network, no_networks};
 use model::{KeysRecord, NetworkId, SharedKey};
 use std::sync::Arc;
 
@@ -52,8 +52,8 @@ fn local_address_overrides_remote_entry() {
 fn duplicate_address_goes_to_ready_container() {
     for first_is_ready in [true, false] {
         let mut desired = front(SUBNET, [("10.0.1.5", "192.0.2.2"), ("10.0.1.5", "192.0.2.3")]);
-        for (endpoint, is_ready) in desired.endpoints.values_mut().zip([first_is_ready, !first_is_ready]) {
-            Arc::make_mut(endpoint).is_ready = is_ready;
+        for (number, is_ready) in [(0, first_is_ready), (1, !first_is_ready)] {
+            edit_container(&mut desired, &id(1), number, |record| record.is_ready = is_ready);
         }
         let segments = desired_overlays(&desired, &DriverState::default(), UPLINK);
         let node = if first_is_ready { "192.0.2.2" } else { "192.0.2.3" };

@@ -92,10 +92,10 @@ impl NetworkMembers {
             members.services.insert(s.service.clone(), service);
         }
         for e in &view.endpoints {
-            members.nodes.insert(e.node.clone(), e.data_path);
+            members.nodes.insert(e.node().clone(), e.data_path());
             if e.is_ready {
-                let (id, address) = (e.task.to_string(), e.addresses.first().copied());
-                let endpoint = MemberTask { id, name: e.name.clone(), address, data_path: e.data_path };
+                let (id, address) = (e.task().to_string(), e.addresses().first().copied());
+                let endpoint = MemberTask { id, name: e.name().to_owned(), address, data_path: e.data_path() };
                 members.tasks.entry(e.service.clone()).or_default().push(endpoint);
             }
         }

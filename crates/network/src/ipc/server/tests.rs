@@ -155,7 +155,7 @@ async fn nodes_on_one_host_share_the_data_path() {
     two.send_desired(&state_for("127.0.77.2", 2));
     data_path.wait_for_desired(|desired| desired.networks.len() == 2).await;
     let desired = data_path.daemons.desired().borrow().clone().unwrap();
-    let nodes = desired.endpoints.values().map(|endpoint| endpoint.data_path);
+    let nodes = desired.endpoints.values().map(|endpoint| endpoint.data_path());
     assert_eq!(nodes.collect::<Vec<_>>(), [desired.data_path; 2], "containers on loopback nodes are local");
 
     // Only one daemon receives the driver's state.
@@ -172,4 +172,20 @@ async fn nodes_on_one_host_share_the_data_path() {
 async fn connect_reports_why_data_path_is_unavailable() {
     let data_path = FakeDataPath::start(Some("no nft"));
     assert_eq!(data_path.connect("10.0.1.5/24").await.err().as_deref(), Some("no nft"));
+}
+
+#[tokio::test]
+async fn large_update_takes_effect_as_a_whole() {
+    let data_path = FakeDataPath::start(None);
+    let daemon = data_path.connect("10.0.1.9/24").await.unwrap();
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.0.1.0/24");
+    // The update exceeds the socket's buffer, so this test runs between its parts.
+    for number in 0..2000 {
+        put_container_on(&mut desired, &front, "192.0.2.2", (1, number), "web", "10.0.1.5", true);
+    }
+    daemon.send_desired(&desired);
+    let mut received = data_path.daemons.desired();
+    let first = received.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    assert!(*first == desired, "received {} endpoints", first.endpoints.values().count());
 }
