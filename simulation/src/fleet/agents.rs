@@ -2,15 +2,18 @@
 
 use super::hardware::ZoneHost;
 use super::listeners::{ReceivedBytes, count_network_updates};
-use super::protocol::{FleetResponse, NodeCredentials, resident_bytes};
+use super::protocol::{FleetResponse, NodeCredentials};
 use agent::{Agent, AgentConfig, ManagerConnector, ManagerUnreachable, NodeNetworks};
 use async_trait::async_trait;
 use ca::Identity;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
-use network::MemoryFabric;
+use network::ipc::{DaemonSessions, DataPathLauncher, DataPathStatus, StandIn};
+use network::{DataPath, MemoryFabric};
 use rpc::{ChannelTimings, Channels};
+use seal::{EncryptedDisk, Keyring};
+use seams::real::FileDisk;
 use seams::{Env, RandExt as _, Tasks};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -20,12 +23,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+/// The name of the data path's socket in a node's directory.
+const DATA_PATH_SOCKET: &str = "networks.sock";
+
 /// All running simulated nodes.
 pub(super) struct Fleet {
     zones: Vec<Zone>,
 }
 
-/// Run one node with full network support in a separate process, to measure its memory. Started by `fleet`.
+/// Run a process of a node with full network support, to measure its memory. Started by `fleet`.
 #[derive(Debug, Clone, Args)]
 pub struct FleetNodeArgs {
     /// Credentials file written by the first manager.
@@ -34,6 +40,22 @@ pub struct FleetNodeArgs {
     /// Addresses of the managers.
     #[arg(long)]
     addrs: Vec<String>,
+    /// Directory for the node's files.
+    #[arg(long)]
+    dir: PathBuf,
+    /// Part of the node to run.
+    #[arg(long, value_enum)]
+    part: NodePart,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum NodePart {
+    /// The agent and the data path of the first node.
+    Combined,
+    /// The agent of the second node.
+    Agent,
+    /// The data path of the second node.
+    DataPath,
 }
 
 /// The extent to which a simulated node supports overlay networks.
@@ -43,8 +65,10 @@ enum NetworkSupport {
     None,
     /// It only counts the bytes of the network updates that it receives.
     CountUpdates(Arc<ReceivedBytes>),
-    /// It runs the complete data path.
-    Full,
+    /// It runs the complete data path, and has its files in this directory.
+    Combined(PathBuf),
+    /// It uses a data path process, and has its files in this directory.
+    Separate(PathBuf),
 }
 
 /// Nodes that fail together.
@@ -112,24 +136,54 @@ fn read_credentials(file: &Path) -> Result<Vec<NodeCredentials>, String> {
     serde_json::from_str(&text).map_err(|e| format!("{}: {e}", file.display()))
 }
 
-/// Runs the first node in the credentials file, and responds to each input line with its memory usage.
+/// Runs a part of a node, and responds to each input line with its current and then its peak resident memory.
 #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
-    let host = ZoneHost::start().expect("failed to start the runtime");
-    let nodes = read_credentials(&args.file);
-    let first = nodes.and_then(|all| all.into_iter().next().ok_or_else(|| "the credentials file is empty".into()));
-    if let Err(reason) = first.and_then(|first| {
-        host.runtime.block_on(start_agent(&first, host.node_env(0), &args.addrs, NetworkSupport::Full))
-    }) {
+    let (host, tasks) = (ZoneHost::start().expect("failed to start the runtime"), Tasks::new());
+    if let Err(reason) = host.runtime.block_on(start_part(args, &host, &tasks)) {
         eprintln!("failed to start the node: {reason}");
         return ExitCode::FAILURE;
     }
     for _ in std::io::stdin().lines().map_while(Result::ok) {
-        let response = resident_bytes()
-            .map_or_else(|reason| FleetResponse::Failed { why: reason }, |bytes| FleetResponse::Memory { bytes });
-        println!("{}", serde_json::to_string(&response).expect("a response is serializable"));
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        for field in ["VmRSS:", "VmHWM:"] {
+            let kib = status.split_whitespace().skip_while(|word| *word != field).nth(1);
+            let response = match kib.and_then(|kib| kib.parse::<u64>().ok()) {
+                Some(kib) => FleetResponse::Memory { bytes: kib << 10 },
+                None => FleetResponse::Failed { why: format!("/proc/self/status has no `{field}` line") },
+            };
+            println!("{}", serde_json::to_string(&response).expect("a response is serializable"));
+        }
     }
     ExitCode::SUCCESS
+}
+
+async fn start_part(args: &FleetNodeArgs, host: &ZoneHost, tasks: &Tasks) -> Result<(), String> {
+    let (number, network_support) = match args.part {
+        NodePart::Combined => (0, NetworkSupport::Combined(args.dir.clone())),
+        NodePart::Agent => (1, NetworkSupport::Separate(args.dir.clone())),
+        NodePart::DataPath => return serve_data_path(&args.dir, tasks).await.map_err(|e| e.to_string()),
+    };
+    let credentials = read_credentials(&args.file)?.into_iter().nth(number).ok_or("the fleet needs two nodes")?;
+    // Files are encrypted and on disk, as on a real node.
+    let mut env = host.node_env(number);
+    let keyring = Keyring::ephemeral(env.rand.clone());
+    env.disk = Arc::new(EncryptedDisk::new(Arc::new(FileDisk), args.dir.clone(), &[], keyring));
+    start_agent(&credentials, env, &args.addrs, network_support).await
+}
+
+/// Starts a data path with an in-memory kernel, for an agent in another process.
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
+async fn serve_data_path(dir: &Path, tasks: &Tasks) -> std::io::Result<()> {
+    let (fabric, daemons) = (Arc::<MemoryFabric>::default(), Arc::<DaemonSessions>::default());
+    let (env, resolv_conf) = (seams::real::env(), dir.join("resolv.conf"));
+    std::fs::create_dir_all(dir)?;
+    let data_path = DataPath::open(fabric, env, dir.join("driver"), resolv_conf, daemons.desired(), tasks).await?;
+    let status = DataPathStatus { state: data_path.state(), last_error: data_path.last_error(), ..Default::default() };
+    let listener = tokio::net::UnixListener::bind(dir.join(DATA_PATH_SOCKET))?;
+    tasks.spawn("daemons", daemons.serve(listener, status, tasks.clone()));
+    tasks.spawn("data path", async move { data_path.run().await });
+    Ok(())
 }
 
 async fn start_agent(
@@ -154,12 +208,22 @@ async fn start_agent(
     let tasks = Tasks::new();
     let mut config = AgentConfig::new(id, PathBuf::from("/agent"));
     let mut networks = NodeNetworks::default();
-    if let NetworkSupport::Full = network_support {
-        config.data_path = Some(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 4789));
-        let fabric = Arc::<MemoryFabric>::default();
+    if let NetworkSupport::Combined(dir) | NetworkSupport::Separate(dir) = &network_support {
+        // Nothing is sent to this address. With a loopback address, the data path would treat all containers as local.
+        config.data_path = Some(SocketAddr::new(Ipv4Addr::new(192, 0, 2, 1).into(), 4789));
+        config.state_file = dir.join("agent");
         // The data path receives no driver requests, because the containers are never attached.
-        let started = node::start_data_path(fabric, Path::new("/state"), &env, &mut networks, &tasks).await;
-        let _data_path = started.map_err(|e| e.to_string())?;
+        if let NetworkSupport::Combined(_) = network_support {
+            let fabric = Arc::<MemoryFabric>::default();
+            node::start_data_path(fabric, dir, &env, &mut networks, &tasks).await.map_err(|e| e.to_string())?;
+        } else {
+            let stand_in: StandIn = Box::new(|_| Box::pin(async { Ok(()) }));
+            let launcher =
+                DataPathLauncher { socket: dir.join(DATA_PATH_SOCKET), start: Box::new(|| Ok(())), stand_in };
+            let (desired, is_synced) = (networks.for_data_path(&tasks), networks.synced.subscribe());
+            let connection = launcher.connect(desired, is_synced, networks.standalone.clone(), &tasks).await?;
+            networks.standalone.follow(networks.desired.subscribe(), connection.state);
+        }
     } else {
         networks.unavailable = Some("networks are disabled on this simulated node".into());
     }

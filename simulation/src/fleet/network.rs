@@ -26,8 +26,18 @@ struct NetworkResults {
     told_bytes: u64,
     /// The total CPU time that the managers spent scheduling the new tasks and distributing the updates.
     managers_ms: u64,
-    /// The memory usage of a node that holds the member list.
-    machine_bytes: u64,
+    /// The memory of a node whose agent and data path share one process, and thus one member list.
+    combined: ProcessMemory,
+    /// The memory of a node with two processes, like a real one.
+    agent: ProcessMemory,
+    data_path: ProcessMemory,
+}
+
+/// The resident memory of a process, including its code.
+#[derive(Debug, Serialize)]
+struct ProcessMemory {
+    bytes: u64,
+    peak_bytes: u64,
 }
 
 pub(super) fn main(args: &FleetArgs) -> ExitCode {
@@ -47,7 +57,8 @@ pub(super) fn main(args: &FleetArgs) -> ExitCode {
     }
 }
 
-fn rows(f: &NetworkResults) -> [(String, String); 3] {
+fn rows(f: &NetworkResults) -> [(String, String); 5] {
+    let memory = |m: &ProcessMemory| format!("{} MiB (peak {} MiB)", m.bytes >> 20, m.peak_bytes >> 20);
     let (tasks, new) = (f.tasks, f.new_tasks);
     [
         (
@@ -55,7 +66,9 @@ fn rows(f: &NetworkResults) -> [(String, String); 3] {
             format!("{} bytes", f.told_bytes),
         ),
         ("total manager CPU time".into(), format!("{} ms", f.managers_ms)),
-        ("node memory".into(), format!("{} MiB", f.machine_bytes >> 20)),
+        ("node memory, agent and data path in one process".into(), memory(&f.combined)),
+        ("node memory, separate agent".into(), memory(&f.agent)),
+        ("node memory, separate data path".into(), memory(&f.data_path)),
     ]
 }
 
@@ -72,10 +85,15 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
     };
     let addrs: Vec<String> = (1..=args.managers).map(manager_addr).collect();
     let received = Arc::<ReceivedBytes>::default();
-    let _fleet = Fleet::start(&file, args.zones, addrs.clone(), 1, (args.listeners, received.clone()))?;
-    let mut node = ChildProcess::spawn(|command| {
-        command.args(["fleet-machine", "--file"]).arg(&file).args(addrs.iter().flat_map(|a| ["--addrs", a]))
-    })?;
+    let _fleet = Fleet::start(&file, args.zones, addrs.clone(), 2, (args.listeners, received.clone()))?;
+    let start = |node: &str, part: &str| {
+        ChildProcess::spawn(|command| {
+            command.args(["fleet-machine", "--part", part, "--dir"]).arg(dir.path().join(node));
+            command.arg("--file").arg(&file).args(addrs.iter().flat_map(|a| ["--addrs", a]))
+        })
+    };
+    let mut combined = start("combined", "combined")?;
+    let (mut data_path, mut agent) = (start("separate", "data-path")?, start("separate", "agent")?);
     managers[0].call(&FleetRequest::AwaitReady { nodes: args.nodes }, time_limit)?;
     log_progress("all nodes are ready; creating services");
     let mut replicas = args.tasks / args.services.max(1);
@@ -99,13 +117,23 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
             new_tasks: NEW_TASKS * args.services,
             told_bytes: (received.bytes() - bytes_before) / args.listeners as u64,
             managers_ms: (total_cpu_ms(&mut managers, time_limit)? - before).saturating_sub(idle_cost),
-            machine_bytes: memory_usage(&mut node, time_limit)?,
+            combined: process_memory(&mut combined, time_limit)?,
+            agent: process_memory(&mut agent, time_limit)?,
+            data_path: process_memory(&mut data_path, time_limit)?,
         });
         if tasks >= args.most_tasks {
             return Ok(results);
         }
         replicas = args.most_tasks / args.services.max(1);
         managers[0].call(&FleetRequest::Scale { count: args.services, replicas }, time_limit)?;
+    }
+}
+
+fn process_memory(process: &mut ChildProcess, time_limit: Duration) -> Result<ProcessMemory, String> {
+    let bytes = memory_usage(process, time_limit)?;
+    match process.receive(time_limit)? {
+        FleetResponse::Memory { bytes: peak_bytes } => Ok(ProcessMemory { bytes, peak_bytes }),
+        _ => Err("unexpected response to the memory request".into()),
     }
 }
 
