@@ -27,7 +27,12 @@ const HOST_PORT: u16 = 5202;
 /// The published port of the web service that loses a task.
 const WEB_PORT: u16 = 8080;
 /// The number of sequential connections whose median setup time is reported.
-const CONNECTIONS: &str = "3000";
+const CONNECTIONS: &str = "1000";
+/// The number of TCP measurements of each product in a pass. All their connections together must use less than half of
+/// the 28,000 ephemeral ports, because closed connections keep their ports and `connect` then has to search.
+const TCP_ROUNDS: usize = 10;
+/// The duration of a throughput measurement in those rounds.
+const TCP_ROUND_SECONDS: &str = "1";
 /// The number of samples for the time until a new task is reachable.
 const NEW_TASKS: usize = 3;
 /// How long tasks may take to respond through the routing mesh.
@@ -46,33 +51,56 @@ pub(crate) trait HostPair {
     fn cut_power(&mut self, host: usize);
 }
 
-/// Measures Swarmlite and Docker Swarm in turns.
+/// A running swarm of one product, with a client and a server.
+struct Contender {
+    product: Product,
+    hosts: Box<dyn HostPair>,
+    load: LoadGenerator,
+    server: ServerAddresses,
+}
+
+/// Measures Swarmlite and Docker Swarm. The host's speed varies by more than their TCP results differ, so both swarms
+/// run at the same time and alternate in short rounds.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
-    for product in plan.turns() {
-        let seconds = plan.lite_rounds().seconds;
-        let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
-        match product {
-            Product::Lite => measure_product(product, Cluster::start(options).await, seconds, table).await,
-            Product::Swarm => measure_product(product, DockerSwarm::start(1, 1).await, seconds, table).await,
-            Product::Nomad | Product::NomadTuned => {}
+    let mut turns = plan.turns();
+    turns.retain(|product| matches!(product, Product::Lite | Product::Swarm));
+    for pass in turns.chunks(if plan.lite && plan.swarm { 2 } else { 1 }) {
+        let mut contenders = Vec::new();
+        for product in pass {
+            match start_contender(*product).await {
+                Ok(contender) => contenders.push(contender),
+                Err(reason) => table.mark_missing(*product, ROW, &reason),
+            }
+        }
+        settle().await;
+        for _ in 0..TCP_ROUNDS {
+            // Each round reverses the order.
+            for contender in std::mem::take(&mut contenders).into_iter().rev() {
+                match contender.load.measure_tcp(contender.product, &contender.server, table).await {
+                    Ok(()) => contenders.push(contender),
+                    Err(reason) => table.mark_missing(contender.product, ROW, &reason),
+                }
+            }
+        }
+        for Contender { product, mut hosts, load, server } in contenders {
+            if let Err(reason) = load.measure(product, &mut *hosts, &server, plan.lite_rounds().seconds, table).await {
+                table.mark_missing(product, ROW, &reason);
+            }
         }
     }
 }
 
-async fn measure_product<M: HostPair>(column: Product, hosts: Outcome<M>, seconds: u64, table: &mut ResultTable) {
-    let measured = match hosts {
-        Ok(mut hosts) => {
-            eprintln!("{column}: row {ROW} …");
-            match LoadGenerator::start(&hosts).await {
-                Ok(load) => load.measure(column, &mut hosts, seconds, table).await,
-                Err(error) => Err(error),
-            }
-        }
-        Err(error) => Err(error),
+async fn start_contender(product: Product) -> Outcome<Contender> {
+    eprintln!("{product}: row {ROW} …");
+    let hosts: Box<dyn HostPair> = if product == Product::Lite {
+        let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
+        Box::new(Cluster::start(options).await?)
+    } else {
+        Box::new(DockerSwarm::start(1, 1).await?)
     };
-    if let Err(reason) = measured {
-        table.mark_missing(column, ROW, &reason);
-    }
+    let load = LoadGenerator::start(&*hosts).await?;
+    let server = deploy_pair(&hosts.manager(), "plain", &json!({})).await?;
+    Ok(Contender { product, hosts, load, server })
 }
 
 /// The load generator, which runs in containers on both hosts and as an external client.
@@ -91,7 +119,7 @@ struct ServerAddresses {
 // === impl LoadGenerator ===
 
 impl LoadGenerator {
-    async fn start<M: HostPair>(hosts: &M) -> Outcome<Self> {
+    async fn start(hosts: &dyn HostPair) -> Outcome<Self> {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let program = image::compile_load_program(directory.path())?;
         for host in [MANAGER, WORKER] {
@@ -101,43 +129,38 @@ impl LoadGenerator {
         Ok(Self { directory, engine: hosts.engine(MANAGER) })
     }
 
-    /// Runs all network measurements. Continues after a failed one, because some kernels lack features that Docker
+    /// Runs the other measurements. Continues after a failed one, because some kernels lack features that Docker
     /// Swarm needs for VIPs, the routing mesh or encryption.
-    async fn measure<M: HostPair>(
+    async fn measure(
         &self,
         column: Product,
-        hosts: &mut M,
+        hosts: &mut dyn HostPair,
+        server: &ServerAddresses,
         seconds: u64,
         table: &mut ResultTable,
     ) -> Outcome<()> {
         let (manager, seconds) = (hosts.manager(), seconds.to_string());
-        let server = deploy_pair(&manager, "plain", &json!({})).await?;
         settle().await;
-        let plain = self.measure_tasks(column, &server, &seconds, table).await?;
-        let mut outcome = self.measure_service(column, &server, table).await;
+        let names = self.run_in_client("plain", &["names", "server-plain", &seconds]).await?;
+        table.put(column, "names", Measurement::new(names[0]));
+        table.put(column, "names-slowest", Measurement::new(names[1]));
+        let (plain, _) = self.flood("plain", &server.task, "1", &seconds).await?;
+        let mut outcome = self.measure_service(column, server, table).await;
         outcome = outcome.and(self.measure_mesh(column, hosts.network(), &seconds, table).await);
         outcome = outcome.and(self.measure_new_tasks(column, hosts, table).await);
         outcome = outcome.and(self.measure_encrypted(column, &manager, plain, &seconds, table).await);
         outcome.and(measure_host_failure(column, hosts, table).await)
     }
 
-    /// Measures direct traffic to a task, and DNS. Returns the throughput of one stream in Gbit/s.
-    async fn measure_tasks(
-        &self,
-        column: Product,
-        server: &ServerAddresses,
-        seconds: &str,
-        table: &mut ResultTable,
-    ) -> Outcome<f64> {
-        let (plain, cpu) = self.flood("plain", &server.task, "1", seconds).await?;
-        table.put(column, "tcp-1", Measurement::new(plain));
-        table.put(column, "tcp-1-cpu", Measurement::new(cpu));
-        table.put(column, "tcp-8", Measurement::new(self.flood("plain", &server.task, "8", seconds).await?.0));
-        let names = self.run_in_client("plain", &["names", "server-plain", seconds]).await?;
-        table.put(column, "names", Measurement::new(names[0]));
-        table.put(column, "names-slowest", Measurement::new(names[1]));
-        table.put(column, "connect", Measurement::new(self.connect(&server.task).await?));
-        Ok(plain)
+    /// Measures one round of direct TCP traffic to a task.
+    async fn measure_tcp(&self, column: Product, server: &ServerAddresses, table: &mut ResultTable) -> Outcome<()> {
+        let (eight, _) = self.flood("plain", &server.task, "8", TCP_ROUND_SECONDS).await?;
+        let (one, cpu) = self.flood("plain", &server.task, "1", TCP_ROUND_SECONDS).await?;
+        let connect = self.connect(&server.task).await?;
+        for (id, value) in [("tcp-8", eight), ("tcp-1", one), ("tcp-1-cpu", cpu), ("connect", connect)] {
+            table.put(column, id, Measurement::new(value));
+        }
+        Ok(())
     }
 
     async fn measure_service(&self, column: Product, server: &ServerAddresses, table: &mut ResultTable) -> Outcome<()> {
@@ -152,7 +175,7 @@ impl LoadGenerator {
         Ok(self.run_in_client("plain", &["connect", to, CONNECTIONS]).await?[0])
     }
 
-    async fn measure_new_tasks<M: HostPair>(&self, column: Product, hosts: &M, table: &mut ResultTable) -> Outcome<()> {
+    async fn measure_new_tasks(&self, column: Product, hosts: &dyn HostPair, table: &mut ResultTable) -> Outcome<()> {
         let mut times = Vec::new();
         for number in 0..NEW_TASKS {
             times.push(self.time_until_reachable(hosts, &format!("new-{number}")).await?);
@@ -216,7 +239,7 @@ impl LoadGenerator {
     }
 
     /// Measures the time from a new task listening until a client on the other host reaches it by name.
-    async fn time_until_reachable<M: HostPair>(&self, hosts: &M, name: &str) -> Outcome<Duration> {
+    async fn time_until_reachable(&self, hosts: &dyn HostPair, name: &str) -> Outcome<Duration> {
         let manager = hosts.manager();
         let listening = async {
             create(&manager, name, "worker", "plain", json!([])).await?;
@@ -299,7 +322,7 @@ fn parse_numbers(text: &str) -> Outcome<Vec<f64>> {
 }
 
 /// Cuts the worker's power, and measures how long the manager keeps sending connections to the worker's task.
-async fn measure_host_failure<M: HostPair>(column: Product, hosts: &mut M, table: &mut ResultTable) -> Outcome<()> {
+async fn measure_host_failure(column: Product, hosts: &mut dyn HostPair, table: &mut ResultTable) -> Outcome<()> {
     let manager = hosts.manager();
     let mut spec = service_spec("web", image::WEB_1, 2);
     spec["TaskTemplate"]["Placement"] = json!({ "MaxReplicas": 1 });
