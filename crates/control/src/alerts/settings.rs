@@ -99,7 +99,7 @@ impl AlertSettings {
         let invalid = |label: &str, expected: &str| format!("invalid swarm label {label}: expected {expected}");
         let mut settings = AlertSettings::default();
         if let Some(secret) = get(SECRET) {
-            if secret.contains(['/', ':']) {
+            if secret.parse::<model::DependencyName>().is_err() {
                 return Err(invalid(SECRET, "the name of a secret that contains the URL, and not the URL itself"));
             }
             settings.secret = Some(secret.to_owned());
