@@ -1,6 +1,7 @@
 //! Tests `-H ssh://` and contexts against a real `sshd`.
 
 use super::{SHORT_MONITOR, check_contains};
+use rustix::process::Signal;
 use serde_json::json;
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -90,7 +91,25 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     for expected in ["the host is unreachable", "not an active manager", "Leader"] {
         check_contains(&listed, expected)?;
     }
-    check_contains(&run(&server, "swarmlite --context prod leave", 1)?, "acts on one node")
+    check_contains(&run(&server, "swarmlite --context prod leave", 1)?, "acts on one node")?;
+
+    // A manager without a quorum is skipped, and used after all because the other one is unreachable.
+    let second = &cluster.nodes[1];
+    run(&server, &format!("swarmlite -H {good} node promote {}", second.id), 0)?;
+    wait::until_sync("both managers vote", Duration::from_secs(60), || {
+        check_contains(&run(&server, &format!("swarmlite -H {good} node ls"), 0)?, "Reachable")
+    })
+    .await?;
+    write_context(&[&good, &url("down", 0)], swarm_id.trim());
+    second.signal(Signal::STOP)?;
+    let skipped = wait::until_sync("the manager is skipped", Duration::from_secs(60), || {
+        let output = run(&server, "swarmlite --context prod version", 0)?;
+        check_contains(&output, "no contact with a leader")?;
+        check_contains(&output, "Trying good.")
+    });
+    let skipped = skipped.await;
+    second.signal(Signal::CONT)?;
+    skipped
 }
 
 /// Checks the commands whose connections stay open. `cli` is the command line up to the subcommand.

@@ -20,14 +20,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 pub(super) const EXIT_DENIED: u8 = 77;
 /// The exit code if the daemon cannot serve requests (`EX_UNAVAILABLE`). The last line of the output says why.
 pub(super) const EXIT_UNAVAILABLE: u8 = 69;
-/// How long the daemon may take to confirm that it is a manager.
+/// The exit code if the daemon is a manager that cannot reach a leader (`EX_TEMPFAIL`).
+pub(super) const EXIT_NO_LEADER: u8 = 75;
+/// How long the daemon may take to confirm that it is a manager, and again that it has a leader.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Arguments of `dial-stdio`.
 #[derive(Args, Debug)]
 pub(crate) struct DialStdioArgs {
-    /// Fail unless the daemon responds promptly and is a manager
+    /// Fail unless the daemon responds promptly and is a manager that can reach the leader
     #[arg(long)]
     require_manager: bool,
     /// Fail if the daemon manages a swarm with another ID
@@ -63,6 +65,12 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
             Ok(_) | Err(ClientError::Daemon { status: 503, .. }) => {}
             Err(error) => return fail(EXIT_UNAVAILABLE, &error.to_string()),
         }
+    }
+    // A read without `stale` succeeds only if the leader confirms it.
+    if args.require_manager
+        && !matches!(tokio::time::timeout(PING_TIMEOUT, ctx.client.get_raw("/swarm", &[])).await, Ok(Ok(_)))
+    {
+        return fail(EXIT_NO_LEADER, "it has no contact with a leader");
     }
     ctx.out(READY_LINE)?;
     let tasks = Tasks::new();

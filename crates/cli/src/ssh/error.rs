@@ -34,7 +34,11 @@ impl SshError {
             )
         } else if mentions(&["Host key verification failed"]) {
             format!("its host key is unknown; run `{login}` to verify and accept it, or add it to ~/.ssh/known_hosts")
-        } else if mentions(&["Permission denied (", "Too many authentication failures"]) {
+        } else if mentions(&["Too many authentication failures"]) {
+            "the login was refused after too many attempts; check the user name, and select your key with \
+             `IdentityFile` and `IdentitiesOnly yes` in ~/.ssh/config"
+                .to_owned()
+        } else if mentions(&["Permission denied ("]) {
             format!(
                 "the login was refused ({detail}); check the user name, and add your public key to that user's \
                  ~/.ssh/authorized_keys"
@@ -66,6 +70,7 @@ mod tests {
             (255, "Host key verification failed.", "unknown; run `ssh -p 2222 ann@one`"),
             (255, "REMOTE HOST IDENTIFICATION HAS CHANGED!\nHost key verification failed.", "key has changed"),
             (255, "ssh: connect to host one port 2222: Connection refused", "unreachable"),
+            (255, "2: Too many authentication failures\nDisconnected from one", "IdentitiesOnly"),
             (1, "", "ended early (no error message)"),
         ] {
             let error = SshError::from_exit(&destination, Some(code), stderr).to_string();

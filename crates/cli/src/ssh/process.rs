@@ -1,7 +1,7 @@
 //! Starts `ssh` with a remote command, and waits until that command runs.
 
 use super::destination::Destination;
-use super::error::SshError;
+use super::error::{EXIT_SSH, SshError, last_line};
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,6 +14,8 @@ pub(super) const READY_LINE: &str = "swarmlite-ready-1\n";
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the whole login, in which the user may have to answer prompts.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a login may take before the messages of `ssh` are shown.
+const SLOW_LOGIN: Duration = Duration::from_secs(5);
 /// How long `ssh` may take to exit after it has closed its output.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for the output of login scripts.
@@ -21,9 +23,14 @@ const MAX_LOGIN_BYTES: u64 = 1 << 20;
 /// The amount of standard error that is kept.
 const STDERR_TAIL_BYTES: usize = 64 << 10;
 /// The options for every `ssh` process. They override the user's settings that suit only interactive logins, and enable
-/// keepalives to detect a lost host.
-const OPTIONS: [&str; 4] =
-    ["RemoteCommand=none", "ClearAllForwardings=yes", "ServerAliveInterval=10", "ServerAliveCountMax=3"];
+/// keepalives to detect a lost host. Another log level would hide the cause of a failure, or print statistics after it.
+const OPTIONS: [&str; 5] = [
+    "RemoteCommand=none",
+    "ClearAllForwardings=yes",
+    "ServerAliveInterval=10",
+    "ServerAliveCountMax=3",
+    "LogLevel=INFO",
+];
 
 /// A running `ssh`. Dropping `child` kills it. If the CLI itself is killed, `stdin` closes, which ends the remote
 /// command and therefore `ssh`.
@@ -42,8 +49,23 @@ pub(super) struct SshProcess {
 pub(super) struct EarlyExit {
     /// The exit code, or `None` if `ssh` was killed.
     pub(super) code: Option<i32>,
+    /// The last line of the standard output that is not blank.
+    pub(super) stdout: String,
     /// The end of the standard error.
     pub(super) stderr: String,
+}
+
+// === impl EarlyExit ===
+
+impl EarlyExit {
+    /// Explains the exit. `nologin`, and cloud images that disable root, give their reason on standard output.
+    pub(super) fn to_error(&self, destination: &Destination) -> SshError {
+        if self.code == Some(EXIT_SSH) {
+            return SshError::from_exit(destination, self.code, &self.stderr);
+        }
+        let outputs = [self.stdout.trim(), self.stderr.trim()].into_iter().filter(|text| !text.is_empty());
+        SshError::from_exit(destination, self.code, &outputs.map(last_line).collect::<Vec<_>>().join("; "))
+    }
 }
 
 // === impl SshProcess ===
@@ -71,15 +93,23 @@ impl SshProcess {
 
     /// Reads the output up to and including [`READY_LINE`].
     pub(super) async fn wait_ready(&mut self) -> Result<(), EarlyExit> {
-        let mut tail = Vec::new();
+        let (mut tail, mut last_output) = (Vec::new(), String::new());
         let (stdout, stderr) = (&mut self.stdout, &mut self.stderr);
         let read_errors = async {
+            // The server may be waiting for the user. Tailscale SSH, for example, sends a URL to visit as its banner.
+            while tokio::time::timeout(SLOW_LOGIN, read_tail(&mut *stderr, &mut tail)).await.is_err() {
+                if !tail.is_empty() {
+                    let text = String::from_utf8_lossy(&tail).replace(|c: char| c.is_control() && c != '\n', "");
+                    eprintln!("{}", text.trim_end());
+                    break;
+                }
+            }
             read_tail(stderr, &mut tail).await;
             std::future::pending::<()>().await;
         };
         let outcome = tokio::select! {
             biased;
-            outcome = tokio::time::timeout(LOGIN_TIMEOUT, skip_login_output(stdout)) => outcome,
+            outcome = tokio::time::timeout(LOGIN_TIMEOUT, skip_login_output(stdout, &mut last_output)) => outcome,
             () = read_errors => unreachable!("the future never completes"),
         };
         let stderr = match outcome {
@@ -89,22 +119,27 @@ impl SshProcess {
                 let _ = tokio::time::timeout(EXIT_TIMEOUT, read_tail(&mut self.stderr, &mut tail)).await;
                 let status = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
                 let code = status.ok().and_then(Result::ok).and_then(|status| status.code());
-                return Err(EarlyExit { code, stderr: String::from_utf8_lossy(&tail).into_owned() });
+                let stderr = String::from_utf8_lossy(&tail).into_owned();
+                return Err(EarlyExit { code, stdout: last_output, stderr });
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("the login took longer than {LOGIN_TIMEOUT:?}"),
         };
-        Err(EarlyExit { code: None, stderr })
+        Err(EarlyExit { code: None, stdout: String::new(), stderr })
     }
 }
 
-/// Reads up to and including [`READY_LINE`]. Returns `false` if the output ends first.
-async fn skip_login_output(output: impl AsyncBufRead + Unpin) -> io::Result<bool> {
+/// Reads up to and including [`READY_LINE`]. Returns `false` if the output ends first. `last` receives the last
+/// skipped line that is not blank.
+async fn skip_login_output(output: impl AsyncBufRead + Unpin, last: &mut String) -> io::Result<bool> {
     let (mut output, mut line) = (output.take(MAX_LOGIN_BYTES), Vec::new());
     while output.read_until(b'\n', &mut line).await? > 0 {
         // The output of a login script may lack a final newline.
         if line.ends_with(READY_LINE.as_bytes()) {
             return Ok(true);
+        }
+        if !line.trim_ascii().is_empty() {
+            *last = String::from_utf8_lossy(&line).into_owned();
         }
         line.clear();
     }
@@ -145,10 +180,11 @@ mod tests {
     #[tokio::test]
     async fn login_output_is_skipped() {
         let text = format!("Welcome\nno newline{READY_LINE}data");
-        let mut output = text.as_bytes();
-        assert!(skip_login_output(&mut output).await.unwrap());
+        let (mut output, mut last) = (text.as_bytes(), String::new());
+        assert!(skip_login_output(&mut output, &mut last).await.unwrap());
         assert_eq!(output, b"data");
-        assert!(!skip_login_output(&b"Welcome\n"[..]).await.unwrap());
-        assert!(skip_login_output(BufReader::new(tokio::io::repeat(b'x'))).await.is_err());
+        assert!(!skip_login_output(&b"Welcome\nGoodbye\n\n"[..], &mut last).await.unwrap());
+        assert_eq!(last, "Goodbye\n");
+        assert!(skip_login_output(BufReader::new(tokio::io::repeat(b'x')), &mut last).await.is_err());
     }
 }

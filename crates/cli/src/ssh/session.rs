@@ -49,7 +49,7 @@ impl Session {
         // `cat` keeps the connection open until its input closes, which also happens if the CLI is killed.
         let script = format!("echo {}; exec cat", READY_LINE.trim_end());
         let mut master = SshProcess::spawn(destination, &options, &["sh", "-c", &script])?;
-        master.wait_ready().await.map_err(|exit| SshError::from_exit(destination, exit.code, &exit.stderr))?;
+        master.wait_ready().await.map_err(|exit| exit.to_error(destination))?;
         Ok(Session { destination: destination.clone(), control_socket, _master: master })
     }
 

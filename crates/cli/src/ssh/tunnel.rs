@@ -2,12 +2,13 @@
 
 use super::channel::{Reader, STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES, Writer};
 use super::destination::Destination;
-use super::dial_stdio::{EXIT_DENIED, EXIT_UNAVAILABLE};
+use super::dial_stdio::{EXIT_DENIED, EXIT_NO_LEADER, EXIT_UNAVAILABLE};
 use super::error::{SshError, last_line};
 use super::process::{CONNECT_TIMEOUT, EarlyExit, SshProcess, read_tail};
 use bytes::Bytes;
 use h2::client::{Connection, SendRequest};
 use seams::{BoxStream, Stream, Tasks};
+use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
@@ -34,6 +35,19 @@ pub(crate) struct Tunnel {
 
 /// Opens streams on an HTTP/2 connection.
 type Link = SendRequest<Bytes>;
+
+/// A failed attempt to open the tunnel.
+struct DialError {
+    error: SshError,
+    /// Whether the manager was only slow or without a leader, so that it is still of use if all others fail.
+    is_degraded: bool,
+}
+
+impl From<SshError> for DialError {
+    fn from(error: SshError) -> DialError {
+        DialError { error, is_degraded: false }
+    }
+}
 
 // === impl Tunnel ===
 
@@ -77,24 +91,32 @@ impl Tunnel {
         result
     }
 
+    /// Tries each manager in order, and then the degraded ones again.
     async fn dial_first_available(&self) -> Result<Link, SshError> {
-        let mut destination = &self.first;
-        for next in &self.fallbacks {
-            match self.dial(destination, true).await {
+        let mut remaining: VecDeque<_> = self.fallbacks.iter().map(|fallback| (fallback, false)).collect();
+        let (mut destination, mut is_retry) = (&self.first, false);
+        loop {
+            let is_strict = !is_retry && !remaining.is_empty();
+            let DialError { error, is_degraded } = match self.dial(destination, is_strict).await {
                 Ok(link) => return Ok(link),
-                Err(error) => eprintln!("WARNING: {error}. Trying {next}."),
+                Err(failure) => failure,
+            };
+            if is_strict && is_degraded {
+                remaining.push_back((destination, true));
             }
-            destination = next;
+            let Some(next) = remaining.pop_front() else { return Err(error) };
+            (destination, is_retry) = next;
+            eprintln!("WARNING: {error}. Trying {destination}.");
         }
-        self.dial(destination, false).await
     }
 
-    async fn dial(&self, destination: &Destination, has_fallback: bool) -> Result<Link, SshError> {
-        let timeout = if has_fallback { FAILOVER_TIMEOUT } else { CONNECT_TIMEOUT };
+    /// Logs in. If `is_strict`, the host must respond quickly, and its daemon must be a manager with a leader.
+    async fn dial(&self, destination: &Destination, is_strict: bool) -> Result<Link, DialError> {
+        let timeout = if is_strict { FAILOVER_TIMEOUT } else { CONNECT_TIMEOUT };
         let (timeout, host) =
             (format!("ConnectTimeout={}", timeout.as_secs()), format!("unix://{}", destination.socket()));
         let mut words = vec!["swarmlite", "-H", &host, "dial-stdio"];
-        words.extend(has_fallback.then_some("--require-manager"));
+        words.extend(is_strict.then_some("--require-manager"));
         words.extend(self.swarm_id.iter().flat_map(|id| ["--swarm-id", id]));
         // This process is killed when the command ends, so other sessions must not share its connection.
         let mut process = SshProcess::spawn(destination, &[&timeout, "ControlMaster=no"], &words)?;
@@ -104,7 +126,7 @@ impl Tunnel {
             process = SshProcess::spawn(destination, &[&timeout, "ControlPath=none"], &words)?;
             ready = process.wait_ready().await;
         }
-        ready.map_err(|exit| explain(destination, &exit))?;
+        ready.map_err(|exit| DialError { error: explain(destination, &exit), is_degraded: is_degraded(&exit) })?;
         let SshProcess { child, stdin, stdout, stderr } = process;
         let (link, connection) =
             handshake(tokio::io::join(stdout, stdin)).await.map_err(|error| lost(destination, &error))?;
@@ -137,6 +159,12 @@ fn lost(destination: &Destination, error: &h2::Error) -> SshError {
     SshError::new(destination, format!("the connection was lost ({error}); run the command again"))
 }
 
+/// Returns whether the manager has no leader or is slow. `ConnectTimeout` also covers the time that a jump host or a
+/// proxy command takes, and `ssh` then reports a timeout of the banner exchange.
+fn is_degraded(exit: &EarlyExit) -> bool {
+    exit.code == Some(EXIT_NO_LEADER.into()) || exit.stderr.contains("timed out during banner exchange")
+}
+
 /// Explains why `dial-stdio` did not start.
 fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
     let (login, socket) = (destination.login_command(), destination.socket());
@@ -147,14 +175,14 @@ fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
         Some(code) if code == i32::from(EXIT_DENIED) => format!(
             "the user has no permission to use {socket}; run `usermod -aG swarmlite USER` as root on that machine"
         ),
-        Some(code) if code == i32::from(EXIT_UNAVAILABLE) => {
+        Some(code) if code == i32::from(EXIT_UNAVAILABLE) || code == i32::from(EXIT_NO_LEADER) => {
             format!("{}; check `swarmlite info` and `journalctl -u swarmlite` there", last_line(&exit.stderr))
         }
         _ if exit.stderr.contains("unknown command") && exit.stderr.contains("dial-stdio") => format!(
             "its Swarmlite release does not support ssh://; upgrade it, or run the command there with \
              `{login} swarmlite COMMAND`"
         ),
-        code => return SshError::from_exit(destination, code, &exit.stderr),
+        _ => return exit.to_error(destination),
     };
     SshError::new(destination, reason)
 }
@@ -213,8 +241,13 @@ mod tests {
             (77, "permission denied", "usermod -aG swarmlite"),
             (69, "Welcome\nit is not an active manager\n", "SSH: it is not an active manager;"),
             (1, "swarmlite: unknown command: swarmlite dial-stdio", "`ssh ann@one swarmlite COMMAND`"),
+            (75, "it has no contact with a leader", "SSH: it has no contact with a leader;"),
+            (142, "", "ended early (Log in as bob)"),
+            (1, "Banner\n", "ended early (Log in as bob; Banner)"),
         ] {
-            let error = explain(&"ann@one".parse().unwrap(), &EarlyExit { code: Some(code), stderr: stderr.into() });
+            let exit = EarlyExit { code: Some(code), stdout: "Log in as bob.\n".into(), stderr: stderr.into() };
+            assert_eq!(is_degraded(&exit), code == 75);
+            let error = explain(&"ann@one".parse().unwrap(), &exit);
             assert!(error.to_string().contains(expected), "{error}");
         }
     }
