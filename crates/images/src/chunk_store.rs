@@ -29,13 +29,26 @@ pub(crate) struct ChunkStore {
     dir: PathBuf,
     /// Locked while a file is written or deleted, so that the map never lists a chunk whose file is gone.
     leases: OnceCell<Mutex<Leases>>,
+    /// When the chunks next need maintenance, because a lease ends or a chunk was lost.
+    next_check: parking_lot::Mutex<Option<Instant>>,
 }
 
 // === impl ChunkStore ===
 
 impl ChunkStore {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> ChunkStore {
-        ChunkStore { disk, dir, leases: OnceCell::new() }
+        ChunkStore { disk, dir, leases: OnceCell::new(), next_check: parking_lot::Mutex::default() }
+    }
+
+    /// Requests maintenance no later than `time`.
+    pub(crate) fn schedule_check(&self, time: Instant) {
+        let mut next = self.next_check.lock();
+        *next = Some(next.map_or(time, |next| next.min(time)));
+    }
+
+    /// Returns whether maintenance is due, and clears the request. [`ChunkStore::expired`] schedules the next one.
+    pub(crate) fn take_due_check(&self) -> bool {
+        self.next_check.lock().take_if(|time| *time <= Instant::now()).is_some()
     }
 
     /// Verifies a chunk and stores it durably.
@@ -49,7 +62,10 @@ impl ChunkStore {
         let mut leases = self.leases().await?;
         self.check_space(1).await?;
         self.disk.write_atomic(&self.dir.join(digest.hex()), data, 0o600).await.map_err(|e| self.failed("write", e))?;
-        leases.insert(digest.clone(), Instant::now() + lease);
+        // A background copy has no lease, and must not cancel that of a push which stored the chunk meanwhile.
+        let end = Instant::now() + lease;
+        leases.entry(digest.clone()).and_modify(|known| *known = end.max(*known)).or_insert(end);
+        self.schedule_check(end);
         Ok(())
     }
 
@@ -62,7 +78,10 @@ impl ChunkStore {
         let required = RESERVE_BYTES + chunks as u64 * CHUNK_BYTES as u64;
         let Some(free) = self.disk.free_bytes(&self.dir).await.filter(|free| *free < required) else { return Ok(()) };
         let (free, required) = (free >> 20, required >> 20);
-        let reason = format!("the disk is nearly full ({free} MiB free, {required} MiB required); free some space");
+        let reason = format!(
+            "the disk is nearly full ({free} MiB free, {required} MiB required); free some space, for example with \
+             `swarmlite image rm`"
+        );
         Err(self.failed("write", reason))
     }
 
@@ -78,6 +97,7 @@ impl ChunkStore {
         }
         if leases.contains_key(digest) {
             tracing::warn!(%digest, "a file of a pushed image is corrupt or missing; it will be copied from another manager");
+            self.schedule_check(Instant::now());
             self.delete(&mut leases, digest).await?;
         }
         Err(ImageError::Missing(digest.clone()))
@@ -89,16 +109,23 @@ impl ChunkStore {
         for digest in digests {
             match (leases.get_mut(digest), lease) {
                 (None, _) => missing.push(digest.clone()),
-                (Some(end), Some(lease)) => *end = Instant::now() + lease,
+                (Some(end), Some(lease)) => {
+                    *end = Instant::now() + lease;
+                    self.schedule_check(*end);
+                }
                 (Some(_), None) => {}
             }
         }
         Ok(missing)
     }
 
-    /// Returns the chunks whose lease had ended at `time`.
+    /// Returns the chunks whose lease had ended at `time`, and schedules a check for the next lease that ends.
     pub(crate) async fn expired(&self, time: Instant) -> Result<BTreeSet<Digest>, ImageError> {
-        Ok(self.leases().await?.iter().filter(|(_, end)| **end <= time).map(|(digest, _)| digest.clone()).collect())
+        let leases = self.leases().await?;
+        if let Some(end) = leases.values().filter(|end| **end > time).min() {
+            self.schedule_check(*end);
+        }
+        Ok(leases.iter().filter(|(_, end)| **end <= time).map(|(digest, _)| digest.clone()).collect())
     }
 
     /// Deletes a chunk, unless its lease has been extended beyond `time`.

@@ -25,7 +25,7 @@ const UPLOAD_LEASE: Duration = Duration::from_secs(24 * 3600);
 /// How long the chunks of a complete image are kept without a record. This covers the wait for the other managers and
 /// the commit of the record.
 const COMMIT_LEASE: Duration = REPLICATION_TIMEOUT.saturating_add(Duration::from_secs(300));
-/// How often a manager copies missing images and deletes unused chunks.
+/// How often a manager checks whether it has images to copy or chunks to delete.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns clients for the managers that count toward the quorum, which normally include this manager.
@@ -143,11 +143,15 @@ impl Repository {
 
     /// Copies missing images from the other managers and deletes unused chunks, until the future is dropped.
     pub async fn maintain(&self) {
-        let mut reported = BTreeSet::new();
+        let (mut reported, mut checked_images) = (BTreeSet::new(), None);
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-            let (mut failures, mut downloader) = (BTreeMap::new(), None);
             let images = recorded(&self.store.local());
+            // A pass visits every chunk, so skip it unless something has changed or the last pass failed.
+            if !self.chunks.take_due_check() && checked_images.as_ref() == Some(&images) {
+                continue;
+            }
+            let (mut failures, mut downloader) = (BTreeMap::new(), None);
             for (id, manifest) in &images {
                 if let Err(error) = self.fetch(manifest, None, &mut downloader).await {
                     failures.insert(format!("failed to copy pushed image {id} to this manager"), error);
@@ -159,6 +163,7 @@ impl Repository {
             for (failure, error) in failures.iter().filter(|(failure, _)| !reported.contains(*failure)) {
                 tracing::warn!("{failure}: {error}");
             }
+            checked_images = failures.is_empty().then_some(images);
             reported = failures.into_keys().collect();
         }
     }
@@ -192,7 +197,8 @@ impl Repository {
             return Ok(());
         }
         // Use a linearizable read, because the local state may still lack the record of an image that this manager has
-        // stored. Without a leader, nothing is deleted.
+        // stored. Without a leader, nothing is deleted, so check again until no garbage remains.
+        self.chunks.schedule_check(started);
         let Ok(state) = self.store.current().await else { return Ok(()) };
         self.exclude_recorded(&mut garbage, state).await?;
         for digest in &garbage {

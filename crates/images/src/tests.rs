@@ -23,6 +23,8 @@ struct Swarm {
     disks: [Arc<MemoryDisk>; 3],
     managers: Mutex<Vec<Arc<Repository>>>,
     unreachable: Mutex<Vec<usize>>,
+    /// The number of snapshots taken.
+    reads: Mutex<usize>,
 }
 
 /// A manager that is unreachable, except that it responds to chunk requests with wrong data.
@@ -47,6 +49,7 @@ impl ImagePeer for BrokenPeer {
 #[async_trait]
 impl StoreClient for Swarm {
     fn local(&self) -> Snapshot {
+        *self.reads.lock() += 1;
         self.store.snapshot()
     }
     async fn current(&self) -> Result<Snapshot, ReadError> {
@@ -63,8 +66,8 @@ impl StoreClient for Swarm {
 
 impl Swarm {
     fn new() -> Arc<Swarm> {
-        let (disks, managers, unreachable) = Default::default();
-        let swarm = Arc::new(Swarm { store: Store::new(), disks, managers, unreachable });
+        let (disks, managers, unreachable, reads) = Default::default();
+        let swarm = Arc::new(Swarm { store: Store::new(), disks, managers, unreachable, reads });
         for own in 0..3 {
             let shared = Arc::clone(&swarm);
             let peers = Box::new(move || (0..3).map(|n| (node(n), shared.peer(n))).collect());
@@ -192,6 +195,36 @@ async fn garbage_collection_keeps_shared_layers_and_unfinished_pushes() {
     assert_eq!(stored(), [true, true, false, true]);
     swarm.maintain_after(24, 0).await;
     assert_eq!(stored(), [true, true, false, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn maintenance_is_idle_until_something_changes() {
+    let swarm = Swarm::new();
+    let (manager, id) = (swarm.manager(0), swarm.push(&[b"app"]).await.unwrap());
+    let mut maintenance = std::pin::pin!(manager.maintain());
+    let mut run_for = async |seconds: u64| {
+        tokio::time::timeout(Duration::from_secs(seconds), &mut maintenance).await.unwrap_err();
+    };
+    run_for(15).await;
+    *swarm.reads.lock() = 0;
+    run_for(100).await;
+    assert_eq!(*swarm.reads.lock(), 10, "an idle manager only compares the records");
+
+    swarm.disks[0].files().remove(&Path::new("/images").join(digest_of(b"app").hex()));
+    manager.chunk(&digest_of(b"app")).await.unwrap_err();
+    run_for(30).await;
+    assert!(swarm.has(0, b"app"), "a lost chunk is copied again");
+
+    swarm.upload(b"unfinished").await;
+    run_for(24 * 3600 + 30).await;
+    assert!(!swarm.has(0, b"unfinished"), "the end of a lease is noticed");
+
+    *swarm.unreachable.lock() = vec![1, 2];
+    swarm.propose(Transaction::new(Timestamp(0)).remove(&id, 1).clone()).await.unwrap();
+    run_for(30).await;
+    swarm.unreachable.lock().clear();
+    run_for(10).await;
+    assert!(swarm.disks[0].files().is_empty(), "a removal is completed once the quorum is back");
 }
 
 #[test]
