@@ -120,7 +120,7 @@ impl Context {
 
     /// Reads a file of at most [`MAX_FILE_BYTES`].
     pub(crate) async fn read_file(&self, path: &Path) -> Result<Bytes, String> {
-        let bytes = self.disk.read(path).await.map_err(|e| e.to_string())?;
+        let bytes = self.disk.read_prefix(path, MAX_FILE_BYTES as u64 + 1).await.map_err(|e| e.to_string())?;
         let bytes = bytes.ok_or("no such file or directory")?;
         if bytes.len() > MAX_FILE_BYTES {
             return Err(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20));

@@ -85,7 +85,8 @@ async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
         ("STDIN", bytes)
     } else {
         let failed = |reason: String| CliError::text(format!("error reading from {file}: {reason}"));
-        let read = ctx.disk.read(Path::new(file)).await.map_err(|e| failed(e.to_string()))?;
+        let read = ctx.disk.read_prefix(Path::new(file), MAX_CONTENT_BYTES + 1).await;
+        let read = read.map_err(|e| failed(e.to_string()))?;
         let bytes = read.ok_or_else(|| failed(format!("open {file}: no such file or directory")))?;
         (file, bytes.to_vec())
     };

@@ -12,6 +12,8 @@ const UNITS: [[&str; 2]; 3] = [
     ["swarmlite.socket", include_str!("../../../contrib/swarmlite.socket")],
     ["swarmlite-network.service", include_str!("../../../contrib/swarmlite-network.service")],
 ];
+/// The size limit of a file to install. It leaves room for a development build.
+const MAX_BYTES: u64 = 1 << 30;
 /// The known architectures: the name in `uname -m`, Debian's name, and the number in an ELF header.
 const ARCHITECTURES: [(&str, &str, usize); 4] =
     [("x86_64", "amd64", 62), ("aarch64", "arm64", 183), ("ppc64le", "ppc64el", 21), ("riscv64", "riscv64", 243)];
@@ -51,7 +53,7 @@ impl PackageFlag {
         }
         let mut all: Vec<Software> = Vec::new();
         for path in &paths {
-            let content = ctx.disk.read(path).await.map_err(|e| cannot_read(path, e))?;
+            let content = ctx.disk.read_prefix(path, MAX_BYTES + 1).await.map_err(|e| cannot_read(path, e))?;
             let content = content.ok_or_else(|| cannot_read(path, "no such file or directory"))?;
             let unusable = |reason: &str| CliError::text(format!("cannot install {}: {reason}", path.display()));
             let software = Software::identify(path, content).map_err(unusable)?;
@@ -71,6 +73,9 @@ impl PackageFlag {
 
 impl Software {
     fn identify(path: &Path, content: Bytes) -> Result<Software, &'static str> {
+        if content.len() as u64 > MAX_BYTES {
+            return Err("it is larger than 1 GiB; pass a release build with --package");
+        }
         let is_package = content.starts_with(b"!<arch>\ndebian-binary");
         let (architecture, glibc) = if is_package {
             // The package's own metadata is compressed, so rely on the conventional file name.

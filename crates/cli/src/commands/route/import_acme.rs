@@ -75,7 +75,8 @@ async fn read_file(ctx: &Context, path: &Path) -> Result<Vec<u8>, String> {
     if path == Path::new("-") {
         tokio::io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut file).await.map_err(|error| error.to_string())?;
     } else {
-        file = ctx.disk.read(path).await.map_err(|error| error.to_string())?.ok_or("no such file or directory")?.into();
+        let read = ctx.disk.read_prefix(path, FILE_BYTES_MAX + 1).await.map_err(|error| error.to_string())?;
+        file = read.ok_or("no such file or directory")?.into();
     }
     if file.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20));
