@@ -80,6 +80,40 @@ async fn invalid_config_name_skips_the_record() {
 }
 
 #[tokio::test]
+async fn oversized_record_leaves_no_stale_rollback_target() {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    let (id, web) = ("c".repeat(25), "w".repeat(25));
+    let (update, delete) = (format!("POST /configs/{id}/update"), format!("DELETE /configs/{id}"));
+    let old = json!({"now": {"networks": [], "services": [{"Name": "a".repeat(450_000)}]}});
+    let spec = json!({"Name": "swarmlite.stack.shop", "Data": BASE64_STANDARD.encode(old.to_string())});
+    for (services, fits_alone) in [(1, true), (9, false)] {
+        let daemon = daemon()
+            .on("GET /configs/swarmlite.stack.shop", Reply::json(json!({"ID": id, "Spec": spec})))
+            .on("POST /services/create", Reply::json(json!({"ID": web})))
+            .on(&update, Reply::json(json!({})))
+            .on(&delete, Reply::json(json!({})));
+        let service = |n| format!("  s{n}: {{image: a, environment: {{A: {}}}}}\n", "a".repeat(64_000));
+        let file = format!("services:\n{}", (0..services).map(service).collect::<Vec<_>>().concat());
+        let args = ["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"];
+        let run = with_input(&daemon, &args, file.as_bytes()).await;
+        assert!(run.code == Some(0) && run.stderr.contains("exceed 500 KiB"), "{}", run.stderr);
+        let (line, body) = daemon.requests().into_iter().find(|(line, _)| line.contains(&id)).expect("a change");
+        if fits_alone {
+            let sent: Value = serde_json::from_str(&body).unwrap();
+            assert!(BASE64_STANDARD.decode(sent["Data"].as_str().unwrap()).unwrap().ends_with(br#""before":null}"#));
+        } else {
+            assert!(line.starts_with("DELETE"), "{line}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn endless_compose_file_is_rejected() {
+    let run = with_input(&daemon(), &["stack", "deploy", "-c", "/dev/zero", "shop"], b"").await;
+    assert!(run.code == Some(1) && run.stderr.contains("larger than 4 MiB"), "{}", run.stderr);
+}
+
+#[tokio::test]
 async fn long_stack_name_deploys_without_record() {
     let created = Reply::raw(201, "application/json", json!({"ID": "n".repeat(25)}).to_string());
     let daemon = FakeDaemon::start()

@@ -111,6 +111,8 @@ async fn paste(cluster: &mut Cluster) -> Outcome<()> {
     }
     let large = deploy(json!({"Compose": "#".repeat(600 << 10)})).await;
     ensure(large.is_err_and(|error| error.to_string().contains("512 KiB")), "a large file was not rejected")?;
+    let unknown = deploy(json!({"Compose": yaml(""), "DryRun": true})).await;
+    ensure(unknown.is_err_and(|error| error.to_string().contains("`DryRun`")), "an unknown field was not rejected")?;
 
     let request = |plan: bool| json!({"Compose": yaml("user: ${WHO}"), "Env": {"WHO": "app"}, "Plan": plan});
     let planned = deploy(request(true)).await?;

@@ -9,11 +9,14 @@ use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use docker_api::{Failure, StackDeployRequest, StackDeployResponse};
 use seams::BoxStream;
+use serde_json::{Map, Value};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
 /// The maximum size of the Compose text and its variables.
 const INPUT_BYTES_MAX: usize = 512 << 10;
+/// The fields of a request.
+const FIELDS: [&str; 4] = ["Compose", "Env", "Prune", "Plan"];
 /// The buffer size of an in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
 
@@ -31,9 +34,17 @@ pub fn install_stack_deployer(deployer: StackDeployer) {
     DEPLOYER.get_or_init(|| (deployer, Arc::new(Semaphore::new(1))));
 }
 
+/// Rejects unknown fields, because a request with a misspelled `Plan` would deploy the stack.
+fn parse_request(body: Map<String, Value>) -> Result<StackDeployRequest, Failure> {
+    if let Some(key) = body.keys().find(|key| !FIELDS.iter().any(|field| field.eq_ignore_ascii_case(key))) {
+        return Err(Failure::bad_request(format!("unknown field `{key:.64}`: expected {}", FIELDS.join(", "))));
+    }
+    serde_json::from_value(Value::Object(body)).map_err(Failure::invalid_json)
+}
+
 /// `POST /swarmlite/stacks/{name}/deploy`
 pub(crate) async fn deploy(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
-    let sent: StackDeployRequest = request.json().await?;
+    let sent = parse_request(request.json().await?)?;
     api.store()?;
     let variables: usize = sent.env.iter().map(|(name, value)| name.len() + value.0.len()).sum();
     if sent.compose.0.len() + variables > INPUT_BYTES_MAX {

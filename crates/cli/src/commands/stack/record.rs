@@ -49,6 +49,11 @@ impl DeploymentRecord {
         })
     }
 
+    /// Returns the JSON, unless it is too large for a config.
+    fn encode(&self) -> Option<Vec<u8>> {
+        serde_json::to_vec(self).ok().filter(|data| data.len() < MAX_RECORD_BYTES)
+    }
+
     /// Records a deployment, unless it equals the current one.
     pub(super) async fn add(ctx: &Context, stack: &str, now: DeployedSpecs) -> Result<(), CliError> {
         let known = DeploymentRecord::read(ctx, stack).await?.map(|record| record.now);
@@ -56,22 +61,34 @@ impl DeploymentRecord {
             return Ok(());
         }
         let name = DeploymentRecord::name(stack);
-        let data = serde_json::to_vec(&DeploymentRecord { now, before: known })
-            .map_err(|error| CliError::text(error.to_string()))?;
-        let obstacle = match (data.len() > MAX_RECORD_BYTES, name.len() > MAX_NAME_LEN) {
-            (true, _) => Some("the record is too large"),
-            (_, true) => Some("the stack name is too long"),
-            _ if name.ends_with(['-', '_', '.']) => Some("the stack name must end with a letter or a digit"),
-            _ => None,
-        };
-        if let Some(why) = obstacle {
+        let warn = |why: &str| {
             ctx.note(format_args!("Note: this deployment cannot be recorded for `stack rollback`: {why}"));
+        };
+        if name.len() > MAX_NAME_LEN {
+            warn("the stack name is too long");
             return Ok(());
         }
+        if name.ends_with(['-', '_', '.']) {
+            warn("the stack name must end with a letter or a digit");
+            return Ok(());
+        }
+        let mut record = DeploymentRecord { now, before: known };
+        let data = record.encode().or_else(|| {
+            warn(&format!("the last two deployments together exceed {} KiB", MAX_RECORD_BYTES >> 10));
+            record.before = None;
+            record.encode()
+        });
+        let existing = find_secret_or_config(ctx, "config", &name).await?;
+        let Some(data) = data else {
+            // With the old record, a rollback would go back by more than one deployment.
+            if let Some(existing) = existing {
+                ctx.client.delete(&format!("/configs/{}", existing.id), &[]).await?;
+            }
+            return Ok(());
+        };
         let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
-        let config =
-            SecretOrConfigSpec { name: name.clone(), labels, data: Data(data), ..SecretOrConfigSpec::default() };
-        match find_secret_or_config(ctx, "config", &name).await? {
+        let config = SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() };
+        match existing {
             None => ctx.client.post("/configs/create", &[], &config).await?,
             Some(existing) => {
                 let query = [("version", existing.version.index.to_string())];
