@@ -238,9 +238,9 @@ async fn apply(
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
             first.machine.report(ctx, "creating a new swarm")?;
-            first.machine.swarmlite("create the swarm", &["init", first.address_flag().as_str()], "").await?;
-            let update = ["swarm", "update", "--route-nodes", route_nodes];
-            first.machine.swarmlite("configure the reverse proxy", &update, "").await?;
+            // One script does both, because it outlives an interrupted command, whose repetition skips this step.
+            let script = r#"swarmlite init "$1" >/dev/null; swarmlite swarm update --route-nodes "$2""#;
+            first.machine.run("create the swarm", script, &[first.address_flag().as_str(), route_nodes], b"").await?;
         }
         let destination = &first.machine.destination;
         // This logs in again, because the user's new group applies only to new logins.
