@@ -20,6 +20,6 @@ mod tests;
 pub use archive::write_archive;
 pub use error::ImageError;
 pub use manifest::{Blob, BlobHasher, CHUNK_BYTES, Compression, ImageConfig, Layer, Manifest, digest_of};
-pub use model::Digest;
+pub use model::{Digest, familiar_name};
 pub use peer::{Downloader, ImagePeer};
 pub use repository::{REPLICATION_TIMEOUT, Repository};

@@ -100,6 +100,11 @@ pub fn image_key(reference: &str) -> String {
     if reference.len() == 64 && reference.bytes().all(|b| b.is_ascii_hexdigit()) {
         return format!("sha256:{reference}");
     }
+    familiar_name(reference)
+}
+
+/// Returns a reference as the Docker CLI shows it: without the default registry, and with a tag unless it has a digest.
+pub fn familiar_name(reference: &str) -> String {
     let name = ["docker.io/", "index.docker.io/"].iter().find_map(|hub| reference.strip_prefix(hub));
     let name = name.unwrap_or(reference);
     let name = name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name);
@@ -125,6 +130,19 @@ mod tests {
             (id.as_str(), id.as_str()),
         ] {
             assert_eq!(image_key(reference), key);
+        }
+    }
+
+    #[test]
+    fn familiar_name_matches_docker() {
+        for (image, expected) in [
+            ("docker.io/nginx:1", "nginx:1"),
+            ("docker.io/library/nginx", "nginx:latest"),
+            ("library/a/b:1", "library/a/b:1"),
+            ("localhost:5000/a/b", "localhost:5000/a/b:latest"),
+            ("a/b@sha256:0", "a/b@sha256:0"),
+        ] {
+            assert_eq!(familiar_name(image), expected);
         }
     }
 }

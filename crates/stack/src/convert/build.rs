@@ -11,7 +11,6 @@ const VALUE_FLAGS: &[(&str, &str)] = &[
     ("cache_to", "--cache-to"),
     ("network", "--network"),
     ("shm_size", "--shm-size"),
-    ("ssh", "--ssh"),
     ("target", "--target"),
 ];
 /// Keys that are rejected, because ignoring them could produce a different image.
@@ -85,6 +84,11 @@ fn flags(section: &mut Section<'_>, variables: &Variables<'_>) -> Vec<String> {
         flags.extend(value.or_else(|| variables.get(&name)).map(|value| format!("--build-arg={name}={value}")));
     }
     flags.extend(section.labels("labels").iter().map(|(name, value)| format!("--label={name}={value}")));
+    if let Some(ssh) = section.take("ssh") {
+        let with_path = |(id, path): (String, Option<String>)| path.map(|path| format!("{id}={path}")).unwrap_or(id);
+        let keys = if ssh.scalar().is_some() { ssh.texts() } else { ssh.pairs().into_iter().map(with_path).collect() };
+        flags.extend(keys.iter().filter(|key| !key.is_empty()).map(|key| format!("--ssh={key}")));
+    }
     for (key, flag) in VALUE_FLAGS {
         flags
             .extend(section.texts(key).iter().filter(|value| !value.is_empty()).map(|value| format!("{flag}={value}")));

@@ -360,6 +360,14 @@ fn build_sections_are_merged_and_become_docker_flags() {
 }
 
 #[test]
+fn build_ssh_is_a_list_or_a_map() {
+    for ssh in ["[default, git=/key]", "{default: null, git: /key}"] {
+        let build = built(&[&web(&format!("build: {{ssh: {ssh}}}"))]).unwrap().build.unwrap();
+        assert_eq!(build.flags, ["--ssh=default", "--ssh=git=/key"]);
+    }
+}
+
+#[test]
 fn build_is_validated_only_when_it_is_used() {
     let file = web("build: {secrets: [token]}");
     assert!(built(&[&file]).unwrap_err().contains("build.secrets: is not supported by --build"));

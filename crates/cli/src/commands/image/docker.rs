@@ -1,6 +1,7 @@
 //! Runs the user's `docker` program, so that the user's context, registry logins and builders apply.
 
 use stack::ImageBuild;
+use std::collections::BTreeSet;
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,7 +17,12 @@ fn command() -> Command {
 }
 
 fn cannot_run(error: io::Error) -> io::Error {
-    io::Error::other(format!("cannot run `docker`: {error}; install Docker on this machine"))
+    let advice = match error.kind() {
+        io::ErrorKind::NotFound => "; install Docker on this machine",
+        io::ErrorKind::ArgumentListTooLong => "; a build argument or label must be shorter than 128 KiB",
+        _ => "",
+    };
+    io::Error::other(format!("cannot run `docker`: {error}{advice}"))
 }
 
 /// Runs a command and returns its output. If it fails, the error has Docker's message.
@@ -35,19 +41,40 @@ pub(super) async fn run(args: &[&str], stdout: Stdio) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Builds an image and tags it as `name`. Docker's progress goes to standard error.
-pub(crate) async fn build(name: &str, build: &ImageBuild, quiet: bool) -> io::Result<()> {
-    let mut command = command();
-    // Docker 20.10 includes BuildKit, but uses it only on request. Later versions use it whenever it is installed.
-    if std::env::var_os("DOCKER_BUILDKIT").is_none() && output(&["--version"]).await?.starts_with("Docker version 20.")
-    {
-        command.env("DOCKER_BUILDKIT", "1");
+/// Starts to remove tags, without waiting for the result. The process may outlive the CLI.
+pub(super) fn untag_in_background(tags: &BTreeSet<String>) {
+    let mut command = std::process::Command::new("docker");
+    command.args(["rmi", "--no-prune"]).args(tags).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    // A tag that remains is harmless, and the next push of the image removes it.
+    drop(command.spawn());
+}
+
+/// Builds images with the features that the user's `docker build` has.
+pub(crate) struct ImageBuilder {
+    /// Docker 20.10 includes BuildKit, but uses it only on request. Later versions use it whenever it is installed.
+    requests_buildkit: bool,
+    /// Without `--load`, a remote buildx builder would leave the old image under the tag. Only buildx has the flag.
+    has_load_flag: bool,
+}
+
+impl ImageBuilder {
+    /// Queries the features.
+    pub(crate) async fn detect() -> io::Result<ImageBuilder> {
+        let (version, help) = futures::future::try_join(output(&["--version"]), output(&["build", "--help"])).await?;
+        let is_chosen = std::env::var_os("DOCKER_BUILDKIT").is_some();
+        let requests_buildkit = !is_chosen && version.starts_with("Docker version 20.");
+        Ok(ImageBuilder { requests_buildkit, has_load_flag: help.contains("--load") })
     }
-    command.arg("build").arg(format!("--tag={name}")).arg(format!("--platform={}", build.platform));
-    // Without `--load`, a remote buildx builder would leave the old image under the tag. Only buildx has the flag.
-    command.args(output(&["build", "--help"]).await?.contains("--load").then_some("--load"));
-    command.args(quiet.then_some("--quiet")).args(&build.flags).arg("--").arg(&build.context);
-    command.stdout(if quiet { Stdio::null() } else { io::stderr().into() });
-    let status = command.status().await.map_err(cannot_run)?;
-    if status.success() { Ok(()) } else { Err(io::Error::other("`docker build` failed with the error above")) }
+
+    /// Builds an image and tags it as `name`. Docker's progress goes to standard error.
+    pub(crate) async fn build(&self, name: &str, build: &ImageBuild, quiet: bool) -> io::Result<()> {
+        let mut command = command();
+        command.envs(self.requests_buildkit.then_some(("DOCKER_BUILDKIT", "1")));
+        command.arg("build").arg(format!("--tag={name}")).arg(format!("--platform={}", build.platform));
+        command.args(self.has_load_flag.then_some("--load"));
+        command.args(quiet.then_some("--quiet")).args(&build.flags).arg("--").arg(&build.context);
+        command.stdout(if quiet { Stdio::null() } else { io::stderr().into() });
+        let status = command.status().await.map_err(cannot_run)?;
+        if status.success() { Ok(()) } else { Err(io::Error::other("`docker build` failed with the error above")) }
+    }
 }

@@ -5,7 +5,7 @@
 //! `docker save`, which always writes the whole image.
 
 use super::loopback_registry::{LoopbackRegistry, REPOSITORY};
-use super::spool::{SpooledBlob, temporary_file};
+use super::spool::{SpooledBlob, cannot_write, temporary_file};
 use super::{docker, platform};
 use crate::client::{ClientError, decode};
 use crate::commands::service::resolve::familiar_name;
@@ -13,8 +13,9 @@ use crate::context::Context;
 use crate::error::CliError;
 use docker_api::DigestList;
 use images::{Compression, Digest, ImageConfig, Layer, Manifest};
+use seams::Listener;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::net::Ipv4Addr;
@@ -31,6 +32,29 @@ pub(crate) struct ExportedImage {
 
 /// The layers that the swarm has, by their uncompressed digests.
 type KnownLayers = BTreeMap<Digest, Layer>;
+
+/// A loopback port, and a temporary tag with which `docker push` sends an image there. Dropping it removes the tag.
+struct PushTarget {
+    listener: Box<dyn Listener>,
+    tag: String,
+    /// The tag, and those that interrupted pushes left behind.
+    tags_to_remove: BTreeSet<String>,
+}
+
+impl PushTarget {
+    async fn new(name: &str) -> io::Result<PushTarget> {
+        let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
+        let tag = format!("{}/{REPOSITORY}:latest", listener.local_addr()?);
+        docker::output(&["tag", name, &tag]).await?;
+        Ok(PushTarget { listener, tags_to_remove: [tag.clone()].into(), tag })
+    }
+}
+
+impl Drop for PushTarget {
+    fn drop(&mut self) {
+        docker::untag_in_background(&self.tags_to_remove);
+    }
+}
 
 impl ExportedImage {
     /// Returns the reference that pins this image.
@@ -62,27 +86,46 @@ impl ExportedImage {
 }
 
 /// Exports an image. If the image has several platforms, `platform` is preferred.
-pub(crate) async fn export(ctx: &Context, name: &str, platform: &str) -> Result<ExportedImage, CliError> {
+///
+/// The layers of the `earlier` images are not read again, so the caller must push those images first.
+pub(crate) async fn export(
+    ctx: &Context,
+    name: &str,
+    platform: &str,
+    earlier: &[ExportedImage],
+) -> Result<ExportedImage, CliError> {
     if !docker_api::is_reference(name) || name.contains('@') {
         return Err(CliError::text(format!("invalid image name {name:?}: expected NAME or NAME:TAG in lowercase")));
     }
     let (given, name) = (name, familiar_name(name));
     let failed =
         |error: io::Error| CliError::text(format!("cannot read image {name} from your Docker Engine: {error}"));
-    let inspected = docker::output(&["image", "inspect", given]).await.map_err(failed)?;
+    let unnamed = || CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`"));
+    // Removing the temporary tag would delete an image that has no other.
+    if name.starts_with("sha256:") {
+        return Err(unnamed());
+    }
+    let (inspected, target) =
+        futures::future::join(docker::output(&["image", "inspect", given]), PushTarget::new(&name)).await;
+    let inspected = inspected.map_err(failed)?;
     let inspected: Value = serde_json::from_str(&inspected).map_err(|error| failed(error.into()))?;
     let tags = strings(&inspected[0]["RepoTags"]);
     if !tags.iter().any(|tag| familiar_name(tag) == name) {
-        return Err(CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`")));
+        return Err(unnamed());
     }
-    let known = known_layers(ctx, strings(&inspected[0]["RootFS"]["Layers"])).await?;
-    match export_with_push(&name, &tags, platform, &known).await {
-        Ok(image) => Ok(image),
-        Err(_) => {
-            ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
-            export_with_save(&name, platform, &known).await.map_err(failed)
+    let mut known = known_layers(ctx, strings(&inspected[0]["RootFS"]["Layers"])).await?;
+    for layer in earlier.iter().flat_map(|image| &image.manifest.layers) {
+        known.insert(layer.diff_id.clone(), layer.clone());
+    }
+    if let Ok(mut target) = target {
+        let suffix = format!("/{REPOSITORY}:latest");
+        target.tags_to_remove.extend(tags.into_iter().filter(|tag| tag.ends_with(&suffix) && *tag != name));
+        if let Ok(image) = export_with_push(&name, &target, platform, &known).await {
+            return Ok(image);
         }
     }
+    ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
+    export_with_save(&name, platform, &known).await.map_err(failed)
 }
 
 async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers, CliError> {
@@ -96,29 +139,20 @@ async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers
     Ok(layers.into_iter().map(|layer| (layer.diff_id.clone(), layer)).collect())
 }
 
-/// Exports an image with `docker push`. `tags` are the image's current tags.
+/// Exports an image with `docker push`.
 async fn export_with_push(
     name: &str,
-    tags: &[String],
+    target: &PushTarget,
     platform: &str,
     known: &KnownLayers,
 ) -> io::Result<ExportedImage> {
-    let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
     let registry = LoopbackRegistry::new(known.values().map(|l| (l.blob.digest.clone(), l.blob.size)).collect());
-    let suffix = format!("/{REPOSITORY}:latest");
-    let tag = format!("{}{suffix}", listener.local_addr()?);
-    docker::output(&["tag", name, &tag]).await?;
-    let push = ["push", &tag];
+    let push = ["push", &target.tag];
     let pushed = tokio::select! {
         biased;
-        output = docker::output(&push) => output,
-        error = registry.serve(&*listener) => Err(error),
+        output = docker::output(&push) => output?,
+        error = registry.serve(&*target.listener) => return Err(error),
     };
-    // Also remove the temporary tags of interrupted pushes. A tag that remains is harmless.
-    let leftovers = tags.iter().map(String::as_str).filter(|tag| tag.ends_with(&suffix) && *tag != name);
-    let _ = docker::output(&["rmi", "--no-prune", &tag].into_iter().chain(leftovers).collect::<Vec<_>>()).await;
-
-    let pushed = pushed?;
     let digest = pushed.split_once("latest: digest: ").and_then(|(_, rest)| rest.split(' ').next());
     let received = |digest: Option<&str>| digest.and_then(|d| registry.get(d)).ok_or_else(|| missing("a blob"));
     let mut manifest: Value = received(digest)?.json()?;
@@ -138,7 +172,8 @@ async fn export_with_save(name: &str, platform: &str, known: &KnownLayers) -> io
     // This fails before Docker 28, and if the image does not have the platform.
     if docker::run(&["save", "--platform", platform, name], archive.try_clone()?.into()).await.is_err() {
         archive = temporary_file()?;
-        docker::run(&["save", name], archive.try_clone()?.into()).await?;
+        let saved = docker::run(&["save", name], archive.try_clone()?.into()).await;
+        saved.map_err(|error| if error.to_string().contains("/dev/stdout") { cannot_write(error) } else { error })?;
     }
     let (name, known) = (name.to_owned(), known.clone());
     // Compression can take minutes, during which the main thread must keep the connection to the swarm alive.

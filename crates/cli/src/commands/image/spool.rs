@@ -23,7 +23,8 @@ pub(super) struct SpooledBlob {
     pub(super) blob: Blob,
 }
 
-fn cannot_write(error: io::Error) -> io::Error {
+/// Adds the directory and advice to the error of a temporary file.
+pub(super) fn cannot_write(error: io::Error) -> io::Error {
     let dir = std::env::temp_dir();
     io::Error::other(format!(
         "cannot write a temporary file in {}: {error}; free some space or set TMPDIR",

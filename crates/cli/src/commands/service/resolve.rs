@@ -5,6 +5,7 @@ use crate::client::ClientError;
 use crate::context::Context;
 use docker_api::{Platform, PushedImage, ServiceSpec};
 use engine::logins::{is_login, registry_of};
+pub(crate) use images::familiar_name;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -106,15 +107,6 @@ async fn is_pushed(ctx: &Context, image: &str) -> bool {
     pushed.iter().any(|pushed| pushed.tags.contains(&familiar_name(image)))
 }
 
-/// Returns an image's familiar name, as the Docker CLI does: without the default registry, and with a tag.
-pub(crate) fn familiar_name(image: &str) -> String {
-    let name = ["docker.io/", "index.docker.io/"].iter().find_map(|registry| image.strip_prefix(registry));
-    let name = name.unwrap_or(image);
-    let name = name.strip_prefix("library/").unwrap_or(name);
-    let has_tag = name.rsplit('/').next().unwrap_or_default().contains([':', '@']);
-    if has_tag { name.to_owned() } else { format!("{name}:latest") }
-}
-
 /// Copies the existing image into the spec, together with the platforms that were resolved with its digest.
 pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
     let (task, existing) = (&mut spec.task_template, &existing.task_template);
@@ -196,19 +188,6 @@ mod tests {
         ] {
             let error = ClientError::Daemon { status, message: message.into() };
             assert_eq!(is_auth_error(&error), expected, "{message}");
-        }
-    }
-
-    #[test]
-    fn familiar_name_matches_docker() {
-        for (image, expected) in [
-            ("nginx", "nginx:latest"),
-            ("docker.io/nginx:1", "nginx:1"),
-            ("docker.io/library/nginx", "nginx:latest"),
-            ("localhost:5000/a/b", "localhost:5000/a/b:latest"),
-            ("a/b@sha256:0", "a/b@sha256:0"),
-        ] {
-            assert_eq!(super::familiar_name(image), expected);
         }
     }
 }

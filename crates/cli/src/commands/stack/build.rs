@@ -1,6 +1,6 @@
 //! Builds the images for `stack deploy --build`.
 
-use crate::commands::image::docker;
+use crate::commands::image::docker::ImageBuilder;
 use crate::commands::image::export::{ExportedImage, export};
 use crate::commands::image::platform::NodePlatforms;
 use crate::commands::service::resolve::{self, familiar_name};
@@ -9,7 +9,7 @@ use crate::error::CliError;
 use docker_api::Service;
 use stack::{ImageBuild, Stack};
 
-/// Builds the stack's images and pins its services to them. Returns the images, which are not pushed yet.
+/// Builds the stack's images and pins its services to them. Returns the images, which must be pushed in order.
 pub(super) async fn build_images(
     ctx: &Context,
     stack: &mut Stack,
@@ -21,6 +21,7 @@ pub(super) async fn build_images(
     }
     let nodes = NodePlatforms::read(ctx).await?;
     let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
+    let builder = ImageBuilder::detect().await.map_err(|error| CliError::text(error.to_string()))?;
     for (name, mut build) in builds {
         if build.platform.is_empty() {
             // Adding nodes of another architecture must not change the platform of a running service.
@@ -30,10 +31,10 @@ pub(super) async fn build_images(
         if !quiet {
             ctx.note(format_args!("Building {name} for {}", build.platform));
         }
-        let built = docker::build(&name, &build, quiet).await;
+        let built = builder.build(&name, &build, quiet).await;
         built
             .map_err(|error| CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed.")))?;
-        let image = export(ctx, &name, &build.platform).await?;
+        let image = export(ctx, &name, &build.platform, &images).await?;
         nodes.warn_about_mismatch(ctx, &name, &image.config.architecture);
         pin(stack, &image);
         images.push(image);
