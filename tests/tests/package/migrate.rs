@@ -280,6 +280,17 @@ impl Swarm {
     }
 }
 
+impl Drop for Swarm {
+    /// Shuts the machines down at the same time.
+    fn drop(&mut self) {
+        std::thread::scope(|scope| {
+            for host in self.hosts.drain(..) {
+                scope.spawn(move || drop(host));
+            }
+        });
+    }
+}
+
 async fn scenario(engine: Option<&str>) -> Outcome<()> {
     let mut swarm = Swarm::start(engine).await?;
     log_step("--plan, an unreachable node and an unsupported feature change nothing");

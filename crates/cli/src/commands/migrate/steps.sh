@@ -41,6 +41,17 @@ stop_tasks() {
         [ -z "$(tasks --filter "label=$1")" ] || fail "some containers did not stop: see 'docker ps'"
 }
 
+# Removes the containers of the tasks with a label. `docker rm` fails for those that the engine is already removing.
+remove_tasks() {
+    deadline=$(($(date +%s) + 120))
+    while :; do
+        remaining=$(tasks --all --filter "label=$1")
+        error=$(echo "$remaining" | cut -d ' ' -f 1 | xargs -r docker rm --force 2>&1 >/dev/null) && return
+        [ "$(date +%s)" -lt "$deadline" ] || fail "$error"
+        sleep 0.2
+    done
+}
+
 stop_engine() {
     docker ps --quiet >>"$saved/standalone"
     systemctl stop docker.service 2>/dev/null
@@ -188,8 +199,7 @@ step_leave_docker() {
         find "$1/" -mindepth 1 -delete
         rm "$saved/stuck"
     fi
-    tasks --all --filter "label=com.docker.swarm.node.id=$(cat "$saved/node-id")" | cut -d ' ' -f 1 |
-        xargs -r docker rm --force >/dev/null
+    remove_tasks "com.docker.swarm.node.id=$(cat "$saved/node-id")"
     # If its peers leave at the same moment, the engine may keep the gossip port open until it exits.
     if ! retry has_released_networks; then
         echo restarted
@@ -222,7 +232,7 @@ step_stop_daemon() {
 step_leave_swarmlite() {
     stop_tasks com.swarmlite.node
     swarmlite proxy --retire
-    tasks --all --filter label=com.swarmlite.node | cut -d ' ' -f 1 | xargs -r docker rm --force >/dev/null
+    remove_tasks com.swarmlite.node
     docker network ls --quiet --filter label=com.swarmlite.network | xargs -r docker network rm >/dev/null
     swarmlite data-path --retire
     umount /run/swarmlite/* 2>/dev/null || true
