@@ -77,7 +77,9 @@ fn secret_is_parsed_as_an_env_file() {
 
 #[test]
 fn errors_never_repeat_the_secret() {
+    let too_long = format!("RESTIC_PASSWORD=x\nAWS_SESSION_TOKEN={}", "hunter2".repeat(10_000));
     for (data, error) in [
+        (too_long.as_str(), "is longer than 65536 bytes"),
         ("hunter2", "line 1 is not of the form KEY=VALUE"),
         ("RESTIC_PASSWORD=x\nhunter2==", "line 2 has an unknown key"),
         ("RESTIC_PASSWORD=\"hunter2", "no closing quote"),

@@ -25,6 +25,8 @@ const KEYS: [&str; 9] = [
     STATE_KEY,
 ];
 const STATE_KEY_PREFIX: &str = "SWMBAK-1-";
+/// The maximum size of an `AWS_*` value. Linux cannot start a program with a variable of 128 KiB or more.
+const VARIABLE_BYTES_MAX: usize = 64 << 10;
 
 /// The content of the backup secret. `Debug` omits the credentials.
 #[derive(Clone, PartialEq, Eq)]
@@ -73,6 +75,9 @@ impl Credentials {
         for env_file::Entry { line, key, value } in env_file::parse(text.ok_or("it is not UTF-8 text")?)? {
             if !KEYS.contains(&key) {
                 return Err(format!("line {line} has an unknown key; the supported keys are {}", KEYS.join(", ")));
+            }
+            if key.starts_with("AWS_") && value.len() > VARIABLE_BYTES_MAX {
+                return Err(format!("{key} on line {line} is longer than {VARIABLE_BYTES_MAX} bytes; check its value"));
             }
             if values.insert(key.to_owned(), value).is_some() {
                 return Err(format!("line {line} sets {key} a second time; remove one of the lines"));
