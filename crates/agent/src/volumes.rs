@@ -10,7 +10,7 @@ mod transfer;
 use crate::names;
 use crate::requests::{RequestContext, RequestLimiter};
 use engine::staging::{self, StagingOutcome};
-use engine::{Engine, NewBackup, RepositoryAccess, VolumeUser, VolumeWork};
+use engine::{Engine, NewBackup, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
 use model::{
     BackupPass, CopyPass, RegistryAuth, TaskState, TransferProgress, VolumeCall, VolumeFailure, VolumeName,
     VolumeRequest, VolumeResponse, VolumeUsage, persisted,
@@ -125,8 +125,9 @@ async fn execute(
         VolumeRequest::Inspect { volumes, allow_cached } => inspect(node, volumes, allow_cached).await,
         VolumeRequest::Progress { operation } => Ok(VolumeResponse::Progress(calls.fences.progress(&operation))),
         VolumeRequest::Pull { images } => pull(context, &images).await.map(done),
-        VolumeRequest::Stage { volume, staging, labels, required_bytes } => {
-            staging::stage(engine, &volume, &staging, &labels, required_bytes, work).await.map(VolumeResponse::Staged)
+        VolumeRequest::Stage { volume, staging, labels, required_bytes, required_files } => {
+            let required = VolumeSize { bytes: required_bytes, files: required_files };
+            staging::stage(engine, &volume, &staging, &labels, required, work).await.map(VolumeResponse::Staged)
         }
         VolumeRequest::Send { volume, pass, channel } => {
             if pass == CopyPass::Final {
@@ -196,7 +197,7 @@ async fn inspect(
     allow_cached: bool,
 ) -> Result<VolumeResponse, VolumeFailure> {
     let (engine, sizes) = (&node.context.engine, &node.context.volume_calls.sizes);
-    let free_bytes = engine.volume_free_bytes().await?;
+    let free = engine.volume_free_space().await?;
     let mut volumes = BTreeMap::new();
     for name in names {
         let Some(state) = engine.volume(&name).await? else { continue };
@@ -204,7 +205,7 @@ async fn inspect(
         let (labels, unsupported) = (state.labels, state.unsupported);
         volumes.insert(name, VolumeUsage { bytes: size.bytes, files: size.files, labels, unsupported });
     }
-    Ok(VolumeResponse::Usage { volumes, free_bytes })
+    Ok(VolumeResponse::Usage { volumes, free_bytes: free.bytes, free_inodes: free.inodes })
 }
 
 /// Pulls every image, and returns the first error.

@@ -90,7 +90,8 @@ fn labels() -> BTreeMap<String, String> {
 }
 
 fn stage_request(required_bytes: u64) -> VolumeRequest {
-    VolumeRequest::Stage { volume: name("data"), staging: name("data.1"), labels: labels(), required_bytes }
+    let (volume, staging) = (name("data"), name("data.1"));
+    VolumeRequest::Stage { volume, staging, labels: labels(), required_bytes, required_files: 0 }
 }
 
 async fn stage(node: &Fixture) -> StagingVolume {

@@ -89,12 +89,13 @@ fn respond(world: &World, n: usize, response: VolumeResponse) {
 
 fn usage(bytes: u64, free_bytes: u64) -> VolumeResponse {
     let usage = VolumeUsage { bytes, files: 7, ..VolumeUsage::default() };
-    VolumeResponse::Usage { volumes: [("rows".parse().expect("a name"), usage)].into(), free_bytes }
+    VolumeResponse::Usage { volumes: [("rows".parse().expect("a name"), usage)].into(), free_bytes, free_inodes: None }
 }
 
 /// Returns a backup that was taken two hours ago.
 fn backup() -> BackupInfo {
-    BackupInfo { id: "f00d".into(), time: Timestamp(NOW.0 - 7_200_000_000_000), swarm: "other".into(), bytes: Some(5) }
+    let time = Timestamp(NOW.0 - 7_200_000_000_000);
+    BackupInfo { id: "f00d".into(), time, swarm: "other".into(), bytes: Some(5), files: 0 }
 }
 
 #[track_caller]
@@ -202,6 +203,9 @@ async fn plans_show_the_cost_of_a_move_and_change_nothing() {
     assert!(silent["Fits"].is_null() && silent["Problems"].to_string().contains("did not respond"), "{silent}");
     respond(&world, 2, usage(0, 100));
     assert_eq!(plan().await["Fits"], false);
+    respond(&world, 2, VolumeResponse::Usage { volumes: [].into(), free_bytes: 1 << 40, free_inodes: Some(7) });
+    let no_inodes = plan().await;
+    assert!(no_inodes["Fits"] == false && no_inodes["Problems"].to_string().contains("inodes"), "{no_inodes}");
     respond(&world, 2, usage(0, 1 << 40));
     let fits = plan().await;
     let shown =

@@ -84,7 +84,7 @@ fn change_status(world: &mut World, change: impl FnOnce(&mut BackupStatus)) {
 }
 
 fn record_backup(world: &mut World) {
-    let backup = BackupInfo { id: "1".into(), time: world.now, swarm: String::new(), bytes: None };
+    let backup = BackupInfo { id: "1".into(), time: world.now, swarm: String::new(), bytes: None, files: 0 };
     change_status(world, |status| (status.last_success, status.repository) = (Some(backup), "/backups".into()));
 }
 

@@ -42,12 +42,97 @@ async fn timeout_is_not_retried_while_tasks_are_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn move_requires_a_disk_block_for_each_small_file() {
+async fn move_and_restore_require_a_block_and_an_inode_for_each_small_file() {
     let swarm = database(&[]).await;
     let files = 1_000_000;
     swarm.state().usage = VolumeUsage { bytes: 100 * files, files, ..VolumeUsage::default() };
     assert_eq!(swarm.finish(&move_to(&swarm, "b").await).await, Succeeded);
     assert!(swarm.state().required_bytes >= 4096 * files);
+    assert_eq!(swarm.state().required_files, files);
+    swarm.finish(&back_up(&swarm).await).await;
+    assert_eq!(swarm.finish(&restore(&swarm, None).await).await, Succeeded);
+    assert!(swarm.state().required_bytes >= 4096 * files);
+    assert_eq!(swarm.state().required_files, files);
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_image_fails_only_a_move_of_a_running_task() {
+    let swarm = database(&[]).await;
+    swarm.state().failing.insert("pull", VolumeFailure::permanent("No such image: db"));
+    assert_failed(&swarm.finish(&move_to(&swarm, "b").await).await, "No such image: db");
+    drain(&swarm, "a").await;
+    sleep(MINUTE).await;
+    assert!(swarm.operations().iter().all(|operation| operation.stopped_at.is_none()));
+    swarm.assert_intact("db", "rows", &node("a"));
+
+    swarm.change_node("a", |node| node.spec.availability = Availability::Active).await;
+    sleep(MINUTE).await;
+    swarm.finish(&back_up(&swarm).await).await;
+    assert_eq!(swarm.finish(&restore(&swarm, Some(node("b"))).await).await, Succeeded);
+    scale(&swarm, 0).await;
+    sleep(MINUTE).await;
+    assert_eq!(swarm.finish(&move_to(&swarm, "c").await).await, Succeeded);
+}
+
+#[tokio::test(start_paused = true)]
+async fn anonymous_volume_inside_a_named_one_fails_backups_and_moves() {
+    for (path, is_inside) in [("/rows/data", true), ("/rows-cache", false), ("/rows", false)] {
+        let swarm = database(&[]).await;
+        let (snapshot, service) = (swarm.snapshot(), swarm.service("db"));
+        let mut task = Task::clone(snapshot.tasks_of_service(&service.id).next().unwrap());
+        task.status.container.get_or_insert_default().anonymous_volumes = vec![path.into()];
+        swarm.update(task).await;
+        let outcome = swarm.finish(&back_up(&swarm).await).await;
+        if is_inside {
+            assert_failed(&outcome, "the files in /rows/data of service db are not in volume rows");
+            assert_failed(&swarm.finish(&move_to(&swarm, "b").await).await, "are not in volume rows");
+            assert!(swarm.operations().iter().all(|operation| operation.stopped_at.is_none()));
+        } else {
+            assert_eq!(outcome, Succeeded, "{path}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_backup_is_cleaned_up_only_if_the_repository_is_full() {
+    for request in ["backup-preliminary", "backup-stopped", "create-and-back-up-state"] {
+        for repository_full in [true, false] {
+            let swarm = database(&[]).await;
+            let failure = VolumeFailure { repository_full, ..VolumeFailure::permanent("write error") };
+            swarm.state().failing.insert(request, failure);
+            let id =
+                if request.ends_with("state") { swarm.begin(start_state_backup).await } else { back_up(&swarm).await };
+            assert_failed(&swarm.finish(&id).await, "write error");
+            assert_eq!(swarm.state().calls.last().unwrap().starts_with("expire"), repository_full, "{request}");
+            swarm.assert_intact("db", "rows", &node("a"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_repository_keeps_the_last_matching_backups_of_linked_volumes() {
+    let swarm = Swarm::start().await;
+    swarm.create("db", &["rows", "wal"], &[("swarmlite.backup.keep", "last=1")]).await;
+    for _ in 0..2 {
+        swarm.finish(&back_up(&swarm).await).await;
+    }
+    let full = VolumeFailure { repository_full: true, ..VolumeFailure::permanent("full") };
+    swarm.state().failing.insert("backup-stopped", full);
+    swarm.finish(&back_up(&swarm).await).await;
+    assert_eq!(swarm.state().retention.unwrap().last, 1);
+    swarm.state().backups.pop();
+    swarm.finish(&back_up(&swarm).await).await;
+    assert_eq!(swarm.state().retention, Some(BackupRetention::default()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn scheduled_backup_outlasts_the_lock_of_a_dead_node() {
+    let swarm = database(&[("swarmlite.backup.schedule", "2 * * * *")]).await;
+    swarm.state().failing.insert("backup-preliminary", VolumeFailure::transient("locked"));
+    sleep(31 * MINUTE).await;
+    swarm.state().failing.clear();
+    sleep(15 * MINUTE).await;
+    assert_eq!(swarm.state().backups.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

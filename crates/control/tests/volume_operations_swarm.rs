@@ -46,6 +46,8 @@ pub struct State {
     pub usage: VolumeUsage,
     /// The disk space that the last request for a staging volume required.
     pub required_bytes: u64,
+    /// The inodes that the same request required.
+    pub required_files: u64,
     /// The size that new backups report.
     pub backup_bytes: Option<u64>,
     /// The retention policy of the last request to expire backups.
@@ -309,9 +311,10 @@ impl VolumeExecutor for Hosts {
             VolumeRequest::Inspect { volumes, .. } => VolumeResponse::Usage {
                 volumes: volumes.into_iter().map(|name| (name, state.usage.clone())).collect(),
                 free_bytes: 1 << 30,
+                free_inodes: None,
             },
-            VolumeRequest::Stage { staging, required_bytes, .. } => {
-                state.required_bytes = required_bytes;
+            VolumeRequest::Stage { staging, required_bytes, required_files, .. } => {
+                (state.required_bytes, state.required_files) = (required_bytes, required_files);
                 state.data.entry(key(&staging)).or_default();
                 VolumeResponse::Staged(StagingVolume { name: staging, directory_id: "1".into() })
             }
@@ -353,6 +356,7 @@ impl VolumeExecutor for Hosts {
                     time,
                     swarm: swarm.to_string(),
                     bytes: state.backup_bytes,
+                    files: state.usage.files,
                 };
                 if pass != BackupPass::Preliminary {
                     state.backups.push((volume.clone(), info.clone(), state.data[&key(&volume)]));
@@ -387,7 +391,7 @@ impl VolumeExecutor for Hosts {
         create_repository: bool,
     ) -> Result<BackupInfo, VolumeFailure> {
         self.begin(if create_repository { "create-and-back-up-state" } else { "back-up-state" }).await?;
-        Ok(BackupInfo { id: "state".into(), time, swarm: String::new(), bytes: None })
+        Ok(BackupInfo { id: "state".into(), time, swarm: String::new(), bytes: None, files: 0 })
     }
 
     async fn expire_state_backups(&self, _: &BackupRepository, _: BackupRetention) -> Result<(), VolumeFailure> {

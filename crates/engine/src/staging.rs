@@ -4,7 +4,8 @@
 //! The ID of the staged directory shows whether that has happened, so every function here can be interrupted at any
 //! point and repeated. The caller must not run two of them concurrently for the same staging volume.
 
-use crate::volumes::{VolumeDirectory, VolumeWork, Volumes};
+pub use crate::volumes::FreeSpace;
+use crate::volumes::{VolumeDirectory, VolumeSize, VolumeWork, Volumes};
 use model::{StagingVolume, VolumeFailure, VolumeName};
 use std::collections::BTreeMap;
 
@@ -15,6 +16,8 @@ pub const STAGING_LABEL: &str = "com.swarmlite.staging-for";
 const VOLUME_LABEL_PREFIX: &str = "com.swarmlite.staging-label.";
 /// The space that must remain free after staging, in addition to [`MARGIN_PERCENT`].
 const MARGIN_BYTES: u64 = 64 << 20;
+/// The inodes that must remain free after staging, in addition to [`MARGIN_PERCENT`].
+const MARGIN_INODES: u64 = 1000;
 /// The allowance for file system overhead and for growth during the copy, as a percentage of the data.
 const MARGIN_PERCENT: u64 = 5;
 
@@ -33,38 +36,55 @@ pub fn space_needed(bytes: u64) -> u64 {
     bytes.saturating_add(MARGIN_BYTES + bytes / 100 * MARGIN_PERCENT)
 }
 
+/// Returns the free inodes that [`stage`] requires for this many files.
+#[must_use]
+pub fn inodes_needed(files: u64) -> u64 {
+    files.saturating_add(MARGIN_INODES + files / 100 * MARGIN_PERCENT)
+}
+
 /// Creates `staging` unless it exists. If [`activate`] later has to create `volume`, it applies `labels` to `volume`.
 ///
 /// # Errors
-/// Fails if the disk has no room for `required_bytes`, or if `volume` could not be activated later.
+/// Fails if the disk has no room for `required`, or if `volume` could not be activated later.
 pub async fn stage(
     engine: &dyn Volumes,
     volume: &VolumeName,
     staging: &VolumeName,
     labels: &BTreeMap<String, String>,
-    required_bytes: u64,
+    required: VolumeSize,
     work: &VolumeWork,
 ) -> Result<StagingVolume, VolumeFailure> {
     // This fails for an existing volume whose directory cannot be exchanged.
     engine.volume_directory(volume).await?;
     let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
-    let staged_bytes = if staging_exists { engine.volume_measure(staging, work).await?.bytes } else { 0 };
-    let needed = space_needed(required_bytes) - staged_bytes.min(required_bytes);
-    let free = engine.volume_free_bytes().await?;
-    if free < needed {
-        return Err(VolumeFailure::permanent(format!(
-            "not enough disk space for volume {volume}: it needs {} MiB including a safety margin, but {} MiB are \
-             free; free up space or choose another node",
-            needed.div_ceil(1 << 20),
-            free >> 20
-        )));
-    }
+    let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
+    check_space(volume, required, staged, engine.volume_free_space().await?)?;
     let labels = labels.iter().map(|(key, value)| (format!("{VOLUME_LABEL_PREFIX}{key}"), value.clone()));
     let labels = labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect();
     engine.volume_create(staging, &labels).await?;
     engine.volume_prepare_exchange(staging, work).await?;
     let directory = engine.volume_directory(staging).await?.ok_or_else(|| staged_data_is_gone(staging))?;
     Ok(StagingVolume { name: staging.clone(), directory_id: directory.id })
+}
+
+/// Fails unless the part of `required` that is not `staged` yet fits on the disk.
+fn check_space(
+    volume: &VolumeName,
+    required: VolumeSize,
+    staged: VolumeSize,
+    free: FreeSpace,
+) -> Result<(), VolumeFailure> {
+    let bytes = space_needed(required.bytes) - staged.bytes.min(required.bytes);
+    let inodes = inodes_needed(required.files) - staged.files.min(required.files);
+    let (needed, free, unit) = match free.inodes {
+        _ if free.bytes < bytes => (bytes.div_ceil(1 << 20), free.bytes >> 20, "MiB"),
+        Some(free) if free < inodes => (inodes, free, "inodes"),
+        _ => return Ok(()),
+    };
+    Err(VolumeFailure::permanent(format!(
+        "not enough disk space for volume {volume}: it needs {needed} {unit} including a safety margin, but {free} \
+         {unit} are free; free up space or choose another node"
+    )))
 }
 
 /// Checks that a staging volume may be written to.
@@ -185,4 +205,20 @@ fn staged_data_is_gone(staging: &VolumeName) -> VolumeFailure {
     VolumeFailure::permanent(format!(
         "the staging volume {staging} was removed or no longer holds the staged data; start the operation again"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_that_are_not_staged_yet_need_free_inodes() {
+        let files = |files| VolumeSize { bytes: 0, files };
+        let check = |staged, inodes| {
+            check_space(&"rows".parse().unwrap(), files(2000), files(staged), FreeSpace { bytes: 1 << 40, inodes })
+        };
+        let message = check(0, Some(3099)).unwrap_err().message;
+        assert!(message.contains("needs 3100 inodes"), "{message}");
+        assert_eq!([check(0, Some(3100)), check(1, Some(3099)), check(0, None)], [Ok(()), Ok(()), Ok(())]);
+    }
 }

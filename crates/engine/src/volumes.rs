@@ -30,6 +30,15 @@ pub struct VolumeDirectory {
     pub is_empty: bool,
 }
 
+/// The free space on the disk that holds the volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FreeSpace {
+    /// The number of bytes.
+    pub bytes: u64,
+    /// The number of inodes, or `None` if the file system has no such limit.
+    pub inodes: Option<u64>,
+}
+
 /// The amount of data in a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VolumeSize {
@@ -95,7 +104,7 @@ pub trait Volumes: Send + Sync + 'static {
     /// Lists all containers that mount a volume, including stopped and standalone ones.
     async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure>;
     /// Returns the free space on the disk that holds the volumes.
-    async fn volume_free_bytes(&self) -> Result<u64, VolumeFailure>;
+    async fn volume_free_space(&self) -> Result<FreeSpace, VolumeFailure>;
     /// Measures a volume, which takes time in proportion to its number of files. The size is 0 if its data is not in a
     /// directory of this node.
     async fn volume_measure(&self, name: &VolumeName, work: &VolumeWork) -> Result<VolumeSize, VolumeFailure>;
@@ -245,6 +254,6 @@ impl Default for VolumeWork {
 impl From<EngineError> for VolumeFailure {
     fn from(error: EngineError) -> VolumeFailure {
         let retryable = error.is_unavailable() || matches!(error, EngineError::Busy(_) | EngineError::Failed(_));
-        VolumeFailure { message: error.to_string(), retryable }
+        VolumeFailure { retryable, ..VolumeFailure::permanent(error.to_string()) }
     }
 }

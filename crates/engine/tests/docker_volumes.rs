@@ -9,8 +9,13 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use swarmlite_engine::staging::{self, StagingOutcome};
 use swarmlite_engine::{
-    ContainerPhase, DockerEngine, DockerOptions, Engine as _, NewBackup, RepositoryAccess, VolumeWork, Volumes as _,
+    ContainerPhase, DockerEngine, DockerOptions, Engine as _, NewBackup, RepositoryAccess, VolumeSize, VolumeWork,
+    Volumes as _,
 };
+
+fn size(bytes: u64) -> VolumeSize {
+    VolumeSize { bytes, files: 0 }
+}
 
 /// Starts a container that runs `script` with the volume at `/data`.
 async fn start(fixture: &Fixture, volume: &VolumeName, script: &str) -> String {
@@ -39,11 +44,11 @@ async fn replace_twice(fixture: &Fixture, [source, target, first, second]: &[Vol
     let (engine, work, labels) = (&fixture.engine, &VolumeWork::default(), &BTreeMap::new());
     run(fixture, source, "echo one > /data/file; busybox head -c 6000000 /dev/urandom > /data/large").await;
     assert!(engine.volume_measure(source, work).await.unwrap().bytes >= 6_000_000);
-    let too_large = staging::stage(engine, target, first, labels, u64::MAX, work).await.unwrap_err();
+    let too_large = staging::stage(engine, target, first, labels, size(u64::MAX), work).await.unwrap_err();
     assert!(too_large.message.contains("not enough disk space"), "{too_large}");
 
     // The target is new, so the staging volume is removed.
-    let staged = staging::stage(engine, target, first, labels, 6_000_000, work).await.unwrap();
+    let staged = staging::stage(engine, target, first, labels, size(6_000_000), work).await.unwrap();
     assert!(copy(engine, source, &staged, CopyPass::Live).await >= 6_000_000);
     copy(engine, source, &staged, CopyPass::Final).await;
     let outcome = Ok(StagingOutcome { activated: true, has_replaced_data: false });
@@ -55,7 +60,7 @@ async fn replace_twice(fixture: &Fixture, [source, target, first, second]: &[Vol
 
     // The target has data, which the staging volume keeps.
     run(fixture, source, "echo two > /data/file").await;
-    let staged = staging::stage(engine, target, second, labels, 0, work).await.unwrap();
+    let staged = staging::stage(engine, target, second, labels, size(0), work).await.unwrap();
     copy(engine, source, &staged, CopyPass::Final).await;
     let running = start(fixture, target, "sleep 600").await;
     let in_use = staging::activate(engine, target, &staged, work).await.unwrap_err();
@@ -70,7 +75,7 @@ async fn replace_twice(fixture: &Fixture, [source, target, first, second]: &[Vol
     run(fixture, second, "[ $(cat /data/file) = one ]").await;
 
     // A staging volume that was never activated is removed with its index.
-    let staged = staging::stage(engine, target, first, labels, 0, work).await.unwrap();
+    let staged = staging::stage(engine, target, first, labels, size(0), work).await.unwrap();
     copy(engine, source, &staged, CopyPass::Live).await;
     let outcome = Ok(StagingOutcome { activated: false, has_replaced_data: false });
     assert_eq!(staging::discard(engine, target, first, Some(&staged.directory_id), work).await, outcome);
@@ -92,7 +97,7 @@ async fn back_up_and_restore(fixture: &Fixture, [source, target, staging, _]: &[
     let (volume, swarm, time) = (source.clone(), testing::id(1), Timestamp(1_700_000_000_000_000_000));
     let new = NewBackup { volume, swarm, time, pass: BackupPass::Stopped, create_repository: true };
     let backup = engine.volume_back_up(access, &new, work).await.unwrap();
-    let staged = staging::stage(engine, target, staging, &BTreeMap::new(), 0, work).await.unwrap();
+    let staged = staging::stage(engine, target, staging, &BTreeMap::new(), size(0), work).await.unwrap();
     run(fixture, staging, "echo partial > /data/leftover").await;
     engine.volume_restore(access, &backup, staging, work).await.unwrap();
     staging::activate(engine, target, &staged, work).await.unwrap();
@@ -142,6 +147,6 @@ async fn backup_is_restored_to_another_volume() {
 async fn remote_engine_has_no_accessible_volumes() {
     // The call fails before it connects.
     let options = DockerOptions { host: "tcp://127.0.0.1:1".into(), ..DockerOptions::default() };
-    let failure = DockerEngine::new(&options).unwrap().volume_free_bytes().await.unwrap_err();
+    let failure = DockerEngine::new(&options).unwrap().volume_free_space().await.unwrap_err();
     assert!(failure.message.contains("remote Docker Engine") && !failure.retryable, "{failure}");
 }

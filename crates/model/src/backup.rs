@@ -67,6 +67,9 @@ pub struct BackupInfo {
     pub swarm: String,
     /// The size of the data in bytes, if it is known.
     pub bytes: Option<u64>,
+    /// The number of files, directories and links, or 0 if it is unknown.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub files: u64,
 }
 
 /// The results of the backups of one volume, or of the swarm's state.

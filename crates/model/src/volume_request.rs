@@ -60,6 +60,9 @@ pub enum VolumeRequest {
         labels: BTreeMap<String, String>,
         /// The request fails unless the disk has room for this many bytes.
         required_bytes: u64,
+        /// The request fails unless the disk has this many free inodes.
+        #[serde(default)]
+        required_files: u64,
     },
     /// Sends a volume to the node that runs the matching [`VolumeRequest::Receive`]. Returns
     /// [`VolumeResponse::Transferred`].
@@ -214,6 +217,9 @@ pub enum VolumeResponse {
         volumes: BTreeMap<VolumeName, VolumeUsage>,
         /// The free space on the disk that holds the engine's volumes.
         free_bytes: u64,
+        /// The free inodes on that disk, or `None` if its file system has no such limit.
+        #[serde(default)]
+        free_inodes: Option<u64>,
     },
     /// The progress of a running request, or `None` if there is none.
     Progress(Option<TransferProgress>),
@@ -258,6 +264,9 @@ pub struct VolumeFailure {
     pub message: String,
     /// Whether the request may succeed if it is repeated, as after a lost connection.
     pub retryable: bool,
+    /// Whether the cause is a backup repository without free space.
+    #[serde(default)]
+    pub repository_full: bool,
 }
 
 // === impl VolumeUsage ===
@@ -277,11 +286,11 @@ impl VolumeUsage {
 impl VolumeFailure {
     /// Returns a failure that a retry cannot fix.
     pub fn permanent(message: impl Into<String>) -> VolumeFailure {
-        VolumeFailure { message: message.into(), retryable: false }
+        VolumeFailure { message: message.into(), retryable: false, repository_full: false }
     }
 
     /// Returns a failure that a retry may fix.
     pub fn transient(message: impl Into<String>) -> VolumeFailure {
-        VolumeFailure { message: message.into(), retryable: true }
+        VolumeFailure { retryable: true, ..VolumeFailure::permanent(message) }
     }
 }

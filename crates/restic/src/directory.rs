@@ -34,6 +34,8 @@ pub(crate) struct Scan {
     pub(crate) bytes: u64,
     /// The size of the files with their holes.
     pub(crate) apparent_bytes: u64,
+    /// The number of files, directories and links. Hard links count once.
+    pub(crate) files: u64,
     /// Whether the scan missed files, in which case restic must read every file.
     pub(crate) is_partial: bool,
     /// A checksum of the entries' names, sizes and change times. It differs between two scans if anything was written,
@@ -130,6 +132,7 @@ pub(crate) fn prepare(path: &Path, since: Option<i64>, caller: &Weak<()>) -> Res
                 }
             }
             scan.add_version(name, &stat);
+            scan.files += u64::from(file_type != FileType::RegularFile);
             match file_type {
                 FileType::Directory if depth >= DEPTH_MAX => Err(Errno::LOOP),
                 FileType::Directory => {
@@ -166,6 +169,7 @@ impl Scan {
     }
 
     fn count(&mut self, file: &Stat) {
+        self.files += 1;
         let size = u64::try_from(file.st_size).unwrap_or(0);
         let allocated = u64::try_from(file.st_blocks).unwrap_or(0).saturating_mul(512);
         self.bytes = self.bytes.saturating_add(size.min(allocated));

@@ -154,9 +154,7 @@ impl Error {
                  backup secret"
             ),
             Cause::LocalDiskFull => format!("the node's disk is full ({detail}); free some space and try again"),
-            Cause::RepositoryFull => {
-                format!("{at} is full ({detail}); add space, or delete backups with `restic forget --prune`")
-            }
+            Cause::RepositoryFull => format!("{at} is full ({detail}); add space or keep fewer backups, and try again"),
             Cause::NotWritable => format!("cannot access {at} ({detail}); check its permissions and mount options"),
             Cause::Locked => format!(
                 "{at} is locked by another restic process ({detail}); wait for it to finish, or run `restic unlock \
@@ -178,7 +176,8 @@ impl Error {
                 .to_owned(),
             Cause::Empty | Cause::Other => format!("restic failed on {at}: {detail}"),
         };
-        VolumeFailure { message, retryable: matches!(self.cause, Cause::Unreachable | Cause::Locked) }
+        let retryable = matches!(self.cause, Cause::Unreachable | Cause::Locked);
+        VolumeFailure { message, retryable, repository_full: self.cause == Cause::RepositoryFull }
     }
 }
 

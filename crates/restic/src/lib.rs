@@ -22,7 +22,7 @@ use model::{
     BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, Timestamp, VolumeFailure, VolumeName,
 };
 use process::{Session, Settings};
-use snapshot::{APPARENT_BYTES, BYTES, EMPTY, PRELIMINARY, SYNCED, Snapshot};
+use snapshot::{APPARENT_BYTES, BYTES, CONFIRMS, EMPTY, FILES, PRELIMINARY, SYNCED, Snapshot};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 
 /// The name of the file in a snapshot of the swarm's state.
 const STATE_FILE: &str = "swarm.bak";
-/// The name of the placeholder in the snapshot of an empty volume.
+/// The name of the placeholder in a snapshot without data.
 const EMPTY_FILE: &str = ".swarmlite-empty";
 /// The time for which a command waits for another process to release its lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -100,7 +100,7 @@ impl Restic {
         result.await.map_err(|error| error.into_failure(repository))
     }
 
-    /// Backs up `data` as the file `swarm.bak`.
+    /// Backs up `data` as the file `swarm.bak`, in a single pass.
     pub async fn backup_bytes(
         &self,
         repository: &BackupRepository,
@@ -110,10 +110,9 @@ impl Restic {
         let result = async {
             let session = self.session(repository)?;
             open(&session, &options).await?;
-            let mut tags = vec![format!("{BYTES}{}", data.len()), format!("{APPARENT_BYTES}{}", data.len())];
-            tags.extend((options.pass == BackupPass::Preliminary).then(|| PRELIMINARY.to_owned()));
+            let tags = [format!("{BYTES}{}", data.len()), format!("{APPARENT_BYTES}{}", data.len())];
             let id = save_file(&session, &options, &tags, STATE_FILE, data).await?;
-            Ok(find(&session, &options.subject, &id).await?.info(BYTES))
+            saved_backup(&session, &options.subject, &id).await
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
     }
@@ -129,7 +128,7 @@ impl Restic {
             let session = self.session(repository)?;
             let size = if restores_sparse_files(&session).await? { BYTES } else { APPARENT_BYTES };
             let all = snapshots(&session, subject).await?;
-            Ok(all.iter().filter(|snapshot| !snapshot.has(PRELIMINARY)).map(|snapshot| snapshot.info(size)).collect())
+            Ok(all.iter().filter(|snapshot| snapshot.is_complete).map(|snapshot| snapshot.info(size)).collect())
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
     }
@@ -153,8 +152,8 @@ impl Restic {
         })
     }
 
-    /// Deletes the preliminary backups of `subject` from `swarm`, and those that `retention` does not keep. Also
-    /// removes stale locks.
+    /// Deletes the preliminary backups of `subject` from `swarm`, and those that `retention` does not keep. Then
+    /// deletes the data that no backup uses, including partial uploads.
     pub async fn expire(
         &self,
         repository: &BackupRepository,
@@ -211,7 +210,7 @@ async fn backup(
     }
     tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
     // restic saves a snapshot even if it cannot read some files, so every snapshot starts as a preliminary one.
-    tags.extend([format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
+    tags.extend([format!("{FILES}{}", scan.files), format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
 
     let parent =
         parent.filter(|_| !scan.is_partial).map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id));
@@ -229,6 +228,7 @@ async fn backup(
             time: options.time,
             swarm: options.swarm.as_str().into(),
             bytes: Some(scan.bytes),
+            files: scan.files,
         });
     }
     if options.pass == BackupPass::Stopped {
@@ -238,12 +238,16 @@ async fn backup(
             return Err(Error::new(Cause::Changed, ""));
         }
     }
-    run_with_lock(session, &["tag", "--remove", PRELIMINARY, "--", &id], Settings::default()).await?;
-    let complete = find(session, &options.subject, &id).await?;
-    if complete.has(PRELIMINARY) {
-        return Err(Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again")));
-    }
-    Ok(complete.info(BYTES))
+    match session.run(&["tag", "--remove", PRELIMINARY, "--", &id], Settings::default()).await {
+        // Any other lock blocks this command, even that of a reader or of a dead node. The tasks may be stopped, so do
+        // not wait. `expire` removes the tag later.
+        Err(error) if error.cause == Cause::Locked => {
+            let tags = [format!("{CONFIRMS}{id}"), PRELIMINARY.to_owned(), EMPTY.to_owned()];
+            save_file(session, options, &tags, EMPTY_FILE, b"This snapshot confirms another one.\n").await?
+        }
+        tagged => tagged?,
+    };
+    saved_backup(session, &options.subject, &id).await
 }
 
 /// Returns the snapshots of the backup's subject. Creates the repository if it is missing and the options allow that.
@@ -294,26 +298,31 @@ async fn snapshots(session: &Session<'_>, subject: &Subject) -> Result<Vec<Snaps
     Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
 }
 
-/// Returns the snapshot whose original ID starts with `id`. Changing a snapshot's tags gives the snapshot a new ID.
-async fn find(session: &Session<'_>, subject: &Subject, id: &str) -> Result<Snapshot, Error> {
-    let matches = |snapshot: &Snapshot| snapshot.original.as_ref().unwrap_or(&snapshot.id).starts_with(id);
-    snapshots(session, subject).await?.into_iter().find(matches).ok_or_else(|| missing(id))
-}
-
-fn missing(id: &str) -> Error {
-    Error::new(Cause::Other, format!("backup {id:?} was not found; list the backups and choose another one"))
+/// Returns the backup that was just saved with this ID. `restic tag` exits with 0 even if it fails, so this also checks
+/// that the backup is restorable.
+async fn saved_backup(session: &Session<'_>, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
+    let saved = snapshots(session, subject).await?.into_iter().find(|s| s.is_complete && s.has_id(id));
+    let incomplete = || Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again"));
+    Ok(saved.ok_or_else(incomplete)?.info(BYTES))
 }
 
 /// Restores without a lock, so that it works on a full or read-only repository and does not block backups.
 async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU64) -> Result<(), Error> {
-    if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(missing(id));
+    let mut snapshot = None;
+    // A lookup by ID is fast, but misses a snapshot that another one confirms, or whose ID has changed since.
+    for filter in [["--", id], ["--tag", "swarmlite"]] {
+        let args = [&["snapshots", "--json", "--no-lock"][..], &filter[..]].concat();
+        let listed = Snapshot::parse_list(&session.run(&args, Settings::default()).await?)?;
+        snapshot = listed.into_iter().find(|s| s.is_complete && s.has_id(id));
+        if snapshot.is_some() {
+            break;
+        }
     }
-    let listed = session.run(&["snapshots", "--json", "--no-lock", id], Settings::default()).await?;
-    let snapshot = Snapshot::parse_list(&listed)?.pop().filter(|snapshot| !snapshot.has(PRELIMINARY));
-    let snapshot = snapshot.ok_or_else(|| missing(id))?;
+    let snapshot = snapshot.ok_or_else(|| {
+        Error::new(Cause::Other, format!("backup {id:?} was not found; list the backups and choose another one"))
+    })?;
     if !snapshot.has(EMPTY) {
-        let mut args = vec!["restore", "--json", "--no-lock", "--target=.", id];
+        let mut args = vec!["restore", "--json", "--no-lock", "--target=.", snapshot.id.as_str()];
         args.extend(restores_sparse_files(session).await?.then_some("--sparse"));
         session.run(&args, Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() }).await?;
     }
@@ -337,31 +346,37 @@ async fn expire(
     swarm: &ClusterId,
     retention: BackupRetention,
 ) -> Result<(), Error> {
-    #[derive(serde::Deserialize)]
-    struct Group {
-        remove: Option<Vec<serde::de::IgnoredAny>>,
-    }
-    let mut all = snapshots(session, subject).await?;
-    all.retain(|snapshot| snapshot.hostname == swarm.as_str());
-    session.run(&["unlock"], Settings::default()).await?;
     let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
+    let own_snapshots = || async move {
+        let mut all = snapshots(session, subject).await?;
+        all.retain(|snapshot| snapshot.hostname == swarm.as_str());
+        Ok::<_, Error>(all)
+    };
+    let mut all = own_snapshots().await?;
 
-    // Delete the preliminary snapshots first, so that the retention policy cannot keep one of them instead of a
-    // complete snapshot.
-    let preliminary: Vec<&str> = all.iter().filter(|s| s.has(PRELIMINARY)).map(|s| s.id.as_str()).collect();
-    for ids in preliminary.chunks(IDS_MAX) {
-        run_with_lock(session, &[&["forget", "--"], ids].concat(), settings).await?;
+    // Untag the confirmed snapshots before their confirmations are deleted. Then delete the preliminary snapshots, so
+    // that the retention policy cannot keep one of them instead of a complete snapshot.
+    for is_complete in [true, false] {
+        let command: &[&str] = if is_complete { &["tag", "--remove", PRELIMINARY, "--"] } else { &["forget", "--"] };
+        let is_pending = |snapshot: &Snapshot| snapshot.has(PRELIMINARY) && snapshot.is_complete == is_complete;
+        let pending: Vec<&str> = all.iter().filter(|s| is_pending(s)).map(|s| s.id.as_str()).collect();
+        if pending.is_empty() {
+            continue;
+        }
+        for ids in pending.chunks(IDS_MAX) {
+            run_with_lock(session, &[command, ids].concat(), settings).await?;
+        }
+        // Both commands can fail for a snapshot and still exit with 0.
+        all = own_snapshots().await?;
+        if all.iter().any(is_pending) {
+            let detail = "failed to delete a preliminary snapshot, so old backups were not removed; check that the \
+                          repository allows deleting files";
+            return Err(Error::new(Cause::Other, detail));
+        }
     }
-    let mut has_removed = !preliminary.is_empty();
 
     // Every policy keeps the latest snapshot.
-    if retention != BackupRetention::default() && all.len() - preliminary.len() > 1 {
-        if has_removed && snapshots(session, subject).await?.iter().any(|s| preliminary.contains(&s.id.as_str())) {
-            return Err(Error::new(
-                Cause::Other,
-                "failed to delete a temporary restic snapshot, so old backups were not removed; check that the backup repository allows deleting files",
-            ));
-        }
+    if retention != BackupRetention::default() && all.len() > 1 {
         let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
         let periods = [
             ("last", last),
@@ -373,16 +388,18 @@ async fn expire(
         ];
         let keep = periods.map(|(period, count)| format!("--keep-{period}={count}"));
         let tags = subject.tag_option();
-        let mut args = vec!["forget", "--json", "--group-by=host", "--host", swarm.as_str(), &tags];
+        let mut args = vec!["forget", "--quiet", "--group-by=host", "--host", swarm.as_str(), &tags];
         args.extend(keep.iter().map(String::as_str));
-        let groups = run_with_lock(session, &args, settings).await?;
-        let groups: Vec<Group> = serde_json::from_str(&groups).map_err(|error| snapshot::unexpected(&error))?;
-        has_removed |= groups.iter().any(|group| group.remove.as_ref().is_some_and(|removed| !removed.is_empty()));
+        run_with_lock(session, &args, settings).await?;
     }
-    if has_removed {
-        run_with_lock(session, &["prune", "--cleanup-cache"], settings).await?;
+    // Prune even if nothing was forgotten, because an upload or an earlier prune may have been interrupted.
+    match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {
+        // Repacking writes new files before it deletes the old ones.
+        Err(error) if error.cause == Cause::RepositoryFull => {
+            run_with_lock(session, &["prune", "--max-repack-size=0"], settings).await.map(drop)
+        }
+        pruned => pruned.map(drop),
     }
-    Ok(())
 }
 
 /// Runs a command that locks the repository. If the repository is already locked, removes stale locks and waits for

@@ -3,25 +3,33 @@
 use crate::directory::Root;
 use crate::error::{Cause, Error};
 use model::{BackupInfo, Timestamp};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// Marks a snapshot that must not be restored. Every backup of a volume has it until it is known to be complete.
 pub(crate) const PRELIMINARY: &str = "preliminary";
+/// The prefix of a placeholder snapshot's tag with the ID of a preliminary snapshot that is complete. Removing
+/// [`PRELIMINARY`] needs an exclusive lock, but saving a placeholder does not.
+pub(crate) const CONFIRMS: &str = "confirms=";
 /// Marks the snapshot of an empty volume. It contains a placeholder, because restic requires at least one file.
 pub(crate) const EMPTY: &str = "empty";
 /// The prefix of the tag with the size of the data, without the holes in sparse files.
 pub(crate) const BYTES: &str = "bytes=";
 /// The prefix of the tag with the size of the data, including the holes.
 pub(crate) const APPARENT_BYTES: &str = "apparent-bytes=";
+/// The prefix of the tag with the number of files.
+pub(crate) const FILES: &str = "files=";
 /// The prefix of the tag with the node's Unix time, read just before the backup synced the file system.
 pub(crate) const SYNCED: &str = "synced=";
 /// The prefix of the tag with the root directory's `UID:GID:MODE:SECONDS:NANOSECONDS`.
 const ROOT: &str = "root=";
 /// The prefix of a tag with the escaped `NAME:VALUE` of one of the root directory's extended attributes.
 const ROOT_XATTR: &str = "root-xattr=";
+/// The length to which restic abbreviates an ID.
+const SHORT_ID_BYTES: usize = 8;
 
 /// An entry in the output of `restic snapshots --json`.
-#[derive(Debug, serde::Deserialize)]
+#[derive(Debug, Default, serde::Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) id: String,
     time: String,
@@ -30,7 +38,10 @@ pub(crate) struct Snapshot {
     #[serde(default)]
     tags: Vec<String>,
     /// The ID that the snapshot had before its tags were changed.
-    pub(crate) original: Option<String>,
+    original: Option<String>,
+    /// Whether the snapshot can be restored.
+    #[serde(skip)]
+    pub(crate) is_complete: bool,
 }
 
 impl Snapshot {
@@ -39,7 +50,18 @@ impl Snapshot {
         let list = serde_json::from_str::<Option<Vec<Snapshot>>>(json).map_err(|error| unexpected(&error))?;
         let mut list = list.unwrap_or_default();
         list.sort_by_cached_key(|snapshot| (snapshot.time(), snapshot.number::<i64>(SYNCED)));
+        let confirmed: BTreeSet<String> = list.iter().flat_map(|s| s.values(CONFIRMS)).map(str::to_owned).collect();
+        for snapshot in &mut list {
+            snapshot.is_complete = !snapshot.has(PRELIMINARY)
+                || confirmed.contains(&snapshot.id)
+                || snapshot.id.get(..SHORT_ID_BYTES).is_some_and(|id| confirmed.contains(id));
+        }
         Ok(list)
+    }
+
+    /// Returns true if the current or the original ID starts with `id`. Changing a snapshot's tags gives it a new ID.
+    pub(crate) fn has_id(&self, id: &str) -> bool {
+        !id.is_empty() && self.original.iter().chain([&self.id]).any(|own| own.starts_with(id))
     }
 
     pub(crate) fn has(&self, tag: &str) -> bool {
@@ -53,8 +75,8 @@ impl Snapshot {
 
     /// Returns the snapshot's description, with the size in the tag that starts with `size_prefix`.
     pub(crate) fn info(&self, size_prefix: &str) -> BackupInfo {
-        let bytes = self.number(size_prefix);
-        BackupInfo { id: self.id.clone(), time: self.time(), swarm: self.hostname.clone(), bytes }
+        let (bytes, files) = (self.number(size_prefix), self.number(FILES).unwrap_or(0));
+        BackupInfo { id: self.id.clone(), time: self.time(), swarm: self.hostname.clone(), bytes, files }
     }
 
     /// Returns the metadata of the root directory, or `None` if the tags are missing or malformed.
@@ -143,7 +165,7 @@ mod tests {
         let root = Root { uid: 70, gid: 71, mode: 0o2750, mtime: (-5, 6), xattrs };
         let tags = root_tags(&root);
         assert!(!tags.concat().contains([',', ' ']));
-        let snapshot = Snapshot { id: "a".into(), time: String::new(), hostname: String::new(), tags, original: None };
+        let snapshot = Snapshot { tags, ..Snapshot::default() };
         assert_eq!(snapshot.root(), Some(root));
     }
 }

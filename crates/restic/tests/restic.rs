@@ -126,7 +126,7 @@ async fn restore_returns_the_content_and_the_root_directory() {
     rustix::fs::setxattr(f.path("data"), "user.a", b"\0,b", rustix::fs::XattrFlags::empty()).unwrap();
     let progress = AtomicU64::new(0);
     let backup = f.restic.backup(&f.repository, options(1), &f.path("data"), &progress).await.unwrap();
-    assert_eq!((backup.time, backup.bytes), (options(1).time, Some(6)));
+    assert_eq!((backup.time, backup.bytes, backup.files), (options(1).time, Some(6), 6));
     assert!(progress.load(Ordering::Relaxed) >= 8 << 20);
 
     let listed = f.list().await.unwrap();
@@ -212,11 +212,39 @@ async fn stopped_backup_of_a_changing_volume_is_not_listed() {
 
 #[tokio::test]
 #[ignore = "requires restic and root"]
-async fn full_repository_is_reported() {
+async fn full_repository_is_reported_and_pruned() {
     let f = Fixture::new();
     let _mount = f.mount_tmpfs("repository");
     f.sh("head -c 1M /dev/urandom >data/file");
-    assert_fails(f.backup(options(1)).await, "repository is full");
+    let result = f.backup(options(1)).await;
+    assert!(result.as_ref().is_err_and(|failure| failure.repository_full), "{result:?}");
+    assert_fails(result, "repository is full");
+
+    // A pack without an index entry is what a partial upload leaves behind.
+    let pack = f.path("repository/data/00").join("0".repeat(64));
+    fs::write(&pack, [0; 4096]).unwrap();
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();
+    assert!(!pack.exists());
+}
+
+#[tokio::test]
+#[ignore = "requires restic"]
+async fn backup_succeeds_while_another_process_holds_a_lock() {
+    let f = Fixture::new();
+    f.sh("restic init; echo a >data/file");
+    let mut other = tokio::process::Command::new("restic");
+    other.args(["backup", "--quiet", "--no-cache", "--stdin", "--repo", &f.repository.location]);
+    other.env("RESTIC_PASSWORD", &f.repository.password).stdin(std::process::Stdio::piped());
+    let mut other = other.kill_on_drop(true).spawn().unwrap();
+    wait_until("the other process locks the repository", || f.locks() > 0).await;
+    let backup = f.backup(options(1)).await.unwrap();
+    assert_eq!(f.list().await.unwrap(), std::slice::from_ref(&backup));
+
+    // The cleanup removes the stale lock and the confirmation, and gives the snapshot a new ID.
+    other.kill().await.unwrap();
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();
+    assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 1);
+    assert_eq!(fs::read(f.restore(&backup).await.unwrap().join("file")).unwrap(), b"a\n");
 }
 
 #[tokio::test]

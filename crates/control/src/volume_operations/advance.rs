@@ -383,6 +383,10 @@ pub(super) fn fail(
         transaction
     } else if operation.phase == CleaningUp {
         abandon_cleanup(snapshot, operation, &message, now)
+    } else if failure.repository_full {
+        // The partial upload would keep the repository full for all volumes, and a stricter retention policy would
+        // never take effect. After other failures, the partial upload stays so that the next backup can reuse it.
+        abort_to(snapshot, operation, OperationOutcome::Failed(message), CleaningUp, now)
     } else {
         abort(snapshot, operation, OperationOutcome::Failed(message), now)
     }
@@ -403,6 +407,18 @@ fn may_repeat(operation: &VolumeOperation, failures: u32, now: Timestamp) -> boo
 
 /// Ends the operation without changing the current copies, and releases its tasks.
 fn abort(snapshot: &Snapshot, operation: &VolumeOperation, outcome: OperationOutcome, now: Timestamp) -> Transaction {
+    let phase = if operation.target.is_some() && operation.phase != Queued { CleaningUp } else { Finished };
+    abort_to(snapshot, operation, outcome, phase, now)
+}
+
+/// Like [`abort`], but the caller chooses whether a cleanup follows.
+fn abort_to(
+    snapshot: &Snapshot,
+    operation: &VolumeOperation,
+    outcome: OperationOutcome,
+    phase: OperationPhase,
+    now: Timestamp,
+) -> Transaction {
     let mut transaction = Transaction::new(now);
     if let OperationOutcome::Failed(reason) = &outcome {
         records::change_backup_status(snapshot, &mut transaction, operation, |_, status| {
@@ -418,7 +434,6 @@ fn abort(snapshot: &Snapshot, operation: &VolumeOperation, outcome: OperationOut
             records::write(snapshot, &mut transaction, volume);
         }
     }
-    let phase = if operation.target.is_some() && operation.phase != Queued { CleaningUp } else { Finished };
     if operation.target.is_some() && phase == Finished {
         for name in operation.volumes.keys() {
             records::remove_if_empty(snapshot, &mut transaction, name, operation);

@@ -25,9 +25,10 @@ const RELOCATION_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), 
 /// failures: the delays are 1, 4, 16 and 64 minutes, and then 4 hours.
 const OUTAGE_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_hours(4) };
 /// The delay after a failed scheduled backup.
-const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(120), max: Duration::from_secs(900) };
-/// The maximum number of attempts for one scheduled time.
-const BACKUP_ATTEMPTS_MAX: usize = 4;
+const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: Duration::from_mins(16) };
+/// The maximum number of attempts for one scheduled time. The delays add up to 30 minutes, which is the age at which
+/// restic discards the lock of a node that has died.
+const BACKUP_ATTEMPTS_MAX: usize = 5;
 
 /// The move that a drain would start.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,17 +10,19 @@ use crate::injected_bugs::InjectedBugs;
 use crate::volume_location::node_name;
 use futures::future::{Either, select};
 use model::{
-    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
-    OperationFence, OperationKind, OperationPhase, OperationTrigger, ServiceName, StagingVolume, TaskState, Timestamp,
-    VolumeCall, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
+    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, Mount,
+    MountKind, NodeId, OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, ServiceName,
+    StagingVolume, TaskState, Timestamp, VolumeCall, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
+    VolumeResponse, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 use store::Snapshot;
 use tokio::time::timeout;
 
-/// The longest wait for the target to pull images. The operation continues without them.
+/// The longest wait for the target to pull images that the operation can continue without.
 const PULL_TIMEOUT: Duration = Duration::from_secs(300);
 /// After one end of a transfer has lost its connection, the longest wait for the other end to report the cause.
 const PEER_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,12 +72,12 @@ impl Attempt<'_> {
     // === Moves and restores ===
 
     async fn prepare_move(&self, result: &mut PhaseResult) -> Outcome {
+        require_no_hidden_data(self.snapshot, self.operation)?;
         let usage = self.inspect_source(false, result).await?;
         if let Some((name, reason)) = usage.iter().find_map(|(name, usage)| Some((name, usage.unsupported.as_ref()?))) {
             return Err(VolumeFailure::permanent(format!("volume {name} cannot be moved: {reason}")));
         }
-        let required_bytes = usage.values().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
-        self.stage(usage.into_iter().map(|(name, usage)| (name, usage.labels)).collect(), required_bytes, result).await
+        self.stage(usage, result).await
     }
 
     async fn prepare_restore(&self, at: Option<Timestamp>, result: &mut PhaseResult) -> Outcome {
@@ -108,32 +110,52 @@ impl Attempt<'_> {
         let group = self.group()?;
         let mounts = group.services.iter().filter_map(|service| service.spec.task.container()).flat_map(|c| &c.mounts);
         let labels = mounts.filter_map(|mount| Some((mount.source.parse().ok()?, mount.volume_labels.clone())));
-        let labels = labels.collect();
-        let required_bytes = result.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
-        self.stage(labels, required_bytes, result).await
+        let mut labels: BTreeMap<VolumeName, _> = labels.collect();
+        let mut usage = BTreeMap::new();
+        for (name, volume) in &result.volumes {
+            let (bytes, files) = (volume.bytes.unwrap_or(0), volume.backup.as_ref().map_or(0, |backup| backup.files));
+            let labels = labels.remove(name).unwrap_or_default();
+            usage.insert(name.clone(), VolumeUsage { bytes, files, labels, unsupported: None });
+        }
+        self.stage(usage, result).await
     }
 
     /// Creates the staging volumes and pulls the services' images. All staging volumes are still empty, so each
-    /// request checks for `required_bytes`, the space for all of them.
-    async fn stage(
-        &self,
-        mut labels: BTreeMap<VolumeName, BTreeMap<String, String>>,
-        required_bytes: u64,
-        result: &mut PhaseResult,
-    ) -> Outcome {
+    /// request checks that there is space for all of them.
+    async fn stage(&self, mut usage: BTreeMap<VolumeName, VolumeUsage>, result: &mut PhaseResult) -> Outcome {
         let target = self.target()?;
+        let required_bytes = usage.values().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
+        let required_files = usage.values().map(|usage| usage.files).fold(0, u64::saturating_add);
         for (name, volume) in &mut result.volumes {
-            let (staging, labels) = (staging_name(self.operation, name), labels.remove(name).unwrap_or_default());
-            let request = VolumeRequest::Stage { volume: name.clone(), staging, labels, required_bytes };
+            let (staging, labels) = (staging_name(self.operation, name), usage.remove(name).unwrap_or_default().labels);
+            let request =
+                VolumeRequest::Stage { volume: name.clone(), staging, labels, required_bytes, required_files };
             let VolumeResponse::Staged(staging) = self.call(target, request).await? else {
                 return Err(unexpected_response());
             };
             volume.staging = Some(staging);
         }
+        if self.operation.source == self.operation.target { Ok(()) } else { self.pull_images().await }
+    }
+
+    /// Pulls the services' images on the target. A move fails without the image of a running task, because it would
+    /// replace that task with one that cannot start.
+    async fn pull_images(&self) -> Outcome {
+        let is_move = self.operation.kind == OperationKind::Move;
+        let running = unfinished_tasks(self.snapshot, self.operation)
+            .filter(|task| is_move && task.should_run() && task.status.state == TaskState::Running);
+        let in_use: BTreeSet<_> = running.filter_map(|task| Some(task.spec.container()?.engine_image())).collect();
         let specs = self.group()?.services.into_iter().filter_map(|service| service.spec.task.container());
         let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
-        if !images.is_empty() && self.operation.source != self.operation.target {
-            let pull = self.call(target, VolumeRequest::Pull { images: images.into_iter().collect() });
+        let (required, optional): (Vec<_>, Vec<_>) = images.into_iter().partition(|(image, _)| in_use.contains(image));
+        if !required.is_empty() {
+            self.call(self.target()?, VolumeRequest::Pull { images: required }).await.map_err(|error| {
+                let message = format!("{error}; make the image available on that node, or choose another node");
+                if error.retryable { error } else { VolumeFailure::permanent(message) }
+            })?;
+        }
+        if !optional.is_empty() {
+            let pull = self.call(self.target()?, VolumeRequest::Pull { images: optional });
             if let Ok(Err(error)) = timeout(PULL_TIMEOUT, pull).await {
                 tracing::info!(operation = %self.operation.id, %error, "failed to pull images in advance; continuing");
             }
@@ -199,6 +221,7 @@ impl Attempt<'_> {
     // === Backups and removals ===
 
     async fn prepare_backup(&self, method: &BackupMethod, result: &mut PhaseResult) -> Outcome {
+        require_no_hidden_data(self.snapshot, self.operation)?;
         if let BackupMethod::Command { service, command } = method {
             self.run_command(service, command).await?;
         }
@@ -250,7 +273,7 @@ impl Attempt<'_> {
         let keep_all = BackupRetention::default();
         let shrunk = if retention == keep_all { None } else { self.shrunk_volume().await? };
         // Linked volumes are restored together, so all of them keep their backups.
-        let retention = if shrunk.is_some() { keep_all } else { retention };
+        let retention = if shrunk.is_some() || self.is_partly_backed_up().await? { keep_all } else { retention };
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);
             self.call(self.source()?, VolumeRequest::ExpireBackups { volume, repository, swarm, retention }).await?;
@@ -266,14 +289,8 @@ impl Attempt<'_> {
     /// Returns a volume that may have lost its data recently, for example because a task started with an empty copy.
     /// The retention policy would replace its last good backups with useless ones.
     async fn shrunk_volume(&self) -> Outcome<Option<&VolumeName>> {
-        let swarm = self.swarm()?;
         for name in self.operation.volumes.keys() {
-            let request = VolumeRequest::ListBackups { volume: name.clone(), repository: self.repository()? };
-            let VolumeResponse::Backups(mut backups) = self.call(self.source()?, request).await? else {
-                return Err(unexpected_response());
-            };
-            backups.retain(|backup| backup.swarm == swarm.as_str());
-            backups.sort_by_key(|backup| backup.time);
+            let backups = self.own_backups(name).await?;
             let Some(latest) = backups.last().and_then(|backup| backup.bytes) else { continue };
             let is_large = |backup: &BackupInfo| backup.bytes.is_some_and(|bytes| bytes / SHRINK_FACTOR > latest);
             let first_small = backups.iter().rposition(is_large).and_then(|position| backups.get(position + 1));
@@ -283,6 +300,30 @@ impl Attempt<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns true if a failed backup saved only some of the linked volumes. The retention policy could then delete
+    /// the last backups that match each other.
+    async fn is_partly_backed_up(&self) -> Outcome<bool> {
+        let mut newest = BTreeSet::new();
+        if self.operation.outcome != Some(OperationOutcome::Succeeded) && self.operation.volumes.len() > 1 {
+            for name in self.operation.volumes.keys() {
+                newest.insert(self.own_backups(name).await?.last().map(|backup| backup.time));
+            }
+        }
+        Ok(newest.len() > 1)
+    }
+
+    /// Returns this swarm's backups of a volume, oldest first.
+    async fn own_backups(&self, name: &VolumeName) -> Outcome<Vec<BackupInfo>> {
+        let swarm = self.swarm()?;
+        let request = VolumeRequest::ListBackups { volume: name.clone(), repository: self.repository()? };
+        let VolumeResponse::Backups(mut backups) = self.call(self.source()?, request).await? else {
+            return Err(unexpected_response());
+        };
+        backups.retain(|backup| backup.swarm == swarm.as_str());
+        backups.sort_by_key(|backup| backup.time);
+        Ok(backups)
     }
 
     async fn back_up_state(&self, result: &mut PhaseResult) -> Outcome {
@@ -367,6 +408,28 @@ impl Attempt<'_> {
     fn staging(&self, name: &VolumeName) -> Outcome<StagingVolume> {
         self.operation.volumes.get(name).and_then(|v| v.staging.clone()).ok_or_else(|| incomplete("staging volume"))
     }
+}
+
+/// Fails if a task's image declares a `VOLUME` below the mount point of a named volume. The files there appear to be
+/// in the named volume, but a copy omits them, and replacing the task discards them.
+fn require_no_hidden_data(snapshot: &Snapshot, operation: &VolumeOperation) -> Outcome {
+    for task in unfinished_tasks(snapshot, operation).filter(|task| task.job_iteration.is_none()) {
+        let (Some(spec), Some(status)) = (task.spec.container(), &task.status.container) else { continue };
+        for path in &status.anonymous_volumes {
+            let parents = spec.mounts.iter().filter(|mount| Path::new(path).starts_with(&mount.target));
+            let nearest = parents.max_by_key(|mount| Path::new(&mount.target).components().count());
+            let is_named = |mount: &&Mount| mount.kind == MountKind::Volume && !mount.source.is_empty();
+            if let Some(mount) = nearest.filter(is_named).filter(|mount| Path::new(&mount.target) != Path::new(path)) {
+                return Err(VolumeFailure::permanent(format!(
+                    "the files in {path} of service {} are not in volume {}: the image declares that path as an \
+                     anonymous volume, which is lost when the task is replaced; copy the files out of the task, and \
+                     then add a mount at {path}",
+                    task.service_name, mount.source
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Runs both ends of a transfer and returns the receiver's response. A failure at one end breaks the connection of the

@@ -9,7 +9,7 @@ mod directories;
 mod threads;
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
-use crate::volumes::{check_volume_name, no_such_volume, unsupported_reason};
+use crate::volumes::{FreeSpace, check_volume_name, no_such_volume, unsupported_reason};
 use crate::{
     DiskSpace, EngineError, NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
     VolumeWork, Volumes,
@@ -182,9 +182,9 @@ impl Volumes for DockerEngine {
         Ok(users.collect())
     }
 
-    async fn volume_free_bytes(&self) -> Result<u64, VolumeFailure> {
+    async fn volume_free_space(&self) -> Result<FreeSpace, VolumeFailure> {
         let dir = self.volumes_dir().await?;
-        blocking(&VolumeWork::default(), move |_| directories::free_bytes(&dir)).await
+        blocking(&VolumeWork::default(), move |_| directories::free_space(&dir)).await
     }
 
     async fn volume_measure(&self, name: &VolumeName, work: &VolumeWork) -> Result<VolumeSize, VolumeFailure> {

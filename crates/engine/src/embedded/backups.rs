@@ -78,7 +78,7 @@ impl BackupStorage {
         if is_full || backups.len() >= MAX_BACKUPS {
             return Err(VolumeFailure::permanent(format!("the backup repository {} is full", repository.location)));
         }
-        let info = BackupInfo { id, time: new.time, swarm: new.swarm.to_string(), bytes: Some(bytes) };
+        let info = BackupInfo { id, time: new.time, swarm: new.swarm.to_string(), bytes: Some(bytes), files: 0 };
         let preliminary = new.pass == BackupPass::Preliminary;
         let stored = StoredBackup { volume: new.volume.clone(), info: info.clone(), preliminary, writes };
         backups.insert(backups.partition_point(|backup| backup.info.time <= new.time), stored);

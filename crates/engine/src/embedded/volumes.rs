@@ -7,7 +7,7 @@
 use super::backups::BackupStorage;
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, State, summary};
-use crate::volumes::{no_such_volume, unsupported_reason};
+use crate::volumes::{FreeSpace, no_such_volume, unsupported_reason};
 use crate::{
     ContainerPhase, NewBackup, NewContainer, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
     VolumeWork, Volumes,
@@ -205,8 +205,9 @@ impl Volumes for EmbeddedEngine {
         Ok(self.call(EngineCall::Volume, LATENCY, |s, now| Ok(users(s, name, now))).await?)
     }
 
-    async fn volume_free_bytes(&self) -> Result<u64, VolumeFailure> {
-        self.volume_call(|table| Ok(table.free_bytes.unwrap_or(DEFAULT_FREE_BYTES))).await
+    async fn volume_free_space(&self) -> Result<FreeSpace, VolumeFailure> {
+        let bytes = self.volume_call(|table| Ok(table.free_bytes.unwrap_or(DEFAULT_FREE_BYTES))).await?;
+        Ok(FreeSpace { bytes, inodes: None })
     }
 
     async fn volume_measure(&self, name: &VolumeName, _: &VolumeWork) -> Result<VolumeSize, VolumeFailure> {

@@ -72,7 +72,7 @@ impl VolumeExecutor for ManagerExecutor {
         })?;
         let file = self.source.create_backup(&key).await.map_err(|error| VolumeFailure {
             retryable: matches!(error, api::SwarmError::Unavailable(_)),
-            message: format!("cannot create a backup of the swarm's state: {error}"),
+            ..VolumeFailure::permanent(format!("cannot create a backup of the swarm's state: {error}"))
         })?;
         let swarm = self.cluster_id()?;
         let options =

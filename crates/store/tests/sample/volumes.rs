@@ -35,7 +35,7 @@ pub(crate) fn transaction() -> Transaction {
 
 /// Returns an operation, and the objects with the fields for moves and backups. No golden file has them yet.
 pub(crate) fn objects_with_operation() -> Vec<Object> {
-    let info = BackupInfo { id: "4f2a".into(), time: Timestamp(90), swarm: "swarm".into(), bytes: Some(7) };
+    let info = BackupInfo { id: "4f2a".into(), time: Timestamp(90), swarm: "swarm".into(), bytes: Some(7), files: 0 };
     let failure = Some((Timestamp(91), "the repository is full".to_owned()));
     let backup = BackupStatus {
         last_success: Some(info.clone()),

@@ -4,6 +4,7 @@
 use crate::Api;
 use crate::convert::{self, CopySizes};
 use docker_api::GoDuration;
+use engine::staging::FreeSpace;
 use futures::{StreamExt as _, stream};
 use model::{
     Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation, VolumeOperationId,
@@ -44,16 +45,18 @@ pub(super) async fn call(
     }
 }
 
-/// Returns the usage of those volumes that exist on the node, and the node's free disk space in bytes.
+/// Returns the usage of those volumes that exist on the node, and the node's free disk space.
 pub(super) async fn inspect(
     api: &Api,
     state: &Snapshot,
     node: &NodeId,
     volumes: Vec<VolumeName>,
     limit: Duration,
-) -> Result<(BTreeMap<VolumeName, VolumeUsage>, u64), String> {
+) -> Result<(BTreeMap<VolumeName, VolumeUsage>, FreeSpace), String> {
     match call(api, state, node, VolumeRequest::Inspect { volumes, allow_cached: true }, limit).await? {
-        VolumeResponse::Usage { volumes, free_bytes } => Ok((volumes, free_bytes)),
+        VolumeResponse::Usage { volumes, free_bytes, free_inodes } => {
+            Ok((volumes, FreeSpace { bytes: free_bytes, inodes: free_inodes }))
+        }
         _ => Err("the node sent an unexpected response".into()),
     }
 }

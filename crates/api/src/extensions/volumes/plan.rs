@@ -4,7 +4,7 @@ use super::node_queries::{self, CONCURRENT_CALLS_MAX, hostname};
 use crate::{Api, convert};
 use control::volume_operations;
 use docker_api::{DryRunReport, VolumeMovePlan};
-use engine::staging::space_needed;
+use engine::staging::{inodes_needed, space_needed};
 use futures::{StreamExt as _, future, stream};
 use model::{NodeId, OperationKind, TaskState, VolumeName, VolumeOperation, VolumeUsage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,17 +63,20 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
         .inspect_err(|reason| problems.push(format!("The size of the data on node {from} is unknown: {reason}.")))
         .ok()
         .map(|(usage, _)| usage);
-    let free_bytes = on_target
+    let free = on_target
         .inspect_err(|reason| problems.push(format!("The free space on node {to} is unknown: {reason}.")))
         .ok()
-        .map(|(_, free_bytes)| free_bytes);
+        .map(|(_, free)| free);
     problems.extend(usage.iter().flat_map(|usage| obstacles(&names, usage, &from)));
     let total = |count: fn(&VolumeUsage) -> u64| Some(usage.as_ref()?.values().map(count).fold(0, u64::saturating_add));
     let (bytes, files) = (total(|usage| usage.bytes), total(|usage| usage.files));
-    let fits =
-        total(VolumeUsage::disk_bytes).zip(free_bytes).map(|(bytes, free_bytes)| space_needed(bytes) <= free_bytes);
+    let mut fits = total(VolumeUsage::disk_bytes).zip(free).map(|(bytes, free)| space_needed(bytes) <= free.bytes);
     if fits == Some(false) {
         problems.push(format!("Node {to} has too little disk space: free some space, or choose another node."));
+    }
+    if files.zip(free.and_then(|free| free.inodes)).is_some_and(|(files, inodes)| inodes < inodes_needed(files)) {
+        fits = Some(false);
+        problems.push(format!("Node {to} has too few free inodes: delete some files, or choose another node."));
     }
     Some(VolumeMovePlan {
         volumes: names.iter().map(ToString::to_string).collect(),
@@ -82,7 +85,7 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
         target: convert::operation_node(state, operation, target),
         bytes,
         files,
-        free_bytes,
+        free_bytes: free.map(|free| free.bytes),
         fits,
         downtime: usage.map(|usage| volume_operations::estimate_downtime(state, operation, &usage).into()),
         problems,

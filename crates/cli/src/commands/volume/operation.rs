@@ -20,7 +20,7 @@ const OPERATIONS_PATH: &str = "/swarmlite/volume-operations";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a request is repeated while the daemon is unreachable or the swarm has no leader.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long to wait for the cleanup once the outcome is known. The volume accepts no other operation until it ends.
+/// How long to wait for the cleanup once the outcome is known.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Every operation is queued for a moment. Only a longer wait than this is shown.
 const QUEUE_NOTICE_DELAY: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 //! volume's data directory, `ROOT/volumes/NAME/_data`.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
-use crate::VolumeDirectory;
+use crate::volumes::{FreeSpace, VolumeDirectory};
 use model::VolumeFailure;
 use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags};
 use std::fs::{self, File};
@@ -41,9 +41,11 @@ pub(super) fn resolve(dir: &Path) -> Result<PathBuf, VolumeFailure> {
 }
 
 /// Returns the space that is available to unprivileged users, which includes most containers.
-pub(super) fn free_bytes(dir: &Path) -> Result<u64, VolumeFailure> {
+pub(super) fn free_space(dir: &Path) -> Result<FreeSpace, VolumeFailure> {
     let stats = rustix::fs::statvfs(dir).map_err(failed("read the free space of", dir))?;
-    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    // Btrfs allocates inodes on demand, and reports a total of 0.
+    let inodes = (stats.f_files > 0).then_some(stats.f_favail);
+    Ok(FreeSpace { bytes: stats.f_bavail.saturating_mul(stats.f_frsize), inodes })
 }
 
 /// Measures the file system of a directory. Returns `None` if it is not accessible or reports no size.

@@ -39,7 +39,7 @@ struct CancelOnDrop(Progress);
 struct HoldOnDrop(Option<VolumeWork>);
 
 pub(super) fn sync_failure(error: &SyncError) -> VolumeFailure {
-    VolumeFailure { message: error.to_string(), retryable: error.is_retryable() }
+    VolumeFailure { retryable: error.is_retryable(), ..VolumeFailure::permanent(error.to_string()) }
 }
 
 /// Runs `job` in a thread. Dropping the future cancels the job's [`Progress`], and `work` is held until the job
