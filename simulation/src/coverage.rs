@@ -63,7 +63,7 @@ impl Coverage {
 
     fn observe_delta(&mut self, delta: &Delta, state: &Snapshot) {
         let mut hit = |action: &'static str, happened: bool| {
-            debug_assert!(ACTIONS.contains(&action), "{action} is not in the list");
+            assert!(ACTIONS.contains(&action), "{action} is not in the list");
             if happened {
                 *self.0.entry(action).or_default() += 1;
             }

@@ -9,6 +9,8 @@ const MAX_FILE_LINES: usize = 700;
 /// The directories that the rules apply to.
 const CHECKED_DIRECTORIES: &[&str] =
     &["crates", "fuzz", "simulation", "tests", "docs", "examples", "proto", ".ci", ".cargo"];
+/// The crates for which the `dev` profile turns on debug assertions.
+const DEBUG_ASSERTIONS: &[&str] = &["crates/stack/", "crates/store/"];
 
 pub(crate) fn command(is_step: fn(&str) -> bool) -> Result<(), String> {
     let files = check(is_step)?;
@@ -110,6 +112,11 @@ impl SourceFile<'_> {
                     if line.contains(pattern) {
                         report(format!("`{pattern}` is not allowed"));
                     }
+                }
+                if line.trim_start().starts_with("debug_assert")
+                    && !DEBUG_ASSERTIONS.iter().any(|directory| self.name.starts_with(directory))
+                {
+                    report("debug assertions are off in this crate; use `assert!`".into());
                 }
                 if line.contains("#[ignore") && !line.contains("#[ignore = \"requires ") {
                     report("an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`".into());
@@ -217,6 +224,7 @@ mod tests {
             ("//! D\nfn f() { todo!() }\n", "b.rs:2: `todo!(` is not allowed"),
             ("//! D\n//! ```\n//! f();\n//! ```\n", "b.rs:2: doctests do not run; write a unit test, or use ```text"),
             ("//! D\n#[ignore]\n", "b.rs:2: an ignored test must name its prerequisite: `#[ignore = \"requires …\"]`"),
+            ("//! D\ndebug_assert!(a);\n", "b.rs:2: debug assertions are off in this crate; use `assert!`"),
             ("//! D\nfn f() {} \n", "b.rs:2: trailing space"),
             ("//! D\nfn f() {}", "b.rs: missing final newline"),
             ("//! D\n// see /a/checkout/x\n", "b.rs:2: contains the path of this checkout"),

@@ -280,7 +280,7 @@ impl LocalTask {
             Running => return,
             _ => Running,
         };
-        debug_assert!(next > Assigned);
+        assert!(next > Assigned);
         self.status.state = next;
         self.status.at = at;
         if next == Running {
