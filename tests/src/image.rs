@@ -4,6 +4,7 @@ use crate::Outcome;
 use crate::http::{ApiClient, percent_encode};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// A web server that responds with `web 1`. Its registry is `localhost`, where nothing listens, so a pull fails
 /// immediately, even offline, and the local image is used.
@@ -17,12 +18,15 @@ const WEB_SOURCE: &str = include_str!("../image/web.rs");
 /// The label with the hash of the source. An image is rebuilt if its hash is out of date.
 const SOURCE_HASH_LABEL: &str = "com.swarmlite.test.program";
 
+/// The layer of the web images. Every private engine imports it, so it is compiled once per process.
+static WEB_LAYER: LazyLock<Outcome<Vec<u8>>> = LazyLock::new(layer);
+
 /// Builds and imports the web images unless they are up to date.
 pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
     if is_current(engine, WEB_1).await && is_current(engine, WEB_2).await {
         return Ok(());
     }
-    let layer = layer()?;
+    let layer = WEB_LAYER.clone()?;
     for (image, version) in [(WEB_1, "1"), (WEB_2, "2")] {
         let changes = [
             "ENTRYPOINT [\"/web\"]".to_string(),

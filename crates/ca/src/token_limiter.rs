@@ -151,7 +151,7 @@ mod tests {
         let rejected = limiter.check(ip(99_999), at(0)).unwrap_err();
         assert!(rejected.to_string().contains("from many addresses; try again in 1 s"), "{rejected}");
         assert_eq!(limiter.check(ip(99_999), at(1)), Ok(()));
-        for n in 0..20_000 {
+        for n in 0..SOURCES_MAX as u32 + 500 {
             limiter.record_failure(ip(n), at(0));
         }
         assert_eq!(limiter.sources(), SOURCES_MAX);

@@ -44,7 +44,8 @@ fn run_seeds(context: Context, layer: &str, first: u64, count: u64) -> StepResul
 /// Checks that the simulator is deterministic. Otherwise a failing seed could not be replayed.
 pub(crate) fn double_run(context: Context) -> StepResult {
     let mut compared = 0;
-    for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1"), ("3", "2")] {
+    // The `sim-tests` step compares two runs of seed 2 in layer 3.
+    for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1")] {
         let trace = || {
             let simulator = context.binary_command(SIMULATOR)?;
             // `run::logged` has a timeout, but mixes standard error into its log. Only standard output is compared, so
@@ -53,7 +54,11 @@ pub(crate) fn double_run(context: Context) -> StepResult {
             command.arg(context.timeout.as_secs().to_string()).arg(simulator.get_program());
             run::output(command.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)
         };
-        let (first, second) = (trace()?, trace()?);
+        let (first, second) = std::thread::scope(|scope| {
+            let second = scope.spawn(trace);
+            (trace(), second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        });
+        let (first, second) = (first?, second?);
         if first != second || first.is_empty() {
             return Err(Outcome::failed(format!("layer {layer}, {}", describe_difference(seed, &first, &second))));
         }
@@ -82,7 +87,9 @@ pub(crate) fn injected_bugs(context: Context) -> StepResult {
     let mut sum = Outcome::default();
     for bug in bug_names(&help) {
         let mut simulator = context.binary_command(SIMULATOR)?;
-        sum = sum.and(context.logging_to(&format!("sim-bug-{bug}")).check(simulator.args(["--inject-bug", bug])));
+        // The first seed catches most bugs, so a second job would mostly run a seed whose result is not needed.
+        simulator.args(["--inject-bug", bug, "--jobs", "1"]);
+        sum = sum.and(context.logging_to(&format!("sim-bug-{bug}")).check(&mut simulator));
     }
     Ok(sum.require_tests())
 }

@@ -87,7 +87,7 @@ impl SimDisk {
     /// Returns the file with this name anywhere below a directory. Used by the checker.
     pub fn find_file(&self, below: &Path, name: &str) -> Option<Bytes> {
         let state = self.shared.state.lock();
-        let matches_name = |p: &&PathBuf| p.starts_with(below) && p.file_name().is_some_and(|n| n == name);
+        let matches_name = |p: &&PathBuf| p.file_name().is_some_and(|n| n == name) && p.starts_with(below);
         state.files.keys().find(matches_name).map(|p| state.files[p].clone())
     }
 

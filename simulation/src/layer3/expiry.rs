@@ -9,6 +9,7 @@ use super::user::bootstrap_with_spec;
 use crate::event;
 use crate::trace::{self, Fingerprint};
 use http::{Method, StatusCode};
+use model::limits::{ELECTION_TICK_MAX, HEARTBEAT_TICK_MAX};
 use node::InjectedBugs;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
         .rng_seed(seed)
         .epoch(SystemTime::UNIX_EPOCH + EPOCH)
         .simulation_duration(SCENARIO_TIMEOUT * 2)
-        .tick_duration(Duration::from_millis(5))
+        .tick_duration(Duration::from_millis(20))
         .tcp_capacity(65_536)
         .udp_capacity(4096)
         .build();
@@ -101,7 +102,11 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
 
 /// Creates the cluster, and verifies the node states after the partition heals.
 async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
-    let spec = json!({ "CAConfig": { "NodeCertExpiry": EXPIRY.as_nanos() as u64 } });
+    // The cluster is idle for most of the run, so the longest Raft heartbeat interval saves much of the work.
+    let spec = json!({
+        "CAConfig": { "NodeCertExpiry": EXPIRY.as_nanos() as u64 },
+        "Raft": { "HeartbeatTick": HEARTBEAT_TICK_MAX, "ElectionTick": ELECTION_TICK_MAX },
+    });
     bootstrap_with_spec(Some(spec), ips[0], &ips[1..MANAGERS], &ips[MANAGERS..]).await?;
     create_service(&ips, "before").await?;
     *stage.lock() = Stage::AdvancingClocks;

@@ -7,6 +7,10 @@ mod layer2;
 mod raft_group;
 
 use std::process::{Command, Output};
+use std::sync::LazyLock;
+
+/// A layer 3 run that several tests compare their own run with.
+static SEED_2: LazyLock<Output> = LazyLock::new(|| sim(&["--seed", "2", "--trace"]));
 
 fn sim(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_swarmlite-sim")).args(args).output().expect("failed to start the simulator")
@@ -15,7 +19,7 @@ fn sim(args: &[&str]) -> Output {
 // Promise: M1
 #[test]
 fn same_seed_gives_identical_trace() {
-    let runs = [1, 2].map(|_| sim(&["--seed", "2", "--trace"]));
+    let runs = [sim(&["--seed", "2", "--trace"]), SEED_2.clone()];
     let errors = runs.each_ref().map(|r| String::from_utf8_lossy(&r.stderr).into_owned());
     assert!(runs.iter().all(|r| r.status.success()), "{errors:?}");
     assert!(runs[0].stdout == runs[1].stdout, "the traces differ");
@@ -30,7 +34,7 @@ fn same_seed_gives_identical_trace() {
 
 #[test]
 fn different_seeds_give_different_traces() {
-    let [a, b] = ["3", "4"].map(|seed| sim(&["--seed", seed, "--trace"]));
+    let (a, b) = (&*SEED_2, sim(&["--seed", "3", "--trace"]));
     assert!(a.status.success() && b.status.success());
     assert_ne!(a.stdout, b.stdout);
 }
