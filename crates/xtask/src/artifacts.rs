@@ -6,7 +6,7 @@
 //!
 //! Steps run the test executables directly, because a second `cargo` command would wait for the build directory's lock.
 
-use crate::run;
+use crate::{run, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -42,6 +42,7 @@ impl TestExecutable {
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command.current_dir(&self.package_dir).env("CARGO_MANIFEST_DIR", &self.package_dir).arg("--include-ignored");
+        command.env("PATH", tools::path());
         command
     }
 }

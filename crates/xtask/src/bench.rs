@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
-use crate::{docker, end_to_end, package, run};
+use crate::{end_to_end, package, run, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -84,15 +84,13 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     run::show(&mut build)?;
     if options.engines && run::is_root() && !run::is_installed("dockerd") {
         // Not fatal: the harness reports the rows that it could not measure.
-        if let Err(reason) = docker::install("docker.io", &[]) {
+        if let Err(reason) = tools::ensure_dockerd() {
             eprintln!("{reason}");
         }
     }
     if options.volumes && run::is_root() {
-        for (program, package) in [("rsync", "rsync"), ("sshd", "openssh-server"), ("tc", "iproute2")] {
-            if !run::is_installed(program)
-                && let Err(reason) = docker::install(package, &[])
-            {
+        for tool in [("rsync", "rsync"), ("sshd", "openssh-server"), ("tc", "iproute2")] {
+            if let Err(reason) = tools::ensure(&[tool]) {
                 eprintln!("{reason}");
             }
         }

@@ -47,7 +47,7 @@ impl Resources {
 
     /// Returns the address of the shared Docker Engine, and starts the engine if necessary.
     pub(crate) fn docker_host(&self) -> Result<&str, Outcome> {
-        let engine = self.engine.get_or_init(|| docker::ensure_busybox().and_then(|()| docker::ensure()));
+        let engine = self.engine.get_or_init(docker::ensure);
         engine.as_ref().map(|engine| engine.host.as_str()).map_err(|error| Outcome::failed(error.clone()))
     }
 

@@ -3,7 +3,7 @@
 //! If the host runs no engine, this module starts a private one without a service manager. It installs Debian's
 //! `docker.io` first if `dockerd` is missing.
 
-use crate::{newer_engine, run};
+use crate::{newer_engine, run, tools};
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -94,7 +94,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
 /// Finds or starts an engine, and installs the other tools that the tests use.
 pub(crate) fn ensure() -> Result<Docker, String> {
     let engine = find_or_start()?;
-    install_test_tools();
+    tools::install_for_tests();
     Ok(engine)
 }
 
@@ -107,36 +107,13 @@ pub(crate) fn start_newer(install_root: &Path) -> Result<Docker, String> {
 
 /// Installs Docker and the test tools, for tests that start their own engines.
 pub(crate) fn ensure_installed() -> Result<(), String> {
-    if !run::is_installed("dockerd") {
-        install("docker.io", &[])?;
-    }
-    install_test_tools();
+    tools::ensure_dockerd()?;
+    tools::install_for_tests();
     Ok(())
 }
 
-fn install_test_tools() {
-    for (program, package) in [
-        ("ip", "iproute2"),
-        ("nft", "nftables"),
-        ("iptables", "iptables"),
-        ("docker", "docker-cli"),
-        ("curl", "curl"),
-        ("openssl", "openssl"),
-        ("pip", "python3-pip"),
-        ("restic", "restic"),
-        ("knotd", "knot"),
-        ("sshd", "openssh-server"),
-    ] {
-        // Not fatal: only the tests that need this tool fail, and they report it.
-        if !run::is_installed(program)
-            && let Err(reason) = install(package, &[])
-        {
-            eprintln!("docker: failed to install `{program}`: {reason}");
-        }
-    }
-}
-
-fn find_or_start() -> Result<Docker, String> {
+/// Finds a running engine, or starts a private one.
+pub(crate) fn find_or_start() -> Result<Docker, String> {
     let configured = std::env::var("DOCKER_HOST").ok();
     let defaults = [SYSTEM_SOCKET, &PRIVATE.socket()].map(|socket| format!("unix://{socket}"));
     for host in configured.iter().chain(&defaults) {
@@ -154,44 +131,13 @@ fn find_or_start() -> Result<Docker, String> {
         return Err("no Docker Engine is running, and starting one requires root; start Docker or run as root".into());
     }
     if !run::is_installed("dockerd") {
-        install("docker.io", &[])?;
+        tools::ensure_dockerd()?;
         // With systemd, installing the package also starts the engine.
         if Path::new("/run/systemd/system").exists() && wait_until_ready(SYSTEM_SOCKET) {
             return Ok(Docker { host: format!("unix://{SYSTEM_SOCKET}"), started_here: None });
         }
     }
     start(PRIVATE, None)
-}
-
-/// Installs a static busybox if the host has no busybox. The tests build their image from it.
-pub(crate) fn ensure_busybox() -> Result<(), String> {
-    let exists = ["/bin/busybox", "/usr/bin/busybox"].iter().any(|path| std::path::Path::new(path).exists());
-    if exists { Ok(()) } else { install("busybox-static", &[]) }
-}
-
-/// Installs Debian packages and prints a notice.
-pub(crate) fn install(package: &str, extra_packages: &[&str]) -> Result<(), String> {
-    if !run::is_installed("apt-get") {
-        return Err(format!("`{package}` is missing, and this host has no apt-get; install it and try again"));
-    }
-    if !run::is_root() {
-        return Err(format!(
-            "`{package}` is missing, and installing it requires root; run `apt-get install {package}`"
-        ));
-    }
-    eprintln!("installing the missing Debian package `{package}` with apt-get");
-    let apt = |args: &[&str]| {
-        let mut command = Command::new("apt-get");
-        command.args(args).env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null());
-        run::output(&mut command)
-    };
-    let mut args = vec!["install", "-y", "-q", "--no-install-recommends", package];
-    args.extend(extra_packages);
-    if apt(&args).is_err() {
-        apt(&["update", "-q"])?;
-        apt(&args)?;
-    }
-    Ok(())
 }
 
 /// Starts the engine that is unpacked in `install_root`, or the installed one.
@@ -205,7 +151,7 @@ fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, St
     let errors = log.try_clone().map_err(|error| error.to_string())?;
     let (mut dockerd, path) = match install_root {
         Some(root) => (Command::new(root.join("usr/sbin/dockerd")), path_with(root)),
-        None => (Command::new("dockerd"), path_with_sbin()),
+        None => (Command::new("dockerd"), tools::path()),
     };
     dockerd
         .args([
@@ -249,9 +195,7 @@ fn wait_until_ready(socket: &str) -> bool {
 }
 
 fn create_bridge(config: EngineConfig) -> Result<(), String> {
-    if !run::is_installed("ip") {
-        install("iproute2", &[])?;
-    }
+    tools::ensure(&[("ip", "iproute2")])?;
     if Path::new("/sys/class/net").join(config.bridge).exists() {
         return Ok(());
     }
@@ -260,7 +204,7 @@ fn create_bridge(config: EngineConfig) -> Result<(), String> {
         &["addr", "add", config.bridge_address, "dev", config.bridge],
         &["link", "set", config.bridge, "up"],
     ] {
-        run::output(Command::new("ip").args(args).env("PATH", path_with_sbin()))?;
+        run::output(Command::new("ip").args(args).env("PATH", tools::path()))?;
     }
     Ok(())
 }
@@ -279,7 +223,7 @@ fn stop(config: EngineConfig) -> Result<(), String> {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", path_with_sbin()))?;
+    run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", tools::path()))?;
     for directory in [config.run_dir, config.data_dir] {
         fs::remove_dir_all(directory).map_err(|error| format!("failed to remove {directory}: {error}"))?;
     }
@@ -306,11 +250,5 @@ fn responds_to_ping(socket: &str) -> bool {
 /// Returns a `PATH` in which the binaries of an unpacked engine precede the installed ones.
 pub(crate) fn path_with(install_root: &Path) -> String {
     let usr = install_root.join("usr");
-    format!("{0}/sbin:{0}/bin:{1}", usr.display(), path_with_sbin())
-}
-
-/// Returns a `PATH` that includes the `sbin` directories, where dockerd may find containerd, runc and iptables.
-fn path_with_sbin() -> String {
-    let path = std::env::var("PATH").unwrap_or_default();
-    format!("{path}:/usr/local/sbin:/usr/sbin:/sbin")
+    format!("{0}/sbin:{0}/bin:{1}", usr.display(), tools::path())
 }

@@ -1,6 +1,6 @@
 //! Commands that run the binaries and tests of `swarmlite-tests` with a `swarmlite` binary and a Docker Engine.
 
-use crate::{artifacts, docker, run};
+use crate::{artifacts, docker, run, tools};
 use std::process::Command;
 
 /// The variable that passes the Docker Engine's address to the tests.
@@ -11,10 +11,10 @@ pub(crate) const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
 /// The file that records the comparison with Docker Swarm.
 const COMPARISON_RECORD: &str = "tests/src/bin/compare/record.md";
 
-/// Passes the path of the `swarmlite` binary and the engine's address to a command.
+/// Passes the path of the `swarmlite` binary, the engine's address and the tools' `PATH` to a command.
 pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, release: bool) -> &'a mut Command {
     let profile = if release { "release" } else { "debug" };
-    command.env(ENV_BINARY, run::target().join(profile).join("swarmlite"));
+    command.env(ENV_BINARY, run::target().join(profile).join("swarmlite")).env("PATH", tools::path());
     match host {
         Some(host) => command.env(ENV_DOCKER_HOST, host),
         None => command.env_remove(ENV_DOCKER_HOST),
@@ -24,7 +24,11 @@ pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, rel
 pub(crate) fn demo(args: &[String]) -> Result<(), String> {
     println!("building (the first build takes several minutes) …");
     artifacts::build_binaries(&["swarmlite", "swarmlite-demo"])?;
-    let engine = match docker::ensure() {
+    // Not fatal: without these tools, the demo uses the embedded engine.
+    if let Err(reason) = tools::ensure(tools::NETWORK) {
+        eprintln!("warning: {reason}");
+    }
+    let engine = match docker::find_or_start() {
         Ok(engine) => Some(engine),
         Err(reason) => {
             println!(

@@ -31,6 +31,7 @@ mod specification;
 mod steps;
 mod test;
 mod tidy;
+mod tools;
 mod unit;
 mod upgrade;
 

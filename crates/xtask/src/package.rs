@@ -1,6 +1,6 @@
 //! `cargo xtask package`: builds a Debian package and an archive with the same files.
 
-use crate::{docker, run};
+use crate::{run, tools};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -45,12 +45,13 @@ pub(crate) fn build_deb(binary: &Path, revision: &str) -> Result<PathBuf, String
 
 /// Installs the tools with which the package test creates its Debian system.
 pub(crate) fn ensure_container_tools() -> Result<(), String> {
-    for (program, package) in [("debootstrap", "debootstrap"), ("systemd-nspawn", "systemd-container")] {
-        if !run::is_installed(program) {
-            docker::install(package, &[])?;
-        }
-    }
-    docker::ensure_busybox()
+    tools::ensure(&[
+        ("debootstrap", "debootstrap"),
+        ("systemd-nspawn", "systemd-container"),
+        ("ip", "iproute2"),
+        ("kill", "procps"),
+    ])?;
+    tools::ensure_busybox()
 }
 
 /// Returns the output directory for packages.
@@ -115,9 +116,7 @@ fn path_with(tool: &Path) -> std::ffi::OsString {
 /// Returns the directory that contains cargo-deb, and compiles it from the registry if necessary.
 fn install() -> Result<PathBuf, String> {
     // cargo-deb uses dpkg-shlibdeps to find the binary's shared library dependencies.
-    if !run::is_installed("dpkg-shlibdeps") {
-        docker::install("dpkg-dev", &[])?;
-    }
+    tools::ensure(&[("dpkg-shlibdeps", "dpkg-dev")])?;
     let root = run::target().join("xtask/tools").join(format!("cargo-deb-{VERSION}"));
     let directory = root.join("bin");
     if directory.join("cargo-deb").exists() {

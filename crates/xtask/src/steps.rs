@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
-use crate::{artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, unit};
+use crate::{artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, tools, unit};
 use Lane::{Background, Foreground};
 use std::process::Command;
 
@@ -43,6 +43,10 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
+    // Runs while the first build is in progress. Otherwise, the installation would delay `conformance`.
+    step("docker", "a Docker Engine and the tools that the tests run", Foreground, 10, |c| {
+        c.resources.docker_host().map(|_| Outcome::passed(1))
+    }),
     step("browser", "the dashboard in a real browser", Foreground, 8, browser),
     step("conformance", "the unmodified docker CLI against a cluster", Foreground, 21, |c| {
         end_to_end(c, "conformance", &skip(CLIENT_TESTS))
@@ -106,15 +110,18 @@ const IMAGES_TEST: &str = "built_images";
 const ENV_MIXED_STORES: &str = "SWARMLITE_TEST_MIXED_IMAGE_STORES";
 
 fn fmt(context: Context) -> StepResult {
+    tools::ensure_component("fmt", "rustfmt").map_err(Outcome::failed)?;
     // `-l` lists the files instead of printing a diff.
     Ok(context.check(&mut run::cargo(&["fmt", "--all", "--check", "--", "-l"])))
 }
 
 fn clippy(context: Context) -> StepResult {
+    tools::ensure_component("clippy", "clippy").map_err(Outcome::failed)?;
     Ok(context.check(&mut run::cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"])))
 }
 
 fn advisories(_: Context) -> StepResult {
+    tools::ensure(&[("git", "git")]).map_err(Outcome::failed)?;
     // Checked first, because compiling cargo-deny takes minutes.
     if !deny::is_database_reachable() {
         return Ok(Outcome::skipped("advisories: the advisory database is unreachable".into()));
@@ -128,18 +135,14 @@ fn advisories(_: Context) -> StepResult {
 }
 
 fn pages(context: Context) -> StepResult {
-    if !run::is_installed("tsc") {
-        docker::install("node-typescript", &[]).map_err(Outcome::failed)?;
-    }
+    tools::ensure(&[("tsc", "node-typescript")]).map_err(Outcome::failed)?;
     let options = "--allowJs --checkJs --noEmit --strict --noUnusedLocals --target es2022 --module es2022 \
                    --moduleResolution node --lib es2022,dom,dom.iterable crates/dashboard/pages/main.js";
     Ok(context.check(Command::new("tsc").args(options.split_whitespace()).current_dir(run::root())))
 }
 
 fn browser(context: Context) -> StepResult {
-    if !run::is_installed("chromedriver") {
-        docker::install("chromium-driver", &["chromium"]).map_err(Outcome::failed)?;
-    }
+    tools::ensure(&[("chromedriver", "chromium-driver")]).map_err(Outcome::failed)?;
     let mut command = context.test_command("browser")?;
     Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args("browser")), None, false)))
 }
@@ -172,6 +175,7 @@ fn unit(context: Context) -> StepResult {
 }
 
 fn power_cut(context: Context) -> StepResult {
+    tools::ensure(tools::POWER_CUT).map_err(Outcome::failed)?;
     Ok(context.tests(context.test_command("power_cut")?.arg("--nocapture").env("POWER_CUTS", "20")))
 }
 
@@ -182,7 +186,7 @@ fn newer_engine(context: Context) -> StepResult {
     let mut images = context.test_command("conformance")?;
     let install_root =
         newer_engine::ensure_unpacked().map_err(|reason| Outcome::skipped(format!("newer-engine: {reason}")))?;
-    docker::ensure_installed().and_then(|()| docker::ensure_busybox()).map_err(Outcome::failed)?;
+    docker::ensure_installed().map_err(Outcome::failed)?;
     let engine = docker::start_newer(&install_root).map_err(Outcome::failed)?;
     let (mut sum, mut listing) = (Outcome::default(), String::new());
     for test in built.iter().filter(|test| test.target() == "integration") {
@@ -197,10 +201,10 @@ fn newer_engine(context: Context) -> StepResult {
     for module in ENGINE_TEST_MODULES.iter().filter(|module| !listing.lines().any(|test| test.starts_with(**module))) {
         sum = sum.and(Outcome::failed(format!("no test matches `{module}`; update ENGINE_TEST_MODULES")));
     }
-    overlay.env("PATH", docker::path_with(&install_root));
-    images.env("PATH", docker::path_with(&install_root)).env(ENV_MIXED_STORES, "1");
+    images.env(ENV_MIXED_STORES, "1");
     for (command, filter) in [(&mut fields, FIELDS_TEST), (&mut overlay, OVERLAY_TESTS), (&mut images, IMAGES_TEST)] {
         end_to_end::set_test_env(command.args(["--test-threads=1", "--nocapture", filter]), Some(&engine.host), false);
+        command.env("PATH", docker::path_with(&install_root));
         sum = sum.and(context.logging_to(&format!("newer-engine-{filter}")).tests(command));
     }
     engine.release();
@@ -226,7 +230,7 @@ fn migrate(context: Context) -> StepResult {
     let mut command = context.test_command("package")?;
     package::ensure_container_tools().map_err(Outcome::failed)?;
     command.env("SWARMLITE_TEST_NEWER_ENGINE", newer_engine::ensure_unpacked().map_err(Outcome::failed)?);
-    command.args(end_to_end::test_args("package")).args(MIGRATE_TESTS);
+    command.args(end_to_end::test_args("package")).arg("migrate::swarm_of_");
     Ok(context.tests(end_to_end::set_test_env(&mut command, None, false)))
 }
 

@@ -1,0 +1,114 @@
+//! Installs the programs that the tests, the demo and the benchmarks run, if the host lacks them.
+
+use crate::run;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// A program, and the Debian package that contains it.
+pub(crate) type Tool = (&'static str, &'static str);
+
+/// The programs that nodes with their own network namespaces need.
+pub(crate) const NETWORK: &[Tool] = &[("ip", "iproute2"), ("nft", "nftables"), ("iptables", "iptables")];
+/// The programs that the power cut test needs.
+pub(crate) const POWER_CUT: &[Tool] = &[("mkfs.ext4", "e2fsprogs"), ("kill", "procps")];
+/// The programs that the tests with a Docker Engine need, in addition to [`NETWORK`].
+const TESTS: &[Tool] = &[
+    ("curl", "curl"),
+    ("kill", "procps"),
+    ("knotd", "knot"),
+    ("openssl", "openssl"),
+    ("pip", "python3-pip"),
+    ("restic", "restic"),
+    ("sshd", "openssh-server"),
+];
+
+/// The conda-forge package that replaces an old `docker` CLI. The tests use flags that Debian 12's release lacks.
+const DOCKER_CLI: &str = "docker-cli 28.3.*";
+/// The PyPI package that `tests/image/conda-install.py` imports.
+const CONDA_INSTALLER: &str = "py-rattler==0.30.0";
+
+/// Returns the `PATH` for child processes: the downloaded `docker` CLI, the user's `PATH` and the `sbin` directories.
+pub(crate) fn path() -> String {
+    let path = std::env::var("PATH").unwrap_or_default();
+    format!("{}/bin:{path}:/usr/local/sbin:/usr/sbin:/sbin", docker_cli_dir().display())
+}
+
+/// Installs the packages of the programs that are missing.
+pub(crate) fn ensure(tools: &[Tool]) -> Result<(), String> {
+    let missing = tools.iter().filter(|(program, _)| !run::is_installed(program));
+    let packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
+    if packages.is_empty() { Ok(()) } else { install(&packages) }
+}
+
+/// Installs the Docker Engine.
+pub(crate) fn ensure_dockerd() -> Result<(), String> {
+    // If the kernel has AppArmor, dockerd needs its parser to start a container. The package only recommends it.
+    if fs::read_to_string("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with('Y')) {
+        ensure(&[("apparmor_parser", "apparmor")])?;
+    }
+    ensure(&[("dockerd", "docker.io")])
+}
+
+/// Installs the programs that the tests with a Docker Engine run. A failure is only a warning, because the tests that
+/// need the missing program report it.
+pub(crate) fn install_for_tests() {
+    let results = [ensure(&[NETWORK, TESTS].concat()), ensure_busybox(), ensure_docker_cli()];
+    results.into_iter().filter_map(Result::err).for_each(|reason| eprintln!("warning: {reason}"));
+}
+
+/// Installs a static busybox, from which the tests build images. Debian's default busybox is linked dynamically, so it
+/// cannot run in those images.
+pub(crate) fn ensure_busybox() -> Result<(), String> {
+    let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| fs::metadata(path).is_ok());
+    let is_dynamic = |path: &str| run::output(Command::new("ldd").arg(path)).is_ok_and(|list| list.contains("=>"));
+    if busybox.is_none_or(is_dynamic) { install(&["busybox-static"]) } else { Ok(()) }
+}
+
+/// Installs the toolchain component that provides `cargo SUBCOMMAND`. The minimal rustup profile omits some.
+pub(crate) fn ensure_component(subcommand: &str, component: &str) -> Result<(), String> {
+    run::output(&mut run::cargo(&[subcommand, "--version"]))
+        .or_else(|_| run::output(Command::new("rustup").args(["component", "add", component])))
+        .map(drop)
+}
+
+fn docker_cli_dir() -> PathBuf {
+    run::target().join("xtask/tools/docker-cli")
+}
+
+fn ensure_docker_cli() -> Result<(), String> {
+    // Checks for a flag of Docker 26, because the build from conda-forge does not report its version.
+    let help = run::output(Command::new("docker").args(["stack", "deploy", "--help"]).env("PATH", path()));
+    if help.is_ok_and(|help| help.contains("--detach")) {
+        return Ok(());
+    }
+    eprintln!("downloading `{DOCKER_CLI}` from conda-forge into the target directory");
+    let installer = run::target().join("xtask/tools").join(CONDA_INSTALLER);
+    run::output(Command::new("pip").args(["install", "--quiet", CONDA_INSTALLER, "--target"]).arg(&installer))?;
+    let mut python = Command::new("python3");
+    python.arg(run::root().join("tests/image/conda-install.py")).arg(DOCKER_CLI).arg(docker_cli_dir());
+    run::output(python.env("PYTHONPATH", &installer).env("RATTLER_CACHE_DIR", installer.join("cache"))).map(drop)
+}
+
+fn install(packages: &[&str]) -> Result<(), String> {
+    let names = packages.join(" ");
+    if !run::is_installed("apt-get") {
+        return Err(format!("failed to install `{names}`: this host has no apt-get; use its own package manager"));
+    }
+    if !run::is_root() {
+        return Err(format!("installing missing packages requires root; run `apt-get install {names}`"));
+    }
+    eprintln!("installing missing Debian packages with apt-get: {names}");
+    let apt = |args: &[&str]| {
+        // On a new host, an automatic upgrade may hold the lock.
+        let mut command = Command::new("apt-get");
+        command.args(["-q", "-o", "DPkg::Lock::Timeout=300"]).args(args);
+        run::output(command.env("DEBIAN_FRONTEND", "noninteractive").env("PATH", path()))
+    };
+    let args = [&["install", "-y", "--no-install-recommends"], packages].concat();
+    if apt(&args).is_err() {
+        apt(&["update"])?;
+        apt(&args)?;
+    }
+    Ok(())
+}
