@@ -54,7 +54,7 @@ pub(crate) fn place_tasks(
     slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
     let has_volumes = context.service.spec.task.has_local_volumes();
     let mut fresh: Vec<&mut SlotTask> = Vec::new();
-    for slot in slots.values_mut() {
+    for slot in slots.values_mut().filter(|slot| slot.present().any(SlotTask::is_unplaced)) {
         // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
         let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
         // Do not assign a task yet if it would start immediately and its predecessor may still be running. This happens
@@ -69,7 +69,7 @@ pub(crate) fn place_tasks(
         let view = planner.view();
         let old: Vec<HeldResources> = old.into_iter().filter(|h| has_volumes || view.takes_tasks(&h.node)).collect();
         let mut kept = kept_by(slot);
-        let previous = slot.present().any(SlotTask::is_unplaced).then(|| previous_node(slot)).flatten();
+        let previous = previous_node(slot);
         let full_nodes = earlier_full_nodes(snapshot, slot);
         let origin = node_before_migration(slot).filter(|node| planner.view().takes_tasks(node));
         for item in slot.present_mut().filter(|i| i.is_unplaced()) {
@@ -126,11 +126,13 @@ pub(crate) fn place_tasks(
     standby::resolve_deadlocks(context, slots, planner, &spread);
 }
 
-/// Returns the node on which the slot ran in a Docker swarm, unless it has had another task since. That node has the
-/// image and the data of bind mounts.
+/// Returns the node on which the slot ran in a Docker swarm, which has the image and the data of bind mounts. It remains
+/// preferred while later tasks exit there, as many do when all services start at the same time.
 fn node_before_migration(slot: &Slot) -> Option<NodeId> {
-    let last = slot.present().rfind(|item| item.task.node_id.is_some())?;
-    last.task.node_id.as_ref().filter(|_| last.was_stopped_for_migration()).cloned()
+    let origin = &slot.present().find(|item| item.was_stopped_for_migration())?.task;
+    let has_exited = |task: &Task| matches!(task.status.state, TaskState::Complete | TaskState::Failed);
+    let mut later = slot.present().filter(|item| item.task.node_id.is_some() && item.task.id != origin.id);
+    origin.node_id.clone().filter(|_| later.all(|item| item.task.node_id == origin.node_id && has_exited(&item.task)))
 }
 
 /// Returns the nodes of the slot's tasks that this plan stops.
@@ -139,12 +141,8 @@ fn vacated_nodes<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<It
     slot.items.iter().filter(|i| !i.task.should_run()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
 }
 
-/// Returns the nodes of the slot's earlier tasks whose disks are nearly full, newest task first. Empty if the slot has
-/// no task to place.
+/// Returns the nodes of the slot's earlier tasks whose disks are nearly full, newest task first.
 fn earlier_full_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
-    if !slot.present().any(SlotTask::is_unplaced) {
-        return Vec::new();
-    }
     let nodes = slot.items.iter().rev().filter_map(|i| i.task.node_id.as_ref());
     nodes.filter(|id| snapshot.node(id).is_some_and(|node| node.is_disk_full())).cloned().collect()
 }

@@ -273,6 +273,9 @@ impl Slot {
 
     /// Converts the edits to change groups. Pruning a long history may take several transactions.
     pub(crate) fn into_groups(self) -> Vec<ChangeGroup> {
+        if self.items.iter().all(|i| i.edit == Edit::None) {
+            return Vec::new();
+        }
         let in_doubt = self.items.iter().filter(|i| !i.task.status.state.is_terminal() || i.edit == Edit::Changed);
         let nodes = in_doubt.filter_map(|i| i.task.node_id.clone()).collect();
         let mut group = ChangeGroup { nodes, owner_node: self.key.node().cloned(), ..ChangeGroup::default() };
