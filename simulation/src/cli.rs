@@ -171,11 +171,12 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     match layer3::run(seed, RunOptions { print: args.trace, bug: args.inject_bug }) {
         Ok(summary) => {
             eprintln!(
-                "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {:?}",
+                "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {} false alarms, {:?}",
                 summary.fingerprint,
                 summary.elapsed.as_secs_f64(),
                 summary.operations,
                 summary.leader_changes,
+                summary.false_alarms,
                 summary.faults
             );
             eprintln!("{}", summary.coverage);

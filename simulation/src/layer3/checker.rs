@@ -38,6 +38,7 @@ pub(super) struct Checker {
     roles: BTreeMap<String, (u64, Role)>,
     last_leader: Option<String>,
     leader_changes: u64,
+    false_alarms: usize,
 }
 
 /// The checker's subscriptions to a manager, valid until that manager stops.
@@ -72,12 +73,18 @@ impl Checker {
             roles: BTreeMap::new(),
             last_leader: None,
             leader_changes: 0,
+            false_alarms: 0,
         }
     }
 
     /// Returns how often leadership has moved to another manager.
     pub(super) fn leader_changes(&self) -> u64 {
         self.leader_changes
+    }
+
+    /// Returns how often a node was marked down while its daemon was running, even if it was paused or partitioned.
+    pub(super) fn false_alarms(&self) -> usize {
+        self.false_alarms
     }
 
     /// Returns the latest state that any manager has applied.
@@ -183,6 +190,7 @@ impl Checker {
                     if new {
                         commit.deltas.iter().filter_map(|d| d.after.as_ref()).for_each(|object| self.observe(object));
                         self.trace_commit(&commit);
+                        self.false_alarms += self.running_hosts_marked_down(&commit, faults).len();
                         violations.extend(self.check_mass_failure_guard(&commit, faults));
                         violations.extend(self.check_adoption(&commit));
                     }
@@ -252,10 +260,8 @@ impl Checker {
         }
     }
 
-    /// Checks that no node is marked down while more than half of the nodes are partitioned at the same time.
-    // Promise: brake
-    fn check_mass_failure_guard(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Option<Violation> {
-        let side = faults.big_cut?;
+    /// Returns the hosts that the commit changes from ready to down although their daemon is running.
+    fn running_hosts_marked_down(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Vec<usize> {
         let down = |o: &Option<Object>| match o {
             Some(Object::Node(node)) => Some((node.id.clone(), node.status.state)),
             _ => None,
@@ -266,7 +272,14 @@ impl Checker {
             (before == NodeState::Ready && after == NodeState::Down).then_some(id)
         });
         let host = |id: &NodeId| self.hosts.iter().position(|m| self.names.get(id) == Some(&m.name));
-        let cut_off = marked_down.filter_map(|id| host(&id)).find(|i| side.contains(i) && !faults.down.contains(i))?;
+        marked_down.filter_map(|id| host(&id)).filter(|i| !faults.down.contains(i)).collect()
+    }
+
+    /// Checks that no node is marked down while more than half of the nodes are partitioned at the same time.
+    // Promise: brake
+    fn check_mass_failure_guard(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Option<Violation> {
+        let side = faults.big_cut?;
+        let cut_off = self.running_hosts_marked_down(commit, faults).into_iter().find(|i| side.contains(i))?;
         let name = &self.hosts[cut_off].name;
         Some(Violation::new(
             "brake",

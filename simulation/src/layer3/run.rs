@@ -92,6 +92,10 @@ pub enum Bug {
     AbandonVolumes,
     /// A move commits without the final copy pass.
     SkipFinalPass,
+    /// A scaling step changes the version of the spec, like an update.
+    ScaleAsUpdate,
+    /// A canary stops the stable task in its slot before the promotion.
+    StopStableTasks,
 }
 
 /// The options for a run.
@@ -114,6 +118,8 @@ pub struct Summary {
     pub operations: usize,
     /// The number of leader changes.
     pub leader_changes: u64,
+    /// The number of times that a node was marked down while its daemon was running.
+    pub false_alarms: usize,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// The events of the workloads.
@@ -163,7 +169,7 @@ struct Scenario {
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 15] = [
+    pub const ALL: [Bug; 17] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -179,6 +185,8 @@ impl Bug {
         Bug::OfferEarly,
         Bug::AbandonVolumes,
         Bug::SkipFinalPass,
+        Bug::ScaleAsUpdate,
+        Bug::StopStableTasks,
     ];
 
     /// Returns the bug's name on the command line.
@@ -199,6 +207,8 @@ impl Bug {
             Bug::OfferEarly => "offer-early",
             Bug::AbandonVolumes => "abandon-volumes",
             Bug::SkipFinalPass => "skip-final-pass",
+            Bug::ScaleAsUpdate => "scale-as-update",
+            Bug::StopStableTasks => "stop-stable-tasks",
         }
     }
 
@@ -228,6 +238,8 @@ impl Bug {
             | Bug::ReuseAddresses
             | Bug::AbandonVolumes
             | Bug::SkipFinalPass
+            | Bug::ScaleAsUpdate
+            | Bug::StopStableTasks
             | Bug::OfferEarly => &[],
         }
     }
@@ -253,6 +265,8 @@ impl Bug {
             Bug::ReuseAddresses => bugs.control.reuse_addresses = BugSwitch::ON,
             Bug::AbandonVolumes => bugs.control.abandon_volumes = BugSwitch::ON,
             Bug::SkipFinalPass => bugs.control.skip_final_pass = BugSwitch::ON,
+            Bug::ScaleAsUpdate => bugs.control.scale_as_update = BugSwitch::ON,
+            Bug::StopStableTasks => bugs.control.stop_stable_tasks = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }
         bugs
@@ -339,6 +353,7 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
         elapsed: sim.elapsed(),
         operations: run.run_state.lock().history.len(),
         leader_changes: run.checker.leader_changes(),
+        false_alarms: run.checker.false_alarms(),
         faults: run.injector.counts().iter().map(|(k, n)| (*k, *n)).collect(),
         coverage,
     };
@@ -548,7 +563,7 @@ impl SimRun {
         if is_full {
             self.last_full_check = now;
             found.extend(self.checker.check_full());
-            debug_assert_eq!(self.hosts.len(), self.scenario.host_count());
+            assert_eq!(self.hosts.len(), self.scenario.host_count());
         }
         if found.is_empty() { Ok(()) } else { Err(Failure::Safety { violations: found, at: now }) }
     }
