@@ -41,6 +41,8 @@ pub struct LeaderReports {
     mass_failure_guard: watch::Sender<Option<MassFailureGuard>>,
     /// Whether the warning about an active mass-failure guard has been logged.
     has_warned: AtomicBool,
+    /// Whether the last liveness check found that many heartbeats arrive late.
+    was_overloaded: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -64,7 +66,8 @@ impl LeaderReports {
     pub fn new(clock: Arc<dyn Clock>, injected_bugs: DispatcherBugs) -> Arc<LeaderReports> {
         let (leader_state, mass_failure_guard, has_warned) =
             (Mutex::new(None), watch::Sender::new(None), AtomicBool::new(false));
-        Arc::new(LeaderReports { clock, injected_bugs, leader_state, mass_failure_guard, has_warned })
+        let was_overloaded = AtomicBool::new(false);
+        Arc::new(LeaderReports { clock, injected_bugs, leader_state, mass_failure_guard, has_warned, was_overloaded })
     }
 
     /// Subscribes to the mass-failure guard. The guard is active (`Some`) while more than half of the ready nodes are
@@ -95,16 +98,24 @@ impl LeaderReports {
 
     /// Acts as the leader until the returned future is dropped. Run it for exactly as long as this manager leads.
     ///
-    /// `suspects` are the nodes that gossip's failure detector suspects. `store` must accept proposals only in this
-    /// leadership term: a deposed leader receives no more heartbeats and would conclude that all nodes are down, so its
-    /// proposals must not be forwarded to the new leader.
-    pub async fn lead(&self, store: Arc<dyn StoreClient>, suspects: watch::Receiver<BTreeSet<NodeId>>) {
+    /// `suspects` are the nodes that gossip's failure detector suspects, and `unresponsive` are those whose fast
+    /// heartbeats have stopped.
+    ///
+    /// `store` must accept proposals only in this leadership term: a deposed leader receives no more heartbeats and
+    /// would conclude that all nodes are down, so its proposals must not be forwarded to the new leader.
+    pub async fn lead(
+        &self,
+        store: Arc<dyn StoreClient>,
+        suspects: watch::Receiver<BTreeSet<NodeId>>,
+        unresponsive: watch::Receiver<BTreeSet<NodeId>>,
+    ) {
         let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         let leader_state =
             LeaderState { store, sessions: Arc::default(), session_reported: Arc::default(), statuses: sender };
         *self.leader_state.lock() = Some(leader_state.clone());
         let _step_down = StepDownGuard(self);
-        tokio::join!(self.write_statuses(&*leader_state.store, queue), self.detect_failures(&leader_state, suspects));
+        let detect_failures = self.detect_failures(&leader_state, suspects, unresponsive);
+        tokio::join!(self.write_statuses(&*leader_state.store, queue), detect_failures);
     }
 
     /// Records session reports. Returns the number rejected, and the nodes whose description must be resent.
@@ -208,23 +219,29 @@ impl LeaderReports {
 
     // --- liveness ---
 
-    async fn detect_failures(&self, leader_state: &LeaderState, mut suspects: watch::Receiver<BTreeSet<NodeId>>) {
+    async fn detect_failures(
+        &self,
+        leader_state: &LeaderState,
+        mut suspects: watch::Receiver<BTreeSet<NodeId>>,
+        mut unresponsive: watch::Receiver<BTreeSet<NodeId>>,
+    ) {
         let mut leader_since = Instant::now();
-        let mut changes = leader_state.store.changes();
-        let mut suspects_open = true;
+        let mut changes = leader_state.store.changes().of_cluster_and_nodes();
         loop {
             let suspected = suspects.borrow_and_update().clone();
+            let unresponsive_now = unresponsive.borrow_and_update().clone();
             // One check covers all pending changes.
             while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}
-            let wake_at = self.check_liveness(leader_state, &suspected, &mut leader_since).await;
+            let wake_at = self.check_liveness(leader_state, &suspected, &unresponsive_now, &mut leader_since).await;
             let nodes = leader_state.store.local().nodes().len();
             pace::throttle(nodes).await;
             tokio::select! {
                 biased;
                 () = leader_state.session_reported.notified() => {}
-                changed = suspects.changed(), if suspects_open => suspects_open = changed.is_ok(),
+                Ok(()) = suspects.changed() => {}
+                Ok(()) = unresponsive.changed() => {}
                 // A node was added, or another component wrote its status.
-                closed = node_changed(&mut changes) => if closed { return },
+                event = changes.next() => if matches!(event, store::Event::Closed) { return },
                 () = tokio::time::sleep_until(wake_at) => {}
             }
             // This manager was stalled, so the delay must not count as missed heartbeats.
@@ -235,7 +252,7 @@ impl LeaderReports {
                     "this manager was stalled; extending the nodes' heartbeat deadlines by the same time"
                 );
                 leader_since += overslept;
-                leader_state.sessions.lock().extend_deadlines(overslept);
+                leader_state.sessions.lock().extend_deadlines(&leader_state.store.local(), overslept);
             }
         }
     }
@@ -244,6 +261,7 @@ impl LeaderReports {
         &self,
         leader_state: &LeaderState,
         suspects: &BTreeSet<NodeId>,
+        unresponsive: &BTreeSet<NodeId>,
         leader_since: &mut Instant,
     ) -> Instant {
         let snapshot = leader_state.store.local();
@@ -254,6 +272,7 @@ impl LeaderReports {
             let inputs = LivenessInputs {
                 sessions: &sessions,
                 suspects,
+                unresponsive,
                 leader_since: *leader_since,
                 now,
                 wall: self.wall_clock(),
@@ -261,6 +280,11 @@ impl LeaderReports {
             };
             evaluate_liveness(&snapshot, inputs)
         };
+        if !self.was_overloaded.swap(decision.is_overloaded, Ordering::Relaxed) && decision.is_overloaded {
+            tracing::warn!(
+                "the heartbeats of many nodes arrive late: the extended timeout applies before a node is marked down; check the managers' CPU load and network"
+            );
+        }
         // Unresponsive nodes are normal until a new leader has had time to hear from all nodes, so do not warn yet.
         let period = heartbeat_period(&snapshot);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
@@ -268,7 +292,7 @@ impl LeaderReports {
             // The guard was just released. Nodes return one after another, so restart the timeout of the nodes that are
             // still missing.
             *leader_since = now;
-            leader_state.sessions.lock().extend_deadlines(Duration::MAX);
+            leader_state.sessions.lock().extend_deadlines(&snapshot, Duration::MAX);
             return now;
         }
         let latest = now + MAX_CHECK_INTERVAL;
@@ -314,23 +338,6 @@ impl LeaderReports {
             _ => {}
         }
         changed
-    }
-}
-
-/// Waits for a change to a node or the cluster. Returns `true` if the store has closed.
-async fn node_changed(changes: &mut store::Changes) -> bool {
-    loop {
-        match changes.next().await {
-            store::Event::Closed => return true,
-            store::Event::Resync => return false,
-            store::Event::Commit(commit) => {
-                let is_relevant =
-                    |id: store::ObjectId| matches!(id, store::ObjectId::Node(_) | store::ObjectId::Cluster(_));
-                if commit.deltas.iter().any(|d| is_relevant(d.id())) {
-                    return false;
-                }
-            }
-        }
     }
 }
 

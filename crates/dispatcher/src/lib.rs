@@ -101,9 +101,11 @@ pub const LONG_GRACE_PERIODS: u32 = 6;
 /// A manager that has not reached the leader for this many periods sends its agents to other managers. That is early
 /// enough for them to reconnect within [`LONG_GRACE_PERIODS`], and late enough for a normal election.
 pub const CUT_OFF_PERIODS: u32 = 3;
-/// While more than half of the nodes are unresponsive, none is marked down before this many periods.
+/// While more than half of the nodes are unresponsive, or many heartbeats arrive late, no node is marked down
+/// before this many periods.
 pub const MASS_FAILURE_PERIODS: u32 = 30;
-/// How long a new node may take to open its first session before it is marked down.
+/// How long a new node may take to open its first session before it is marked down. In a large swarm, this time grows
+/// like the default heartbeat period.
 pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in 8
 /// s. The limit is higher here because, during a failover, an agent makes 7 attempts in that time (its backoff doubles

@@ -16,6 +16,12 @@ const MAX_CHANGES: usize = 500;
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 /// The default period is multiplied by the number of complete groups of this many nodes, which limits the managers' load.
 const NODES_PER_PERIOD: usize = 1000;
+/// The managers or their network are considered overloaded if the heartbeats of at least this many nodes, and of one in
+/// [`NODES_PER_LATE_NODE`], recently arrived late. A few slow hosts must not delay the failover of the others.
+const MIN_LATE_NODES: usize = 10;
+const NODES_PER_LATE_NODE: usize = 200;
+/// The number of gossiping nodes that must fail together to confirm an outage for the nodes outside gossip.
+const MIN_OUTAGE_SAMPLE: usize = 5;
 
 /// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
 /// its address once, or a few times if reports of its old session arrive late.
@@ -50,6 +56,10 @@ pub struct SessionRecord {
     pub last_heartbeat: Instant,
     /// Whether the agent then closed the session gracefully.
     pub closed: bool,
+    /// Whether the agent's side then ended the session without a goodbye.
+    aborted: bool,
+    /// When a heartbeat last arrived a whole period late.
+    late_at: Option<Instant>,
     /// The address that it connected from.
     pub addr: String,
     /// The node's description, if this leader has received it.
@@ -77,6 +87,8 @@ pub struct LivenessInputs<'a> {
     pub sessions: &'a SessionRecords,
     /// Nodes that gossip's failure detector suspects.
     pub suspects: &'a BTreeSet<NodeId>,
+    /// Nodes whose fast gossip heartbeats have stopped.
+    pub unresponsive: &'a BTreeSet<NodeId>,
     /// When this manager became the leader.
     pub leader_since: Instant,
     /// The current monotonic time.
@@ -96,6 +108,8 @@ pub struct LivenessDecision {
     pub wake_at: Option<Instant>,
     /// Set while the mass-failure guard is active.
     pub mass_failure_guard: Option<MassFailureGuard>,
+    /// Whether so many heartbeats arrive late that the longest timeout applies.
+    pub is_overloaded: bool,
 }
 
 /// The state of the mass-failure guard. So many nodes are unresponsive that the leader itself is probably partitioned,
@@ -106,6 +120,19 @@ pub struct MassFailureGuard {
     pub unresponsive: usize,
     /// The total number of ready nodes.
     pub ready: usize,
+}
+
+/// Observations about the whole swarm that explain why a single node may be missing heartbeats.
+#[derive(Clone, Copy)]
+struct SwarmConditions {
+    /// Many heartbeats arrived late. Their nodes were alive, so a node that is still overdue probably is too.
+    is_overloaded: bool,
+    /// A manager has recently stopped responding. It forwards no heartbeats, and its agents move to another manager
+    /// only when their connections time out.
+    is_manager_missing: bool,
+    /// Gossip suspects all of its participants whose sessions have just expired. They are a random sample of the swarm,
+    /// so the other nodes with expired sessions have failed too.
+    is_outage_confirmed: bool,
 }
 
 /// The decision for one node.
@@ -139,12 +166,21 @@ impl SessionRecords {
         let session = self.0.entry(node.clone()).or_insert_with(|| SessionRecord {
             last_heartbeat: last,
             closed: report.closed,
+            aborted: report.aborted,
+            late_at: None,
             addr: report.addr.clone(),
             description: None,
             description_digest: 0,
             address_changes: AddressChanges::default(),
         });
-        if last >= session.last_heartbeat {
+        // When a daemon exits after its goodbye, an older session on another manager can end too.
+        if last >= session.last_heartbeat && !(report.aborted && session.closed) {
+            let period = Duration::from_millis(report.grace_ms) / GRACE_PERIODS;
+            let gap = now.saturating_duration_since(session.last_heartbeat);
+            if !period.is_zero() && gap >= period * 2 && !session.closed && !report.aborted {
+                session.late_at = Some(now);
+            }
+            session.aborted = report.aborted;
             session.last_heartbeat = last;
             session.closed = report.closed;
             if !report.addr.is_empty() && report.addr != session.addr {
@@ -184,12 +220,16 @@ impl SessionRecords {
         self.0.get(node)
     }
 
-    /// Moves every node's last heartbeat forward by `silence`, at most to now. [`Duration::MAX`] resets all of them.
-    pub fn extend_deadlines(&mut self, silence: Duration) {
+    /// Moves the nodes' last heartbeats forward by `silence`, at most to now. [`Duration::MAX`] resets them. Nodes that
+    /// are down are skipped, because a recent heartbeat would mark them ready.
+    pub fn extend_deadlines(&mut self, snapshot: &Snapshot, silence: Duration) {
         let now = Instant::now();
-        self.0.values_mut().for_each(|session| {
-            session.last_heartbeat = session.last_heartbeat.checked_add(silence).map_or(now, |at| at.min(now))
-        });
+        for (id, session) in &mut self.0 {
+            if snapshot.node(id).is_some_and(|node| node.status.state != NodeState::Down) {
+                session.last_heartbeat = session.last_heartbeat.checked_add(silence).map_or(now, |at| at.min(now));
+                session.aborted = false;
+            }
+        }
     }
 
     /// Drops the records of nodes that are no longer members.
@@ -208,11 +248,40 @@ impl AddressChanges {
     }
 }
 
+// === impl SwarmConditions ===
+
+impl SwarmConditions {
+    fn observe(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: Duration) -> SwarmConditions {
+        let (grace, long) = (period * GRACE_PERIODS, period * LONG_GRACE_PERIODS);
+        let (mut late, mut sampled, mut suspected, mut is_manager_missing) = (0, 0, 0, false);
+        for (id, session) in inputs.sessions.0.iter().filter(|(_, session)| !session.closed) {
+            let is_recently_late = session.late_at.is_some_and(|at| inputs.now.saturating_duration_since(at) < long);
+            let silence = inputs.now.saturating_duration_since(session.last_heartbeat);
+            late += usize::from(is_recently_late);
+            // A manager that has just returned may not have forwarded all heartbeats yet.
+            if is_recently_late || (grace..long * 2).contains(&silence) {
+                is_manager_missing |= snapshot.node(id).is_some_and(|node| node.manager.is_some());
+            }
+            if (grace..long).contains(&silence) && gossips(snapshot, id) {
+                sampled += 1;
+                suspected += usize::from(inputs.suspects.contains(id));
+            }
+        }
+        SwarmConditions {
+            is_overloaded: late >= MIN_LATE_NODES.max(snapshot.nodes().len() / NODES_PER_LATE_NODE),
+            is_manager_missing,
+            is_outage_confirmed: sampled >= MIN_OUTAGE_SAMPLE && suspected == sampled && !is_manager_missing,
+        }
+    }
+}
+
 // === Gossip membership ===
 
 /// Returns whether a node takes part in gossip.
 ///
-/// Nodes outside gossip are tracked by their sessions alone. Gossip never suspects them, so the longer timeout applies.
+/// Nodes outside gossip are tracked by their sessions alone. Gossip never suspects them, so the longer timeout applies
+/// unless they fail together with gossiping nodes.
+///
 /// The choice is stateless, and changes for few nodes when others join or leave.
 pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
     let nodes = snapshot.nodes().len();
@@ -232,22 +301,38 @@ pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
 /// Returns the interval between a node's heartbeats.
 pub(crate) fn heartbeat_period(snapshot: &Snapshot) -> Duration {
     match snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period) {
-        DEFAULT_PERIOD => DEFAULT_PERIOD * (snapshot.nodes().len() / NODES_PER_PERIOD).max(1) as u32,
+        DEFAULT_PERIOD => DEFAULT_PERIOD * size_factor(snapshot),
         // A zero period would make every loop spin. The API rejects it, but an old store may contain it.
         configured => configured.max(Duration::from_millis(10)),
     }
+}
+
+/// Returns the factor by which the swarm's size lengthens the default timeouts.
+fn size_factor(snapshot: &Snapshot) -> u32 {
+    (snapshot.nodes().len() / NODES_PER_PERIOD).max(1) as u32
+}
+
+/// Returns how long a worker whose daemon has died may take to reconnect. It covers a restart by the service manager.
+/// It must not be shorter than the time after which [`mass_failure_guard`] counts a node as unresponsive.
+fn restart_timeout(period: Duration) -> Duration {
+    period * 7 / 4
 }
 
 /// Evaluates the liveness of every node.
 pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> LivenessDecision {
     let period = heartbeat_period(snapshot);
     let guard = mass_failure_guard(snapshot, inputs, period);
-    let mut decision =
-        LivenessDecision { transaction: Transaction::new(inputs.wall), wake_at: None, mass_failure_guard: guard };
+    let conditions = SwarmConditions::observe(snapshot, inputs, period);
+    let mut decision = LivenessDecision {
+        transaction: Transaction::new(inputs.wall),
+        wake_at: None,
+        mass_failure_guard: guard,
+        is_overloaded: conditions.is_overloaded,
+    };
+    let waits_longest = guard.is_some() || conditions.is_overloaded;
     for node in snapshot.nodes() {
-        let node_decision = match evaluate_node(node, inputs, period) {
-            // While the mass-failure guard is active, the longest timeout applies.
-            NodeDecision::Down { silence, .. } if guard.is_some() && silence < period * MASS_FAILURE_PERIODS => {
+        let node_decision = match evaluate_node(snapshot, node, inputs, conditions, period) {
+            NodeDecision::Down { silence, .. } if waits_longest && silence < period * MASS_FAILURE_PERIODS => {
                 NodeDecision::Wait(Some(inputs.now + (period * MASS_FAILURE_PERIODS - silence)))
             }
             node_decision => node_decision,
@@ -271,11 +356,17 @@ fn time_since_heartbeat(node: &NodeId, inputs: LivenessInputs<'_>) -> (Duration,
     (inputs.now.saturating_duration_since(last), session.is_some())
 }
 
-fn evaluate_node(node: &Node, inputs: LivenessInputs<'_>, period: Duration) -> NodeDecision {
+fn evaluate_node(
+    snapshot: &Snapshot,
+    node: &Node,
+    inputs: LivenessInputs<'_>,
+    conditions: SwarmConditions,
+    period: Duration,
+) -> NodeDecision {
     let (silence, has_heartbeat) = time_since_heartbeat(&node.id, inputs);
-    let closed = inputs.sessions.get(&node.id).is_some_and(|s| s.closed);
+    let (closed, aborted) = inputs.sessions.get(&node.id).map_or((false, false), |s| (s.closed, s.aborted));
     let at = |bound: Duration| NodeDecision::Wait(Some(inputs.now + bound.saturating_sub(silence)));
-    if has_heartbeat && !closed && silence < period * GRACE_PERIODS {
+    if has_heartbeat && !closed && !aborted && silence < period * GRACE_PERIODS {
         let is_up_to_date = node.status.state == NodeState::Ready && is_description_stored(node, inputs);
         return if is_up_to_date { at(period * GRACE_PERIODS) } else { NodeDecision::Ready };
     }
@@ -290,7 +381,7 @@ fn evaluate_node(node: &Node, inputs: LivenessInputs<'_>, period: Duration) -> N
         // A clock that was ahead may have recorded a creation time in the future. Treat a time far in the future like
         // one far in the past.
         let age = wall.since(created).max(created.since(wall));
-        let remaining = FIRST_SESSION_TIMEOUT.saturating_sub(age.min(silence));
+        let remaining = (FIRST_SESSION_TIMEOUT * size_factor(snapshot)).saturating_sub(age.min(silence));
         return if remaining.is_zero() {
             NodeDecision::Down { silence, reason: "heartbeat failure for node in \"unknown\" state" }
         } else {
@@ -308,15 +399,21 @@ fn evaluate_node(node: &Node, inputs: LivenessInputs<'_>, period: Duration) -> N
     if time_as_leader < period * GRACE_PERIODS {
         return NodeDecision::Wait(Some(inputs.leader_since + period * GRACE_PERIODS));
     }
-    // A node that stopped gracefully has left gossip but may return soon, so only the timeout counts.
-    let suspected = inputs.suspects.contains(&node.id) && !closed;
-    if silence >= period * long || suspected && silence >= period * grace {
-        NodeDecision::Down { silence, reason }
-    } else if suspected {
-        at(period * grace)
+    let timeout = if closed {
+        // A node that stopped gracefully has left gossip but may return soon, so only the timeout counts.
+        period * long
+    } else if aborted && inputs.unresponsive.contains(&node.id) && node.manager.is_none() {
+        // The daemon has died: a pause or a partition closes no connection, and an agent that only changes its manager
+        // keeps gossiping. Managers are excluded because they take longer to restart.
+        restart_timeout(period)
+    } else if inputs.suspects.contains(&node.id) || conditions.is_outage_confirmed && !gossips(snapshot, &node.id) {
+        period * grace
+    } else if conditions.is_manager_missing && node.manager.is_none() {
+        period * 2 * LONG_GRACE_PERIODS
     } else {
-        at(period * long)
-    }
+        period * long
+    };
+    if silence >= timeout { NodeDecision::Down { silence, reason } } else { at(timeout) }
 }
 
 /// Returns whether the store already has the session's address and description.

@@ -143,6 +143,8 @@ pub(crate) async fn send_sessions(
     let mut term_open = true;
     let mut last_contact = Instant::now();
     let mut denied = false;
+    // Whether the last report failed. Otherwise a long time without contact only means that this manager was stalled.
+    let mut has_failed = false;
     loop {
         let due = Instant::now() + period() / 4;
         let open = sessions.lock().count();
@@ -158,14 +160,16 @@ pub(crate) async fn send_sessions(
         }
         let batch = sessions.lock().report(Instant::now(), period() * GRACE_PERIODS);
         let unreachable_for = last_contact.elapsed();
-        if denied || unreachable_for >= period() * CUT_OFF_PERIODS {
+        if denied || has_failed && unreachable_for >= period() * CUT_OFF_PERIODS {
             sessions.lock().cut_off();
         } else if batch.reports.is_empty() {
             last_contact = Instant::now();
             continue;
         }
         let request = ReportRequest { statuses: Vec::new(), sessions: batch.reports.clone() };
-        match tokio::time::timeout(REPORT_TIMEOUT, leader.report(request)).await {
+        let outcome = tokio::time::timeout(REPORT_TIMEOUT, leader.report(request)).await;
+        has_failed = !matches!(outcome, Ok(Ok(_)));
+        match outcome {
             Ok(Ok(accepted)) => {
                 last_contact = Instant::now();
                 denied = false;

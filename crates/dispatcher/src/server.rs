@@ -8,7 +8,7 @@ use crate::notifier::ChangeNotifier;
 use crate::peer::Caller;
 use crate::report::{StatusQueue, send_sessions};
 use crate::session_update;
-use crate::sessions::{OpenSessionError, Sessions};
+use crate::sessions::{Disconnect, OpenSessionError, Sessions};
 use crate::status::{InvalidStatus, ReportedStatus};
 use crate::{
     BATCH_CHANGES, BATCH_INTERVAL, CATCH_UP_TIMEOUT, DispatcherBugs, GRACE_PERIODS, LeaderClient, MAX_DESCRIPTION_BYTES,
@@ -302,10 +302,10 @@ impl Shared {
             OpenSessionError::CutOff => Status::unavailable(e.to_string()),
         })?;
         self.sessions_changed.notify_one();
-        let mut goodbye = false;
-        let outcome = self.run_session(&node, &id, &mut requests, sender, &ended, &mut goodbye).await;
-        self.sessions.lock().close(&node, &id, goodbye, Instant::now());
-        if goodbye {
+        let mut disconnect = None;
+        let outcome = self.run_session(&node, &id, &mut requests, sender, &ended, &mut disconnect).await;
+        self.sessions.lock().close(&node, &id, disconnect, Instant::now());
+        if disconnect.is_some() {
             self.sessions_changed.notify_one();
         }
         outcome
@@ -318,11 +318,12 @@ impl Shared {
         requests: &mut Streaming<SessionRequest>,
         sender: &Sender<SessionMessage>,
         ended: &CancellationToken,
-        goodbye: &mut bool,
+        disconnect: &mut Option<Disconnect>,
     ) -> Result<(), Status> {
         let mut wake = self.notifier.session(node);
         let mut last_sent = None;
         let (mut is_woken, mut period) = (true, Duration::ZERO);
+        let mut extended_until = Instant::now();
         loop {
             let snapshot = self.store.local();
             // The period depends on the number of nodes, which changes without waking this session.
@@ -342,23 +343,40 @@ impl Shared {
                 }
             }
             let last = self.sessions.lock().last_heartbeat(node, id).ok_or_else(session_invalid)?;
-            let grace = period * GRACE_PERIODS;
+            let deadline = extended_until.max(last + period * GRACE_PERIODS);
+            // If a heartbeat is already overdue, this manager's keepalive may have closed the connection.
+            let abort = || (last.elapsed() <= period * 5 / 4).then_some(Disconnect::Abort);
             tokio::select! {
                 biased;
                 () = ended.cancelled() => return Err(Status::aborted("the node opened another session, or this manager cannot reach the leader")),
-                () = sender.closed() => return Ok(()),
-                request = requests.message() => match request? {
-                    None => return Ok(()),
-                    Some(request) => if self.handle_request(node, id, request)? {
-                        *goodbye = true;
+                // Read before checking for a closed stream, so that a pending goodbye is not mistaken for a crash.
+                request = requests.message() => match request {
+                    Ok(Some(request)) => if self.handle_request(node, id, request)? {
+                        *disconnect = Some(Disconnect::Goodbye);
                         return Ok(());
                     },
+                    end => {
+                        *disconnect = abort();
+                        return end.map(drop);
+                    }
                 },
+                () = sender.closed() => {
+                    *disconnect = abort();
+                    return Ok(());
+                }
                 changed = wake.changed() => match changed {
                     Ok(()) => is_woken = true,
                     Err(_) => return Err(Status::unavailable("this manager is stopping")),
                 },
-                () = tokio::time::sleep_until(last + grace) => return Err(Status::aborted("heartbeat failure")),
+                () = tokio::time::sleep_until(deadline) => {
+                    if deadline.elapsed() > period / 4 && deadline != extended_until {
+                        // This manager is stalled or overloaded, so the heartbeat may still be unread. Ending the
+                        // session would add a TLS handshake to the load.
+                        extended_until = Instant::now() + period * GRACE_PERIODS;
+                    } else if self.sessions.lock().last_heartbeat(node, id) == Some(last) {
+                        return Err(Status::aborted("heartbeat failure"));
+                    }
+                }
             }
         }
     }

@@ -3,11 +3,15 @@
 use crate::{MAX_REGISTRATIONS, REGISTRATION_WINDOW};
 use model::{NodeDescription, NodeId};
 use rpc::proto::cluster::SessionReport;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+/// Target size of the descriptions in one report. A new leader needs all of them, which in a large swarm would exceed
+/// the gRPC limit. The rest follow in the next reports.
+const REPORT_DESCRIPTION_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 4;
 
 /// The sessions by node. A node has at most one, and a new session ends the old one.
 #[derive(Debug, Default)]
@@ -16,8 +20,8 @@ pub(crate) struct Sessions {
     registrations: BTreeMap<NodeId, VecDeque<Instant>>,
     /// The number of nodes in `registrations` after expired entries were last evicted.
     len_after_eviction: usize,
-    /// Graceful disconnects that have not been reported to the leader.
-    goodbyes: BTreeMap<NodeId, (Instant, String)>,
+    /// Disconnects that have not been reported to the leader, with their time and the session's address.
+    disconnects: BTreeMap<NodeId, (Disconnect, Instant, String)>,
     /// Whether the leader has been unreachable for so long that agents should use another manager.
     cut_off: bool,
 }
@@ -34,6 +38,15 @@ struct Session {
     reported_heartbeat: Option<Instant>,
     description_reported: bool,
     ended: CancellationToken,
+}
+
+/// The way in which the agent's side ended a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disconnect {
+    /// The agent is stopping gracefully.
+    Goodbye,
+    /// The stream or its connection was closed without a goodbye.
+    Abort,
 }
 
 /// The reason why a session cannot be opened.
@@ -82,7 +95,7 @@ impl Sessions {
             return Err(OpenSessionError::RateLimited(node.clone()));
         }
         times.push_back(now);
-        self.goodbyes.remove(node);
+        self.disconnects.remove(node);
         let ended = CancellationToken::new();
         let (description_digest, reported_heartbeat, description_reported) = (digest(&description), None, false);
         let session = Session {
@@ -117,15 +130,15 @@ impl Sessions {
         true
     }
 
-    /// Ends a session. With `goodbye`, the graceful disconnect is reported to the leader.
-    pub(crate) fn close(&mut self, node: &NodeId, id: &str, goodbye: bool, now: Instant) {
+    /// Ends a session. A `disconnect` is reported to the leader.
+    pub(crate) fn close(&mut self, node: &NodeId, id: &str, disconnect: Option<Disconnect>, now: Instant) {
         if self.current(node, id).is_none() {
             return;
         }
         if let Some(session) = self.by_node.remove(node) {
             session.ended.cancel();
-            if goodbye {
-                self.goodbyes.insert(node.clone(), (now, session.addr));
+            if let Some(disconnect) = disconnect {
+                self.disconnects.insert(node.clone(), (disconnect, now, session.addr));
             }
         }
     }
@@ -147,7 +160,7 @@ impl Sessions {
 
     /// Returns whether a session opened, closed or changed, which the leader should learn immediately.
     pub(crate) fn has_urgent_changes(&self) -> bool {
-        !self.goodbyes.is_empty()
+        !self.disconnects.is_empty()
             || self.by_node.values().any(|s| s.reported_heartbeat.is_none() || !s.description_reported)
     }
 
@@ -161,27 +174,38 @@ impl Sessions {
             description,
             closed,
             description_mark: 0,
+            aborted: false,
         };
         let open = self
             .by_node
             .iter()
             .filter(|(_, s)| !s.description_reported || s.reported_heartbeat.is_none_or(|t| t < s.last));
+        let mut description_bytes = 0;
         let mut reports: Vec<SessionReport> = open
             .map(|(node, s)| {
-                let description = if s.description_reported { Vec::new() } else { encode(&s.description) };
+                let is_omitted = s.description_reported || description_bytes >= REPORT_DESCRIPTION_BYTES;
+                let description = if is_omitted { Vec::new() } else { encode(&s.description) };
+                description_bytes += description.len();
                 SessionReport { description_mark: s.digest, ..report(node, &s.addr, s.last, false, description) }
             })
             .collect();
-        reports.extend(self.goodbyes.iter().map(|(node, (at, addr))| report(node, addr, *at, true, Vec::new())));
+        reports.extend(self.disconnects.iter().map(|(node, (disconnect, at, addr))| match disconnect {
+            Disconnect::Goodbye => report(node, addr, *at, true, Vec::new()),
+            // Omit the address, because the node may already have a newer session from another one.
+            Disconnect::Abort => SessionReport { aborted: true, ..report(node, "", *at, false, Vec::new()) },
+        }));
         SessionReportBatch { reports, at: Some(now) }
     }
 
     /// Marks a batch as received by the leader, except for the descriptions of the nodes in `needs_description`.
     pub(crate) fn acknowledge(&mut self, batch: &SessionReportBatch, needs_description: &[String]) {
         let Some(at) = batch.at else { return };
+        let needs_description: BTreeSet<&String> = needs_description.iter().collect();
         for report in &batch.reports {
-            if report.closed {
-                self.goodbyes.retain(|node, (t, _)| node.as_str() != report.node_id || *t > at);
+            if report.closed || report.aborted {
+                if self.disconnects.get(report.node_id.as_str()).is_some_and(|(_, ended_at, _)| *ended_at <= at) {
+                    self.disconnects.remove(report.node_id.as_str());
+                }
             } else if let Some(session) = self.by_node.get_mut(report.node_id.as_str()) {
                 let heartbeat_at = at - Duration::from_millis(report.silent_ms);
                 session.reported_heartbeat =
@@ -267,8 +291,24 @@ mod tests {
         let second = sessions.open(&node(), "b".into(), "2".into(), NodeDescription::default(), now).unwrap();
         assert!(first.is_cancelled() && !second.is_cancelled());
         assert!(!sessions.heartbeat(&node(), "a", now) && sessions.heartbeat(&node(), "b", now));
-        sessions.close(&node(), "a", true, now);
+        sessions.close(&node(), "a", Some(Disconnect::Goodbye), now);
         assert!(sessions.end_token(&node(), "b").is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn descriptions_are_spread_over_several_reports() {
+        let (mut sessions, now) = (Sessions::default(), Instant::now());
+        let description = NodeDescription { hostname: "h".repeat(50_000), ..NodeDescription::default() };
+        for n in 1..=100 {
+            sessions.open(&model::testing::id(n), "s".into(), String::new(), description.clone(), now).unwrap();
+        }
+        let mut counts = Vec::new();
+        while sessions.has_urgent_changes() {
+            let batch = sessions.report(now, Duration::from_secs(3));
+            counts.push((batch.reports.len(), batch.reports.iter().filter(|r| !r.description.is_empty()).count()));
+            sessions.acknowledge(&batch, &[]);
+        }
+        assert_eq!(counts, [(100, 21), (79, 21), (58, 21), (37, 21), (16, 16)], "(heartbeats, descriptions)");
     }
 
     // Promise: limit-sessions
@@ -301,7 +341,7 @@ mod tests {
         sessions.acknowledge(&batch, &[]);
         sessions.mark_unreported();
         assert!(!sessions.report(later, grace).reports[0].description.is_empty());
-        sessions.close(&node(), "s", true, later);
+        sessions.close(&node(), "s", Some(Disconnect::Goodbye), later);
         let batch = sessions.report(later, grace);
         assert!(batch.reports[0].closed);
         sessions.acknowledge(&batch, &[]);

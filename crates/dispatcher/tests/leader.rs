@@ -72,7 +72,7 @@ async fn deposed_leader_writes_no_states_or_statuses() {
     };
     let outcome = tokio::select! {
         biased;
-        () = reports.lead(Arc::new(DeposedStore(store.clone())), suspected.clone()) => panic!("it leads until it is dropped"),
+        () = reports.lead(Arc::new(DeposedStore(store.clone())), suspected.clone(), suspected.clone()) => panic!("it leads until it is dropped"),
         outcome = outcome => outcome,
     };
     assert!(matches!(&outcome, Err(ReportError::Unavailable { reason }) if reason.contains("term 3")), "{outcome:?}");
@@ -80,7 +80,7 @@ async fn deposed_leader_writes_no_states_or_statuses() {
 
     let outcome = tokio::select! {
         biased;
-        () = reports.lead(store.clone(), suspected) => panic!("it leads until it is dropped"),
+        () = reports.lead(store.clone(), suspected.clone(), suspected) => panic!("it leads until it is dropped"),
         outcome = reports.report(running(9)) => outcome,
     };
     assert_eq!(outcome.expect("it leads").refused, 0);

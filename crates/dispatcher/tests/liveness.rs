@@ -6,6 +6,7 @@ use rpc::proto::cluster::SessionReport;
 use seams::{Rand, RandExt as _};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::ops::Range;
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Store, Transaction};
 use swarmlite_dispatcher::{
@@ -63,7 +64,15 @@ fn evaluate(
     let wall = Timestamp::from_unix(Duration::from_secs(60));
     let decision = evaluate_liveness(
         &snapshot,
-        LivenessInputs { sessions: &sessions, suspects: &suspects, leader_since, now, wall, injected_bugs },
+        LivenessInputs {
+            sessions: &sessions,
+            suspects: &suspects,
+            unresponsive: &suspects,
+            leader_since,
+            now,
+            wall,
+            injected_bugs,
+        },
     );
     let written = decision.transaction.changes.iter().map(|change| match change {
         Change::Put(Object::Node(n)) => (n.id.as_str().parse().expect("digits"), n.status.state),
@@ -161,8 +170,15 @@ async fn node_without_session_goes_down_despite_skew() {
     ] {
         let snapshot = snapshot(&[case(NodeState::Unknown, None, false, false)], created_at);
         let injected_bugs = DispatcherBugs::default();
-        let inputs =
-            LivenessInputs { sessions: &sessions, suspects: &suspects, leader_since, now, wall, injected_bugs };
+        let inputs = LivenessInputs {
+            sessions: &sessions,
+            suspects: &suspects,
+            unresponsive: &suspects,
+            leader_since,
+            now,
+            wall,
+            injected_bugs,
+        };
         let decision = evaluate_liveness(&snapshot, inputs);
         let waited = decision.wake_at.map(|at| at - now);
         assert_eq!((waited, decision.transaction.is_empty()), (waits, waits.is_some()), "{created_at:?}");
@@ -256,6 +272,7 @@ async fn late_report_does_not_overwrite_session_info() {
     let inputs = LivenessInputs {
         sessions: &sessions,
         suspects: &suspects,
+        unresponsive: &suspects,
         leader_since: now,
         now,
         wall: Timestamp(5),
@@ -286,8 +303,15 @@ async fn session_without_engine_keeps_known_engine_info() {
     let mut description_after = |index, reported: &NodeDescription| {
         sessions.record(&id(1), &SessionReport::default(), Some(reported.clone()), now);
         let (wall, injected_bugs) = (Timestamp(5), DispatcherBugs::default());
-        let inputs =
-            LivenessInputs { sessions: &sessions, suspects: &suspects, leader_since: now, now, wall, injected_bugs };
+        let inputs = LivenessInputs {
+            sessions: &sessions,
+            suspects: &suspects,
+            unresponsive: &suspects,
+            leader_since: now,
+            now,
+            wall,
+            injected_bugs,
+        };
         store
             .apply(index, &evaluate_liveness(&store.snapshot(), inputs).transaction)
             .expect("nothing changed meanwhile");
@@ -323,6 +347,7 @@ async fn leader_stall_extends_heartbeat_deadlines() {
         let inputs = LivenessInputs {
             sessions,
             suspects: &suspects,
+            unresponsive: &suspects,
             leader_since: last_heartbeat,
             now,
             wall: Timestamp(5),
@@ -331,7 +356,7 @@ async fn leader_stall_extends_heartbeat_deadlines() {
         evaluate_liveness(&snapshot, inputs).transaction.changes.len()
     };
     assert_eq!(evaluate_at(&sessions, Instant::now()), 2);
-    sessions.extend_deadlines(stall);
+    sessions.extend_deadlines(&snapshot, stall);
     assert_eq!(evaluate_at(&sessions, Instant::now() + Duration::from_secs(2)), 0);
     assert_eq!(evaluate_at(&sessions, Instant::now() + stall), 2);
 }
@@ -380,4 +405,106 @@ fn default_timeout_grows_with_the_number_of_nodes() {
         let (changes, ..) = evaluate(&cases, Duration::from_secs(600), DispatcherBugs::default());
         assert_eq!(changes.contains(&(1, NodeState::Down)), is_down, "{nodes} nodes, {silent_ms} ms");
     }
+}
+
+/// A swarm of ready nodes in which node 0 is a manager. In a large swarm, the nodes with even numbers gossip.
+struct Swarm {
+    snapshot: Snapshot,
+    ids: Vec<NodeId>,
+    sessions: SessionRecords,
+    started: Instant,
+}
+
+impl Swarm {
+    /// Creates a swarm in which every node sends a heartbeat at second 0.
+    fn new(size: usize) -> Swarm {
+        let rank = |n: usize| if n.is_multiple_of(2) { "00000000" } else { "zzzzzzzz" };
+        let ids: Vec<NodeId> = (0..size).map(|n| format!("{n:017}{}", rank(n)).parse().expect("a valid ID")).collect();
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(0)));
+        tx.create(cluster());
+        for (n, id) in ids.iter().enumerate() {
+            let manager = (n == 0).then(|| model::ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
+            tx.create(Node { id: id.clone(), manager, ..node(1, NodeState::Ready) });
+        }
+        store.apply(1, &tx).expect("an empty store accepts it");
+        let mut swarm =
+            Swarm { snapshot: store.snapshot(), ids, sessions: SessionRecords::default(), started: Instant::now() };
+        swarm.heartbeats(0..size, [0]);
+        swarm
+    }
+
+    fn heartbeats(&mut self, nodes: Range<usize>, seconds: impl IntoIterator<Item = u64>) {
+        let report = SessionReport { grace_ms: 3000, ..SessionReport::default() };
+        for second in seconds {
+            for id in &self.ids[nodes.clone()] {
+                self.sessions.record(id, &report, None, self.started + Duration::from_secs(second));
+            }
+        }
+    }
+
+    /// Returns the number of nodes that are marked down at this second, if gossip suspects its participants in `lost`.
+    fn marked_down(&self, second: u64, lost: Range<usize>) -> usize {
+        let suspects = self.ids[lost].iter().filter(|id| gossips(&self.snapshot, id)).cloned().collect();
+        let inputs = LivenessInputs {
+            sessions: &self.sessions,
+            suspects: &suspects,
+            unresponsive: &suspects,
+            leader_since: self.started,
+            now: self.started + Duration::from_secs(second),
+            wall: Timestamp(0),
+            injected_bugs: DispatcherBugs::default(),
+        };
+        let is_down = |c: &&Change| matches!(c, Change::Put(Object::Node(n)) if n.status.state == NodeState::Down);
+        evaluate_liveness(&self.snapshot, inputs).transaction.changes.iter().filter(is_down).count()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gossip_confirms_an_outage_for_nodes_outside_it() {
+    for (name, expired, lost, expected) in [
+        ("the whole sample is suspected", 20, 20, 20),
+        ("part of the sample still gossips", 20, 18, 9),
+        ("the sample is too small", 8, 8, 4),
+    ] {
+        let mut swarm = Swarm::new(500);
+        swarm.heartbeats(0..500 - expired, 1..=3);
+        assert_eq!(swarm.marked_down(3, 500 - lost..500), expected, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn agents_of_a_lost_manager_get_time_to_move() {
+    let mut swarm = Swarm::new(7);
+    swarm.heartbeats(3..7, 1..=11);
+    assert_eq!(swarm.marked_down(11, 0..1), 1, "only the manager");
+    assert_eq!(swarm.marked_down(11, 0..2), 2, "a suspected worker gets no extra time");
+    assert_eq!(swarm.marked_down(12, 0..1), 3, "the extra time is limited");
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_heartbeats_extend_the_timeout() {
+    for (name, late, late_until, second, expected) in [
+        ("a few slow nodes", 9, 8, 8, 1),
+        ("many late heartbeats", 10, 28, 28, 0),
+        ("the extension is limited", 10, 30, 30, 1),
+        ("the overload has just ended", 10, 8, 13, 0),
+        ("the overload is over", 10, 8, 14, 1),
+    ] {
+        let mut swarm = Swarm::new(50);
+        swarm.heartbeats(0..49 - late, 1..=second);
+        swarm.heartbeats(49 - late..49, (2..late_until).step_by(2).chain(late_until..=second));
+        assert_eq!(swarm.marked_down(second, 49..50), expected, "{name}");
+    }
+}
+
+// Promise: node-goodbye
+#[tokio::test(start_paused = true)]
+async fn abort_of_an_older_session_keeps_the_goodbye() {
+    let mut swarm = Swarm::new(3);
+    swarm.heartbeats(0..2, 1..=5);
+    for closed in [true, false] {
+        let report = SessionReport { closed, aborted: !closed, ..SessionReport::default() };
+        swarm.sessions.record(&swarm.ids[2], &report, None, swarm.started);
+    }
+    assert_eq!(swarm.marked_down(5, 2..3), 0);
 }

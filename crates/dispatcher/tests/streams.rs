@@ -382,3 +382,62 @@ async fn guard_release_restarts_the_timeouts() {
     assert!((Duration::from_millis(2500)..Duration::from_millis(4500)).contains(&after), "{after:?}");
     assert!(guard.borrow().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn guard_release_keeps_lost_nodes_down() {
+    let manager = Manager::start().await;
+    let mut sessions = Vec::new();
+    for n in 1..=3 {
+        sessions.push(Session::open(&mut manager.client(n)).await.unwrap());
+    }
+    sessions[2].keep_alive(&manager.tasks);
+    tokio::time::sleep(Duration::from_secs(45)).await;
+    assert_eq!([manager.state(1), manager.state(2)], [NodeState::Down; 2]);
+}
+
+// Promise: node-down
+#[tokio::test(start_paused = true)]
+async fn only_a_dead_daemon_is_marked_down_early() {
+    use NodeState::{Disconnected, Down, Ready};
+    for (event, expected) in
+        [("crash", Down), ("restart", Ready), ("pause", Ready), ("reconnect", Ready), ("stop", Disconnected)]
+    {
+        let manager = Manager::start().await;
+        let mut kept = Vec::new();
+        for n in [2, 3] {
+            let session = Session::open(&mut manager.client(n)).await.unwrap();
+            session.keep_alive(&manager.tasks);
+            kept.push(session);
+        }
+        // A new leader marks no node down.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let session = Session::open(&mut manager.client(1)).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        if event == "stop" {
+            let goodbye = SessionRequest { body: Some(Body::Goodbye(Goodbye {})), ..Default::default() };
+            session.requests.send(goodbye).await.unwrap();
+        }
+        kept.extend((event == "pause").then_some(session));
+        if event != "reconnect" {
+            manager.unresponsive.send_replace([id(1)].into());
+        }
+        tokio::time::sleep(Duration::from_millis(1700)).await;
+        assert_ne!(manager.state(1), Down, "{event}");
+        if event == "restart" {
+            kept.push(Session::open(&mut manager.client(1)).await.unwrap());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(manager.state(1), expected, "{event}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_manager_keeps_its_sessions() {
+    let manager = Manager::start().await;
+    let mut session = Session::open(&mut manager.client(1)).await.unwrap();
+    manager.until(|s| s.node(&id(1)).unwrap().status.state == NodeState::Ready).await;
+    tokio::time::advance(Duration::from_secs(5)).await;
+    let resumed = Instant::now();
+    while let Ok(Some(_)) = session.messages.message().await {}
+    assert_eq!(resumed.elapsed().as_secs(), 3, "the session expires only after another grace period");
+}

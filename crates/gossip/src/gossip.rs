@@ -151,7 +151,7 @@ impl Gossip {
 
     /// Returns the nodes whose fast heartbeats have just stopped. In a swarm of a few hundred nodes, a lost node
     /// appears within 1.5 s and stays for at most a minute. False positives occur, so use it to prefer other nodes,
-    /// never to declare a node dead.
+    /// never as the only evidence that a node is dead.
     pub fn unresponsive(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.fast_heartbeat.unresponsive.subscribe()
     }

@@ -38,6 +38,8 @@ pub(crate) struct LeaderParts {
     pub(crate) env: Env,
     /// The nodes that should be visible through gossip but are not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
+    /// The nodes whose fast gossip heartbeats have stopped.
+    pub(crate) unresponsive: watch::Receiver<BTreeSet<NodeId>>,
     /// The metadata that nodes publish through gossip.
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
     /// The runtime of the control loops. A pass over 100,000 tasks takes as long as Raft's heartbeat interval.
@@ -97,9 +99,10 @@ async fn lead(leader: &LeaderParts, term: u64) {
         leader.control.run(control::autoscale::driver::run(
             store.clone(),
             leader.env.clock.clone(),
-            leader.load.clone()
+            leader.load.clone(),
+            bugs
         )),
-        leader.reports.lead(store.clone(), leader.suspects.clone()),
+        leader.reports.lead(store.clone(), leader.suspects.clone(), leader.unresponsive.clone()),
         reconcile_group(leader, &store, term),
         task_runner::run_all(LEADER_TASKS, context),
         acme::run(&*store, &leader.env),
@@ -118,7 +121,7 @@ async fn catch_up(leader: &LeaderParts) -> Result<(), String> {
 
 /// Reconciles the Raft group's membership with the store.
 async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
-    let mut changes = store.changes();
+    let mut changes = store.changes().of_cluster_and_nodes();
     let mut views = leader.views.clone();
     // Learners whose promotion failed. They are skipped until no other step is left, and then retried.
     let mut deferred = BTreeSet::new();

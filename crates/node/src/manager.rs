@@ -96,6 +96,8 @@ pub(crate) struct ManagerParts {
     pub(crate) channels: Channels,
     /// The nodes that should be visible through gossip but are not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
+    /// The nodes whose fast gossip heartbeats have stopped.
+    pub(crate) unresponsive: watch::Receiver<BTreeSet<NodeId>>,
     /// The metadata that nodes publish through gossip.
     pub(crate) gossip_metadata: watch::Receiver<Arc<gossip::NodeMetadata>>,
     /// Receives the set of nodes that take part in gossip.
@@ -258,6 +260,7 @@ impl Manager {
             reports: manager.reports.clone(),
             env: manager.env.clone(),
             suspects: parts.suspects,
+            unresponsive: parts.unresponsive,
             gossip: parts.gossip_metadata,
             control: parts.threads.control,
             load: manager.load.clone(),
@@ -471,7 +474,7 @@ fn leader_terms(
 
 /// Keeps gossip informed of the nodes that it should see.
 async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<NodeId>>) {
-    let mut changes = client.changes();
+    let mut changes = client.changes().of_cluster_and_nodes();
     loop {
         // One pass covers all pending changes.
         while changes.try_next().is_some_and(|event| !matches!(event, Event::Closed)) {}

@@ -81,6 +81,7 @@ fn corpus() -> Vec<Vec<u8>> {
         description: Vec::new(),
         closed: false,
         description_mark: 0,
+        aborted: false,
     };
     let report = cluster::ReportRequest {
         statuses: vec![cluster::TaskStatusReport {

@@ -302,6 +302,7 @@ impl ManagerProcess {
                 let input = Judged {
                     sessions: &sessions,
                     suspects: &suspects,
+                    unresponsive: &suspects,
                     leader_since: leader_state.since,
                     now: world.instant(),
                     wall: self.wall(),

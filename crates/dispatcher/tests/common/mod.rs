@@ -80,6 +80,7 @@ pub struct Manager {
     pub leader_client: Arc<TestLeaderClient>,
     pub term: watch::Sender<u64>,
     pub suspects: watch::Sender<BTreeSet<NodeId>>,
+    pub unresponsive: watch::Sender<BTreeSet<NodeId>>,
     pub tasks: Tasks,
 }
 
@@ -113,9 +114,10 @@ impl Manager {
         });
         let (term, term_rx) = watch::channel(1);
         let (suspects, suspects_rx) = watch::channel(BTreeSet::new());
+        let (unresponsive, unresponsive_rx) = watch::channel(BTreeSet::new());
         let tasks = Tasks::new();
         let leader_store = store.clone();
-        tasks.spawn("lead", async move { reports.lead(leader_store, suspects_rx).await });
+        tasks.spawn("lead", async move { reports.lead(leader_store, suspects_rx, unresponsive_rx).await });
         let parts = DispatcherParts {
             store: store.clone(),
             leader: leader_client.clone(),
@@ -125,7 +127,7 @@ impl Manager {
             injected_bugs: DispatcherBugs::default(),
         };
         let dispatcher = Dispatcher::start(parts, &tasks);
-        Manager { store, dispatcher, leader_client, term, suspects, tasks }
+        Manager { store, dispatcher, leader_client, term, suspects, unresponsive, tasks }
     }
 
     pub fn client(&self, n: u64) -> Client {

@@ -319,6 +319,7 @@ impl Member {
             identity: self.identity.subscribe(),
             channels: self.channels.clone(),
             suspects: self.gossip.suspects(),
+            unresponsive: self.gossip.unresponsive(),
             gossip_metadata: self.gossip.metadata_changes(),
             members: self.gossip_members.clone(),
             raft: self.raft.clone().with_ticks(ticks.heartbeat, ticks.election),
