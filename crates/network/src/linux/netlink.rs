@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use model::Vni;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_MULTIPART, NLM_F_REPLACE, NLM_F_REQUEST,
-    NetlinkMessage, NetlinkPayload,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
+    NetlinkPayload,
 };
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
@@ -35,7 +35,8 @@ const DATAGRAM_BYTES: usize = 64 << 10;
 /// A netlink socket and the sequence number of its last request. It keeps its namespace alive until it is dropped.
 ///
 /// Requests read the socket directly. The connection task of `rtnetlink` would queue all parsed messages of a dump,
-/// which take tens of megabytes on a large network.
+/// which take tens of megabytes on a large network. Open a socket for each operation: after a canceled dump, the kernel
+/// rejects further dumps on that socket with `EBUSY`.
 pub(super) struct Netlink(Mutex<(TokioSocket, u32)>);
 
 /// The relevant fields of a neighbor or FDB entry.
@@ -98,6 +99,9 @@ impl Netlink {
     }
 
     /// Returns whether the response is consistent. An interrupted dump may omit entries that existed throughout.
+    ///
+    /// `flags` must include `NLM_F_ACK` or `NLM_F_DUMP`, so that the kernel marks the end of the response. Waiting for
+    /// any other message could take forever, because the codec skips those that it cannot parse.
     async fn request_once(
         &self,
         message: RouteNetlinkMessage,
@@ -128,10 +132,7 @@ impl Netlink {
                     NetlinkPayload::InnerMessage(message) => receive(message),
                     NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
                     NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => return Ok(is_complete),
-                    _ => continue,
-                }
-                if response.header.flags & NLM_F_MULTIPART == 0 && flags & (NLM_F_ACK | NLM_F_DUMP) == 0 {
-                    return Ok(is_complete);
+                    _ => {}
                 }
             }
         }
@@ -247,7 +248,7 @@ impl Netlink {
         let (family, length) = if to.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
         (message.header.address_family, message.header.destination_prefix_length) = (family, length);
         message.attributes.push(RouteAttribute::Destination(to.into()));
-        let messages = self.request(RouteNetlinkMessage::GetRoute(message), 0).await?;
+        let messages = self.request(RouteNetlinkMessage::GetRoute(message), NLM_F_ACK).await?;
         let mut egresses = messages.iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewRoute(route) => route_egress(route),
             _ => None,
