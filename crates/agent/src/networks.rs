@@ -26,8 +26,9 @@ const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL_FACTOR: u32 = 20;
 /// A state with more endpoints than this is encoded into a buffer of [`LARGE_BUFFER_BYTES`].
 const LARGE_STATE_ENDPOINTS: usize = 1000;
-/// glibc returns a buffer of more than 32 MiB to the kernel when it is freed, and its unused part never occupies
-/// memory. Freeing a smaller one makes glibc retain up to twice that size from then on (see `man 3 mallopt`).
+/// The initial capacity for encoding a large state. Only the pages that are written occupy memory. The value exceeds
+/// glibc's maximum `M_MMAP_THRESHOLD` of 32 MiB: after freeing a smaller buffer, glibc would keep up to twice its size
+/// in free memory instead of returning it to the kernel (see `man 3 mallopt`).
 const LARGE_BUFFER_BYTES: usize = 33 << 20;
 
 /// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,

@@ -115,40 +115,40 @@ pub fn plan_steps(desired: &Overlays, observed: &Overlays) -> Vec<OverlayStep> {
     }
     let empty = Overlay::default();
     for (network, desired) in desired {
-        let changes = plan_changes(desired, observed.get(network).unwrap_or(&empty));
-        steps.extend(changes.into_iter().map(|change| OverlayStep { network: *network, change }));
+        let add = |change| steps.push(OverlayStep { network: *network, change });
+        plan_changes(desired, observed.get(network).unwrap_or(&empty), add);
     }
     steps
 }
 
-fn plan_changes(desired: &Overlay, observed: &Overlay) -> Vec<OverlayChange> {
-    let mut changes = Vec::new();
-    changes.extend(observed.veths.difference(&desired.veths).cloned().map(OverlayChange::RemoveVeth));
+fn plan_changes(desired: &Overlay, observed: &Overlay, mut add: impl FnMut(OverlayChange)) {
+    observed.veths.difference(&desired.veths).cloned().map(OverlayChange::RemoveVeth).for_each(&mut add);
     if let Some(bridge) = desired.bridge.as_ref().filter(|bridge| observed.bridge.as_ref() != Some(bridge)) {
-        changes.push(OverlayChange::ConfigureBridge(bridge.clone()));
+        add(OverlayChange::ConfigureBridge(bridge.clone()));
     }
     let (mut neighbors, mut fdb, mut keys) = (&observed.neighbors, &observed.fdb, &observed.keys[..]);
     let (no_neighbors, no_fdb) = (BTreeMap::new(), BTreeMap::new());
     if let Some(tunnel) = desired.tunnel.as_ref().filter(|tunnel| observed.tunnel.as_ref() != Some(tunnel)) {
-        changes.push(OverlayChange::CreateTunnel(tunnel.clone()));
+        add(OverlayChange::CreateTunnel(tunnel.clone()));
         (neighbors, fdb) = (&no_neighbors, &no_fdb);
         keys = &[];
     }
     if desired.keys != keys {
-        changes.push(OverlayChange::SetKeys(desired.keys.clone()));
+        add(OverlayChange::SetKeys(desired.keys.clone()));
     }
     let removed = neighbors.keys().filter(|address| !desired.neighbors.contains_key(address));
-    changes.extend(removed.map(|address| OverlayChange::RemoveNeighbor(*address)));
+    removed.map(|address| OverlayChange::RemoveNeighbor(*address)).for_each(&mut add);
     let removed = fdb.keys().filter(|mac| !desired.fdb.contains_key(mac));
-    changes.extend(removed.map(|mac| OverlayChange::RemoveFdbEntry(*mac)));
+    removed.map(|mac| OverlayChange::RemoveFdbEntry(*mac)).for_each(&mut add);
     // FDB entries come first, so that a container can send as soon as it has resolved an address.
     for (mac, node) in desired.fdb.iter().filter(|(mac, node)| fdb.get(mac) != Some(node)) {
-        changes.extend(node.map(|node| OverlayChange::AddFdbEntry(*mac, node)));
+        if let Some(node) = node {
+            add(OverlayChange::AddFdbEntry(*mac, *node));
+        }
     }
     for (address, mac) in desired.neighbors.iter().filter(|(address, mac)| neighbors.get(address) != Some(mac)) {
-        changes.push(OverlayChange::AddNeighbor(*address, *mac));
+        add(OverlayChange::AddNeighbor(*address, *mac));
     }
-    changes
 }
 
 /// Updates the state to reflect a successful step.

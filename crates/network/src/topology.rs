@@ -70,11 +70,11 @@ fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
 
 /// Adds the neighbor and FDB entries of containers on other nodes.
 fn add_remote_endpoints(overlay: &mut Overlay, desired: &DesiredNetworks, state: &DriverState, network: &Network) {
-    for (address, endpoint) in remote_addresses(desired, state, network) {
-        let Some(mac) = Mac::derive(endpoint.addresses().iter().copied()) else { continue };
-        overlay.neighbors.insert(*address, mac);
-        overlay.fdb.insert(mac, Some(endpoint.data_path()));
-    }
+    let remote = remote_addresses(desired, state, network);
+    let mac = |endpoint: &PackedEndpoint| Mac::derive(endpoint.addresses().iter().copied());
+    // `collect` fills the nodes of a tree, whereas inserting sorted keys leaves them half empty.
+    overlay.neighbors = remote.iter().filter_map(|&(address, endpoint)| Some((*address, mac(endpoint)?))).collect();
+    overlay.fdb = remote.iter().filter_map(|&(_, e)| Some((mac(e)?, Some(e.data_path())))).collect();
 }
 
 /// Returns the addresses of a network's containers on other nodes.

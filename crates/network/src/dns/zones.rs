@@ -33,7 +33,8 @@ struct Zone {
     containers: ContainerIndex,
 }
 
-/// Containers by the hash of a key, which is much smaller than the key. `None` is only the lower bound of a search.
+/// Containers by the hash of a name or address, which saves a copy of each name. Stored entries are always `Some`;
+/// `None` sorts before them and starts a range search.
 #[derive(Debug, Default)]
 struct ContainerIndex(BTreeSet<(u64, Option<TaskEntry>)>);
 

@@ -254,9 +254,15 @@ impl SessionHandle<'_> {
         let mut state = empty_state();
         loop {
             match frames::read(&mut reader).await? {
-                FromDaemon::Update(part) if part.has_more => part.apply(&mut state),
-                FromDaemon::Update(update) => {
+                FromDaemon::Update(mut update) => {
+                    if let Some(current) = self.daemons.desired.borrow().as_deref() {
+                        update.share_endpoints(current);
+                    }
+                    let has_more = update.has_more;
                     update.apply(&mut state);
+                    if has_more {
+                        continue;
+                    }
                     let mut sessions = self.daemons.sessions.lock();
                     if let Some(session) = sessions.get_mut(&self.number) {
                         session.desired = Some(Arc::new(state.clone()));

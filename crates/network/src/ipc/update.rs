@@ -85,6 +85,18 @@ impl DesiredUpdate {
         }
     }
 
+    /// Replaces the endpoints that `current` already has with references to those. A restarted daemon resends every
+    /// endpoint while the DNS zones keep the unchanged ones, so the process would otherwise hold two copies for good.
+    pub(super) fn share_endpoints(&mut self, current: &DesiredNetworks) {
+        for ((network, task), endpoint) in &mut self.endpoints.put {
+            if let Some(known) = current.endpoints.get(network, task)
+                && *known == *endpoint
+            {
+                endpoint.clone_from(known);
+            }
+        }
+    }
+
     pub(super) fn apply(self, desired: &mut DesiredNetworks) {
         (desired.data_path, desired.port) = (self.data_path, self.port);
         self.networks.apply(&mut desired.networks);

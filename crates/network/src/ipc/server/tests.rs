@@ -189,3 +189,20 @@ async fn large_update_takes_effect_as_a_whole() {
     let first = received.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert!(*first == desired, "received {} endpoints", first.endpoints.values().count());
 }
+
+#[tokio::test]
+async fn restarted_daemon_does_not_duplicate_unchanged_endpoints() {
+    let (data_path, mut desired) = (FakeDataPath::start(None), no_networks());
+    let front = put_network(&mut desired, 1, "front", "10.0.1.0/24");
+    put_container_on(&mut desired, &front, "192.0.2.2", (1, 11), "same", "10.0.1.5", true);
+    let mut copies = Vec::new();
+    for is_ready in [false, true] {
+        put_container_on(&mut desired, &front, "192.0.2.2", (1, 12), "changed", "10.0.1.6", is_ready);
+        let daemon = data_path.connect("10.0.1.9/24").await.unwrap();
+        daemon.send_desired(&desired);
+        data_path.wait_for_desired(|received| *received == desired).await;
+        let received = data_path.daemons.desired().borrow().clone().unwrap();
+        copies.push(received.endpoints.get(&front, &id(11)).unwrap().clone());
+    }
+    assert!(std::ptr::eq(copies[0].name(), copies[1].name()));
+}
