@@ -309,7 +309,7 @@ fn update_reports_what_it_waits_for() {
     world.set_image(&id, "v2");
     world.control();
     let why = explain(&world, &id);
-    assert_eq!(mask_ids(&why.update), "update: 1 of 3 tasks updated; waiting for web.1 (..) to start (assigned)");
+    assert_eq!(mask_ids(&why.update), "update: 0 of 3 tasks updated; waiting for web.1 (..) to start (assigned)");
     assert!(why.tasks.iter().any(|t| t.line.ends_with("the update has not reached it yet")), "{:?}", lines(&why));
     world.run();
     world.pass(SECOND * 8);
@@ -320,7 +320,7 @@ fn update_reports_what_it_waits_for() {
     world.run_for(SECOND * 61);
     assert_eq!(
         mask_ids(&explain(&world, &id).update),
-        "update: 2 of 3 tasks updated; waiting for web.2 (..) to start (assigned)"
+        "update: 1 of 3 tasks updated; waiting for web.2 (..) to start (assigned)"
     );
 }
 

@@ -37,8 +37,10 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
     let occupied: Vec<&Slot> = slots.values().filter(|s| s.is_occupied()).collect();
     let is_new = |s: &&&Slot| s.newest().is_some_and(|i| is_up_to_date(explainer.snapshot, service, &i.task));
     let new: Vec<&Slot> = occupied.iter().filter(is_new).copied().collect();
-    let progress = format!("{operation}: {} of {} updated", new.len(), pluralize(occupied.len(), "task", "tasks"));
-    let waits = describe_pending_task(explainer, &new)
+    let waiting: Vec<&Slot> = new.iter().copied().filter(|slot| is_pending(explainer, slot)).collect();
+    let updated = new.len() - waiting.len();
+    let progress = format!("{operation}: {updated} of {} updated", pluralize(occupied.len(), "task", "tasks"));
+    let waits = describe_pending_task(explainer, &waiting)
         .or_else(|| describe_remaining_delay(explainer, &new, &config, new.len() < occupied.len()));
     match waits {
         Some(waits) => format!("{progress}; {waits}"),
@@ -61,11 +63,15 @@ fn describe_canary(explainer: &Explainer<'_>, canary: &CanaryStatus, message: &s
     }
 }
 
-/// Describes the first new task that is not running yet. The update does not wait in slots where a new task has already
-/// failed.
-fn describe_pending_task(explainer: &Explainer<'_>, new: &[&Slot]) -> Option<String> {
-    let runs = |s: &Slot| s.newest().is_some_and(|i| !i.is_wanted() || i.task.status.state == TaskState::Running);
-    let waiting: Vec<&&Slot> = new.iter().filter(|s| !runs(s) && first_failed(explainer, s).is_none()).collect();
+/// Returns true if the slot's new task is not running yet. The update does not wait in slots where a new task has
+/// already failed.
+fn is_pending(explainer: &Explainer<'_>, slot: &Slot) -> bool {
+    let runs = slot.newest().is_some_and(|i| !i.is_wanted() || i.task.status.state == TaskState::Running);
+    !runs && first_failed(explainer, slot).is_none()
+}
+
+/// Describes the first task that the update waits for.
+fn describe_pending_task(explainer: &Explainer<'_>, waiting: &[&Slot]) -> Option<String> {
     let first = waiting.first()?.newest()?;
     let more = match waiting.len() - 1 {
         0 => String::new(),
