@@ -1,6 +1,6 @@
 //! `route ls`: every route with its backends, certificates and problems.
 
-use super::route_health::{RouteHealth, default_port, forwards};
+use super::route_health::{RouteHealth, default_port, forwards, runs_traefik};
 use crate::http_routes::routing;
 use crate::tls::certificate_health;
 use crate::tls::certificate_use::{CertificateScope, ParseCertificate};
@@ -77,7 +77,28 @@ pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec
         let problem = "the built-in proxy is off: see `route check`, or run `swarm update --route-nodes managers`";
         all.iter_mut().for_each(|route| route.problems.insert(0, problem.to_owned()));
     }
+    add_port_conflicts(snapshot, &mut all);
     all
+}
+
+/// Reports services that publish port 80 or 443. The managers cannot tell whether a node's proxy uses other ports.
+fn add_port_conflicts(snapshot: &Snapshot, all: &mut [RouteStatus]) {
+    for port in routing::WEB_PORTS {
+        let Some(publisher) = snapshot.services().find(|service| routing::publishes(service, port)) else { continue };
+        let problem = format!(
+            "service {} publishes port {port} and receives all requests on it: publish another port, unless the proxy \
+             uses other ports (--http-port, --https-port)",
+            publisher.spec.name
+        );
+        for route in all.iter_mut() {
+            let uses_port = if port == 443 { route.entry_points.https } else { route.entry_points.http };
+            // Traefik serves the routes in Traefik labels until the proxy replaces it.
+            let is_served = runs_traefik(publisher) && route.service.spec.routes.is_empty();
+            if uses_port && !is_served {
+                route.problems.push(problem.clone());
+            }
+        }
+    }
 }
 
 /// Returns a copy of the state in which the proxy is on, all services are attached to it, and `removed` is gone.

@@ -186,6 +186,29 @@ fn list_attributes_problems_to_their_routes() {
 }
 
 #[test]
+fn list_reports_a_service_that_publishes_the_port_of_a_route() {
+    let (mut web, mut cluster) = (testing::service("web"), testing::cluster());
+    web.spec.routes = vec!["ok.a.org".parse().unwrap()];
+    let mut db = labeled("db", &["tcp.routers.db.rule=HostSNI(`db.a.org`)", "tcp.routers.db.tls=true"]);
+    db.spec.labels.insert("traefik.tcp.services.db.loadbalancer.server.port".into(), "80".into());
+    (cluster.spec.policy.route_nodes, db.spec.has_traefik_routes) = (Some(Vec::new()), true);
+    for (mut publisher, port, expected) in [
+        (testing::service("proxy"), 8080, [false, false]),
+        (testing::service("proxy"), 80, [true, false]),
+        (testing::service("proxy"), 443, [true, true]),
+        (traefik(&[], &[]), 443, [true, false]),
+    ] {
+        publisher.endpoint.ports = vec![testing::port(port)];
+        let all = route_list::list(&swarm(cluster.clone(), vec![web.clone(), db.clone(), publisher]), parse, NOW);
+        let is_reported = ["ok.a.org", "db"].map(|name| {
+            let route = all.iter().find(|route| route.name == name).unwrap();
+            route.problems.concat().contains(&format!("service proxy publishes port {port} "))
+        });
+        assert_eq!(is_reported, expected, "{all:#?}");
+    }
+}
+
+#[test]
 fn udp_router_is_listed_apart_from_its_http_namesake() {
     let web = labeled("web", &["http.routers.a.rule=Host(`a.org`)", "udp.routers.a.entrypoints=dns"]);
     let all = route_list::list(&swarm(testing::cluster(), vec![web]), parse, NOW);
