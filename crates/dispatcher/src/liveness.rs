@@ -1,7 +1,7 @@
 //! Failure detection: a pure function that decides which nodes are ready and which are down.
 
 use crate::{DispatcherBugs, FIRST_SESSION_TIMEOUT, GRACE_PERIODS, LONG_GRACE_PERIODS, MASS_FAILURE_PERIODS};
-use model::{Node, NodeDescription, NodeId, NodeState, Role, Timestamp};
+use model::{Node, NodeDescription, NodeId, NodeState, Role, Timestamp, persisted};
 use rpc::proto::cluster::SessionReport;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -259,7 +259,7 @@ impl SwarmConditions {
             let silence = inputs.now.saturating_duration_since(session.last_heartbeat);
             late += usize::from(is_recently_late);
             // A manager that has just returned may not have forwarded all heartbeats yet.
-            if is_recently_late || (grace..long * 2).contains(&silence) {
+            if is_recently_late || (overdue_after(period)..long * 2).contains(&silence) {
                 is_manager_missing |= snapshot.node(id).is_some_and(|node| node.manager.is_some());
             }
             if (grace..long).contains(&silence) && gossips(snapshot, id) {
@@ -313,9 +313,31 @@ fn size_factor(snapshot: &Snapshot) -> u32 {
 }
 
 /// Returns how long a worker whose daemon has died may take to reconnect. It covers a restart by the service manager.
-/// It must not be shorter than the time after which [`mass_failure_guard`] counts a node as unresponsive.
 fn restart_timeout(period: Duration) -> Duration {
     period * 7 / 4
+}
+
+/// Returns whether the node's daemon can restart within [`restart_timeout`]. A manager takes longer to start, and the
+/// systemd unit of the release with store format 2 first waits for a second. Older releases send no fast heartbeats.
+fn restarts_quickly(node: &Node) -> bool {
+    let format = node.description.as_ref().map(|description| description.reads_format);
+    node.manager.is_none() && format != Some(persisted::FORMAT_WITH_NETWORKS)
+}
+
+/// Returns whether the node's daemon has died. A pause or a partition closes no connection, and an agent that only
+/// changes its manager keeps gossiping, if it still takes part in gossip.
+fn has_crashed(snapshot: &Snapshot, node: &NodeId, inputs: LivenessInputs<'_>) -> bool {
+    inputs.unresponsive.contains(node)
+        && inputs.sessions.get(node).is_some_and(|s| s.aborted)
+        && gossips(snapshot, node)
+}
+
+/// Returns the silence after which a node counts as part of a larger failure.
+///
+/// Nodes that fail together reach their timeouts up to one heartbeat period apart, so each would appear to fail alone.
+/// This time is therefore 1.25 periods shorter than the grace period. A healthy node's next report arrives earlier.
+fn overdue_after(period: Duration) -> Duration {
+    period * GRACE_PERIODS - period * 5 / 4
 }
 
 /// Evaluates the liveness of every node.
@@ -402,9 +424,7 @@ fn evaluate_node(
     let timeout = if closed {
         // A node that stopped gracefully has left gossip but may return soon, so only the timeout counts.
         period * long
-    } else if aborted && inputs.unresponsive.contains(&node.id) && node.manager.is_none() {
-        // The daemon has died: a pause or a partition closes no connection, and an agent that only changes its manager
-        // keeps gossiping. Managers are excluded because they take longer to restart.
+    } else if has_crashed(snapshot, &node.id, inputs) && restarts_quickly(node) {
         restart_timeout(period)
     } else if inputs.suspects.contains(&node.id) || conditions.is_outage_confirmed && !gossips(snapshot, &node.id) {
         period * grace
@@ -480,9 +500,8 @@ fn apply_decision(
 
 /// Returns the mass-failure guard if more than half of the ready nodes are unresponsive.
 ///
-/// Nodes that fail together reach their timeouts up to one heartbeat period apart, so each would appear to fail alone.
-/// The guard therefore counts a node as unresponsive 1.25 periods before its grace period ends. A healthy node is not
-/// counted, because its next report arrives before that time.
+/// The guard counts a node well before its timeout: once its heartbeat is overdue or its daemon has crashed. Otherwise,
+/// nodes that fail together would be marked down one at a time, and never form a majority.
 ///
 /// A new leader immediately counts every node that it has not heard from as unresponsive. The first reports take up to
 /// a period to arrive, and until then the leader cannot tell which nodes have failed.
@@ -495,7 +514,7 @@ fn mass_failure_guard(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: D
         .filter(|n| {
             let (silence, has_heartbeat) = time_since_heartbeat(&n.id, inputs);
             let closed = inputs.sessions.get(&n.id).is_some_and(|s| s.closed);
-            !closed && (!has_heartbeat || silence + period * 5 / 4 >= period * GRACE_PERIODS)
+            !closed && (!has_heartbeat || silence >= overdue_after(period) || has_crashed(snapshot, &n.id, inputs))
         })
         .count();
     let ready = ready().count();

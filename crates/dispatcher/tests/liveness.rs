@@ -418,13 +418,19 @@ struct Swarm {
 impl Swarm {
     /// Creates a swarm in which every node sends a heartbeat at second 0.
     fn new(size: usize) -> Swarm {
+        Swarm::with_format(size, model::persisted::FORMAT)
+    }
+
+    /// Like [`Swarm::new`], with nodes of the release that reads this store format.
+    fn with_format(size: usize, reads_format: u32) -> Swarm {
         let rank = |n: usize| if n.is_multiple_of(2) { "00000000" } else { "zzzzzzzz" };
         let ids: Vec<NodeId> = (0..size).map(|n| format!("{n:017}{}", rank(n)).parse().expect("a valid ID")).collect();
         let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(0)));
         tx.create(cluster());
         for (n, id) in ids.iter().enumerate() {
             let manager = (n == 0).then(|| model::ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
-            tx.create(Node { id: id.clone(), manager, ..node(1, NodeState::Ready) });
+            let description = Some(NodeDescription { reads_format, ..NodeDescription::default() });
+            tx.create(Node { id: id.clone(), manager, description, ..node(1, NodeState::Ready) });
         }
         store.apply(1, &tx).expect("an empty store accepts it");
         let mut swarm =
@@ -507,4 +513,31 @@ async fn abort_of_an_older_session_keeps_the_goodbye() {
         swarm.sessions.record(&swarm.ids[2], &report, None, swarm.started);
     }
     assert_eq!(swarm.marked_down(5, 2..3), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_is_unconfirmed_while_a_manager_is_overdue() {
+    let mut swarm = Swarm::new(500);
+    swarm.heartbeats(0..1, [1]);
+    swarm.heartbeats(1..480, 1..=3);
+    assert_eq!(swarm.marked_down(3, 480..500), 10, "the nodes outside gossip may be agents of that manager");
+}
+
+#[tokio::test(start_paused = true)]
+async fn crash_timeout_spares_majorities_and_earlier_releases() {
+    use model::persisted::{FORMAT, FORMAT_WITH_NETWORKS};
+    for (name, format, first_crashed, expected) in [
+        ("one worker", FORMAT, 4, 1),
+        ("a majority, a few milliseconds apart", FORMAT, 2, 0),
+        ("a worker of the earlier release", FORMAT_WITH_NETWORKS, 4, 0),
+    ] {
+        let mut swarm = Swarm::with_format(5, format);
+        swarm.heartbeats(0..5, 1..=3);
+        swarm.heartbeats(0..first_crashed, 4..=5);
+        let report = SessionReport { aborted: true, ..SessionReport::default() };
+        for (id, at_ms) in swarm.ids[first_crashed..].iter().zip(3250..) {
+            swarm.sessions.record(id, &report, None, swarm.started + Duration::from_millis(at_ms));
+        }
+        assert_eq!(swarm.marked_down(5, first_crashed..5), expected, "{name}");
+    }
 }
