@@ -10,6 +10,10 @@ use std::path::{Path, PathBuf};
 pub trait Disk: Send + Sync + 'static {
     /// Returns the file's content, or `None` if the file does not exist.
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>>;
+    /// Like [`Disk::read`], but returns only the first `limit` bytes. Use it for a path that a user supplies.
+    async fn read_prefix(&self, path: &Path, limit: u64) -> io::Result<Option<Bytes>> {
+        Ok(self.read(path).await?.map(|bytes| bytes.slice(..limit.min(bytes.len() as u64) as usize)))
+    }
     /// Replaces a file atomically, so that a crash leaves either the old or the new content: write a temporary file,
     /// fsync, rename, fsync the directory. `mode` is the Unix permission (0o600 for secrets). Creates the parent
     /// directory.
@@ -52,6 +56,17 @@ impl Disk for FileDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         let path = path.to_owned();
         blocking(move || default_if_missing(std::fs::read(path).map(|b| Some(b.into())), None)).await
+    }
+
+    async fn read_prefix(&self, path: &Path, limit: u64) -> io::Result<Option<Bytes>> {
+        use std::io::Read as _;
+        let path = path.to_owned();
+        let read = blocking(move || {
+            let mut bytes = Vec::new();
+            std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+            Ok(Some(Bytes::from(bytes)))
+        });
+        default_if_missing(read.await, None)
     }
 
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {

@@ -129,7 +129,7 @@ pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), Cli
 async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let path = absolute(&args.file)?;
     let disk = |e: std::io::Error| CliError::text(format!("cannot write {}: {e}", path.display()));
-    if ctx.disk.read(&path).await.map_err(disk)?.is_some() {
+    if ctx.disk.read_prefix(&path, 1).await.map_err(disk)?.is_some() {
         return Err(CliError::text(format!("{} already exists: specify a new file name", path.display())));
     }
     let (key, is_new) = match &args.key_file {
@@ -238,8 +238,11 @@ async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
         return read_stdin().await;
     }
     let fail = |reason: String| CliError::text(format!("cannot read {}: {reason}", path.display()));
-    let read = ctx.disk.read(path).await.map_err(|e| fail(e.to_string()))?;
-    read.ok_or_else(|| fail("no such file or directory".into()))
+    match ctx.disk.read_prefix(path, BACKUP_BYTES_MAX as u64 + 1).await.map_err(|e| fail(e.to_string()))? {
+        None => Err(fail("no such file or directory".into())),
+        Some(bytes) if bytes.len() > BACKUP_BYTES_MAX => Err(fail("the file exceeds the maximum backup size".into())),
+        Some(bytes) => Ok(bytes),
+    }
 }
 
 async fn read_stdin() -> Result<Bytes, CliError> {
