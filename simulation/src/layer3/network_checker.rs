@@ -72,8 +72,8 @@ impl NetworkChecker {
         let unneeded =
             unneeded.map(|n| Violation::new("S35", format!("{name} received network {n}, which it never needed")));
         let early = received.endpoints.values().filter(|e| e.is_ready && !self.started_tasks.contains(&e.task()));
-        let early =
-            early.map(|e| Violation::new("S36", format!("{name} sends connections to {}, which has not run", e.name())));
+        let early = early
+            .map(|e| Violation::new("S36", format!("{name} sends connections to {}, which has not run", e.name())));
         unneeded.chain(early).collect()
     }
 

@@ -122,7 +122,8 @@ pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
 
 /// Returns the spec that a rollback of the deployment restores. An autoscaled spec keeps the service's current count.
 pub(crate) fn rollback_target(canary: &CanaryDeployment, service: &Service) -> ServiceSpec {
-    let counted = if canary.stable.labels.contains_key(model::AUTOSCALE_LABEL) { &service.spec } else { &canary.stable };
+    let counted =
+        if canary.stable.labels.contains_key(model::AUTOSCALE_LABEL) { &service.spec } else { &canary.stable };
     ServiceSpec { mode: counted.mode.clone(), ..canary.stable.clone() }
 }
 

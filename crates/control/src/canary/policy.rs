@@ -143,7 +143,8 @@ impl AutoPromotion {
         let mut seen = BTreeSet::new();
         for option in text.split(',').map(str::trim) {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
-            auto.set(key, value).map_err(|expected| format!("invalid option {}: expected {expected}", quote(option)))?;
+            auto.set(key, value)
+                .map_err(|expected| format!("invalid option {}: expected {expected}", quote(option)))?;
             if !seen.insert(key) {
                 return Err(format!("the option {key} is set twice"));
             }

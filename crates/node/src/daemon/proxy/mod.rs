@@ -158,8 +158,7 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
             let is_here = endpoint.data_path() == desired.data_path;
-            let task =
-                TaskDetails { id: endpoint.task(), is_canary: service.canary_tasks.contains(&endpoint.task()) };
+            let task = TaskDetails { id: endpoint.task(), is_canary: service.canary_tasks.contains(&endpoint.task()) };
             let addresses = endpoint.addresses().iter().copied();
             addresses.map(move |address| (TaskAddress { address, is_local: is_here }, task.clone()))
         });
