@@ -21,7 +21,7 @@ async fn update(world: &World, object: impl Into<Object>) {
     world.store.propose(transaction).await.expect("an update");
 }
 
-async fn change_node(world: &World, n: usize, change: impl FnOnce(&mut Node)) {
+pub(crate) async fn change_node(world: &World, n: usize, change: impl FnOnce(&mut Node)) {
     let mut node = Node::clone(world.store.local().node(&node_id(n)).expect("a node"));
     change(&mut node);
     update(world, node).await;

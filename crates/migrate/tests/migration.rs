@@ -136,7 +136,8 @@ fn networks_without_a_subnet_cannot_take_that_of_another() {
 #[test]
 fn unconstrained_bind_mount_causes_a_warning() {
     let mut swarm = swarm(json!({"Replicated": {"Replicas": 1}}), "/srv", &[(1, "a", "running", "running")]);
-    swarm.nodes = serde_json::from_value(json!([{"ID": "a"}, {"ID": "b"}])).unwrap();
+    swarm.nodes =
+        serde_json::from_value(json!([{"ID": "a", "Description": {"Hostname": "one"}}, {"ID": "b"}])).unwrap();
     swarm.services[0].spec.task_template.container_spec.as_mut().unwrap().mounts[0].kind = "bind".into();
     assert!(Findings::of(&swarm).warnings.concat().contains("may move away from /srv"));
     swarm.services[0].spec.task_template.placement.get_or_insert_default().constraints.push("node.id==a".into());
