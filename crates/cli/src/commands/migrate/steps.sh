@@ -196,7 +196,7 @@ step_leave_docker() {
         rm -f "$1/docker-state.json"
         stop_engine
         start_engine
-        find "$1/" -mindepth 1 -delete
+        find "${1:?}/" -mindepth 1 -delete
         rm "$saved/stuck"
     fi
     remove_tasks "com.docker.swarm.node.id=$(cat "$saved/node-id")"
@@ -257,7 +257,7 @@ step_restore() {
         sync "$saved"
     fi
     mkdir -p "$1"
-    find "$1/" -mindepth 1 -delete
+    find "${1:?}/" -mindepth 1 -delete
     cp --archive "$saved/swarm/." "$1"
     swarmlite migrate restore-tasks "$saved/tasks.db" "$1/worker/tasks.db"
     sync --file-system "$1"
