@@ -212,7 +212,7 @@ async fn stage_checks_space_and_names() {
 
     node.engine.put_volume("other", &["kept"]);
     let of_user = VolumeRequest::Discard { volume: name("data"), staging: name("other"), directory_id: None };
-    assert_fails(call(&node, of_user).await, "is not a staging volume");
+    assert_fails(call(&node, of_user).await, "an unrelated volume has that name");
     assert_fails(call(&node, VolumeRequest::Remove { volume: name("../data") }).await, "invalid volume name");
 }
 

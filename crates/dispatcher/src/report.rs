@@ -178,14 +178,14 @@ pub(crate) async fn send_sessions(
                 sessions.acknowledge(&batch, &accepted.untold);
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, "failed to report sessions to the leader");
+                tracing::debug!(%error, "failed to forward node heartbeats to the leader");
                 if matches!(error, ReportError::Denied { .. }) {
                     denied = true;
                     sessions.lock().cut_off();
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Err(_elapsed) => tracing::debug!("a session report to the leader timed out"),
+            Err(_elapsed) => tracing::debug!("timed out forwarding node heartbeats to the leader"),
         }
     }
 }

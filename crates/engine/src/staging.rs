@@ -195,7 +195,8 @@ async fn staging_directory(
     let Some(state) = engine.volume(staging).await? else { return Ok(None) };
     if state.labels.get(STAGING_LABEL).map(String::as_str) != Some(volume.as_str()) {
         return Err(VolumeFailure::permanent(format!(
-            "volume {staging} exists but is not a staging volume for {volume}; start the operation again"
+            "cannot use volume {staging} for the temporary copy of volume {volume}: an unrelated volume has that \
+             name; start the operation again"
         )));
     }
     engine.volume_directory(staging).await

@@ -170,7 +170,7 @@ fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_ser
         comparison.report(Exposed, &section, message, "rename the entry point, in Traefik and in its routers");
     } else {
         let port = entry.published.first().map_or("PORT".to_owned(), ToString::to_string);
-        let fix = format!("after the switch, run `swarmlite service update --publish-add {port}:TARGET SERVICE`");
+        let fix = format!("once Traefik is gone, run `swarmlite service update --publish-add {port}:TARGET SERVICE`");
         comparison.report(Note, &section, "the proxy has only an HTTP and an HTTPS port", fix);
     }
 }

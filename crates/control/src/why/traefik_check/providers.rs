@@ -76,7 +76,7 @@ fn compare_file(comparison: &mut Comparison<'_>, traefik: Option<&Service>, path
             None => "could not be compared with",
         };
         let message = format!("the proxy's config {own} {difference} {path}");
-        return comparison.report(Note, SUBJECT, message, "make sure that it restricts access in the same way");
+        return comparison.report(Note, SUBJECT, message, "check that both files restrict access in the same way");
     }
     let Some((name, text)) = mounted else {
         return comparison.report(Broken, SUBJECT, message, format!("copy them into one file, then {from_copy}"));
