@@ -152,7 +152,7 @@ impl OrderDriver<'_> {
         let failure = match result {
             Ok(()) => return tracing::info!(host, "obtained a new certificate"),
             Err(OrderError::StoreWrite(error)) => {
-                return tracing::debug!(host, %error, "leaving the order to the next leader");
+                return tracing::debug!(host, %error, "failed to store the ACME order; the next leader resumes it");
             }
             Err(failure) => failure,
         };
@@ -201,7 +201,7 @@ impl OrderDriver<'_> {
         match &account {
             Ok(()) => {}
             Err(OrderError::StoreWrite(error)) => {
-                tracing::debug!(%error, "leaving the account creation to the next leader")
+                tracing::debug!(%error, "failed to store the ACME account; the next leader will retry")
             }
             Err(failure) => {
                 futures::future::join_all(hosts.iter().map(|host| self.record_failure(host, "", failure, &retry_after)))

@@ -39,26 +39,26 @@ pub(crate) enum AssignmentId {
 /// The reason why an assignment message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidUpdate {
-    #[error("an assignment message has no position")]
+    #[error("the manager sent assignments without a version")]
     NoPosition,
-    #[error("an incremental assignment message has no previous position")]
+    #[error("the manager sent assignment changes without the version that they apply to")]
     NoPredecessor,
-    #[error("an assignment message has a task that cannot be decoded: {0}")]
+    #[error("the manager sent a task that this node cannot decode: {0}")]
     BadTask(String),
     // The decoder's error is omitted, because it could quote the secret.
-    #[error("an assignment message has data of a secret or config that cannot be decoded")]
+    #[error("the manager sent a secret or config that this node cannot decode")]
     BadData,
-    #[error("an assignment message has {0} tasks; the limit per node is {MAX_TASKS}")]
+    #[error("the manager assigned {0} tasks to this node; the limit per node is {MAX_TASKS}")]
     TooManyTasks(usize),
     #[error("the secrets and configs of this node total {0} bytes; the limit is {MAX_PAYLOAD_BYTES}")]
     TooLarge(usize),
-    #[error("an assignment message has invalid network data: {0}")]
+    #[error("the manager sent invalid network data: {0}")]
     BadNetwork(String),
     #[error(
-        "an assignment message has {0} service, container and node records on networks; the limit is {MAX_NETWORK_RECORDS}"
+        "the manager sent {0} network records (services, containers and nodes); the limit is {MAX_NETWORK_RECORDS}"
     )]
     TooManyRecords(usize),
-    #[error("an assignment message does not follow on from the previous message")]
+    #[error("the manager sent this node's assignments out of sequence")]
     NoContinuation,
 }
 

@@ -149,7 +149,7 @@ impl NodeNetworks {
     pub async fn routes(&self) -> Vec<IpNet> {
         let Some(underlay) = &self.underlay else { return Vec::new() };
         underlay.routes().await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to read this node's routes, so the managers will not know them");
+            tracing::debug!(%error, "failed to read this host's IP routes, so new swarm subnets may overlap them");
             Vec::new()
         })
     }

@@ -192,7 +192,7 @@ async fn execute(
 /// Probes the connectivity to other nodes.
 async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
     let probe_request: ProbeRequest = persisted::decode(request)
-        .map_err(|error| call_error(400, &format!("this node failed to decode the probe request: {error}")))?;
+        .map_err(|error| call_error(400, &format!("this node cannot decode the network check request: {error}")))?;
     if probe_request.peers.len() > ProbeRequest::PEERS_MAX {
         return Err(call_error(400, &format!("a node can probe at most {} other nodes", ProbeRequest::PEERS_MAX)));
     }

@@ -221,7 +221,7 @@ async fn remove(context: &AgentContext, worker: &WorkerHandle, id: &str) -> Resu
             && !names::has_copied_labels(&container.name, &container.labels)
     };
     if engine.list(names::NODE_LABEL).await?.iter().any(is_of_other_node) {
-        return Err(EngineError::Conflict("the engine also has containers of another node".into()));
+        return Err(EngineError::Conflict("another node shares this engine and may need the image".into()));
     }
     // A task assigned after the manager responded may have pulled the image but not yet created its container.
     images.records.lock().mark_used(&worker.image_keys());

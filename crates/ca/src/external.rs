@@ -215,7 +215,7 @@ impl ExternalSigner {
             root_pem: root.cert_pem.clone(),
             chain_pem: issuer_chain_pem(cluster).to_owned(),
             attestation_key: attestation_key
-                .ok_or_else(|| InvalidRoot("the cluster has no key for certificate attestations".into()))?,
+                .ok_or_else(|| InvalidRoot("the swarm has no key to approve externally signed certificates".into()))?,
         }))
     }
 
@@ -292,7 +292,7 @@ impl SigningRequest<'_> {
     fn validate_leaf(&self, leaf: &CertificateDer<'static>, now: Duration) -> Result<(), ExternalCaError> {
         let cert = parse(leaf).map_err(|e| unusable(e.to_string()))?;
         if cert.public_key().raw != self.public_key_der {
-            return Err(unusable("it is for another key than the one that was sent"));
+            return Err(unusable("its public key differs from the one in the signing request"));
         }
         let expected =
             Peer { node_id: self.grant.node_id.clone(), role: self.grant.role, cluster_id: self.ca.cluster_id.clone() };

@@ -215,7 +215,7 @@ fn responses_that_differ_from_request_are_rejected() {
         ("another status", 500, signed(&|_| {}), "no reason given (HTTP status 500)"),
         ("no certificate", 200, response("junk"), "1 to 4"),
         ("too many", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
-        ("another key", 200, signed_for(&other_key), "for another key"),
+        ("another key", 200, signed_for(&other_key), "public key differs"),
         (
             "another role",
             200,
@@ -228,7 +228,7 @@ fn responses_that_differ_from_request_are_rejected() {
             signed_for(&request.body().replace(&"c".repeat(25), &"d".repeat(25))),
             "node, role or swarm differs",
         ),
-        ("the root itself", 200, response(&cluster.root_ca.cert_pem), "for another key"),
+        ("the root itself", 200, response(&cluster.root_ca.cert_pem), "public key differs"),
         ("no attestation", 200, signed_for(&name(2, "swarm-grant")), "its names differ from the requested ones"),
         (
             "one name more",

@@ -228,7 +228,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
         (CaBehavior::Garbage, "is not from a cfssl signing service"),
         (CaBehavior::Oversized, "its response is longer than 256 KiB"),
         (CaBehavior::Slow, "no response within"),
-        (CaBehavior::OtherKey, "it is for another key than the one that was sent"),
+        (CaBehavior::OtherKey, "its public key differs from the one in the signing request"),
         (CaBehavior::OtherRoot, "not a client and server certificate signed by the swarm's root CA"),
         (CaBehavior::Promotes, "its node, role or swarm differs from the request"),
         (CaBehavior::Unattested, "its names differ from the requested ones"),

@@ -203,7 +203,8 @@ impl Runner {
                     // Do not retry: the engine would reject the signal for as long as the task runs, and the files have
                     // already been updated.
                     Err(EngineError::Rejected(reason)) => {
-                        tracing::warn!(task = %directive.task.id, ?signal, "failed to signal the container after the update: {reason}");
+                        tracing::warn!(task = %directive.task.id, ?signal, "failed to signal the container \
+                            after its secrets or configs were updated in place: {reason}");
                     }
                     result => result?,
                 }

@@ -39,7 +39,7 @@ impl Fences {
         done_bytes: Arc<AtomicU64>,
         request: impl FnOnce(VolumeWork) -> F,
     ) -> Result<T, VolumeFailure> {
-        let superseded = || VolumeFailure::transient("the node has received a newer request for this operation");
+        let superseded = || VolumeFailure::transient("a newer request for the volume operation replaced this one");
         let (cancel, canceled) = oneshot::channel();
         let turn = {
             let mut operations = self.0.lock();
