@@ -248,7 +248,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 }
             },
             ClientWriteError::LogEntryDiscarded(_) => {
-                ProposeError::Unknown { reason: "the leadership was lost before it was acknowledged".into() }
+                ProposeError::Unknown { reason: "this manager lost leadership before it confirmed the change".into() }
             }
             e @ (ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_)) => {
                 ProposeError::Unknown { reason: e.to_string() }

@@ -73,7 +73,7 @@ pub enum OfflineError {
     #[error("cannot rebuild the state: {0}")]
     State(String),
     /// The new group would not start ahead of the position on disk.
-    #[error("the new group would begin at {requested:?}, which is not ahead of the position on disk ({on_disk:?})")]
+    #[error("cannot start a new Raft log at {requested:?}: it must start after the existing log ({on_disk:?})")]
     NotAhead {
         /// The requested starting position.
         requested: LogPosition,

@@ -145,7 +145,7 @@ fn unpack(bytes: Bytes) -> Result<(Bytes, Bytes), String> {
     let state_len = prefix[16..24].try_into().map(u64::from_le_bytes).unwrap_or_default();
     let rest = bytes.slice(PREFIX_BYTES..);
     if rest.len() as u64 != state_len.saturating_add(header_len as u64) {
-        return Err(format!("it has {} bytes after the prefix, not {header_len} + {state_len}", rest.len()));
+        return Err(format!("its content has the wrong size: {} bytes, not {header_len} + {state_len}", rest.len()));
     }
     let (header, state) = (rest.slice(..header_len), rest.slice(header_len..));
     match (crc32c::crc32c(&header) == header_crc, crc32c::crc32c(&state) == state_crc) {

@@ -183,7 +183,8 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
             && !route.is_https_redirect()
         {
             let text = format!(
-                "a fallback router in the dynamic configuration might block this router: remove the fallback, or use a priority above {priority}"
+                "a fallback router (one without a backend) in the config of `swarm update --route-traefik-config` \
+                 might take precedence over this router: remove the fallback, or use a priority above {priority}"
             );
             route.is_open = false;
             parsed.add_error(&format!("traefik.http.routers.{}.priority", route.name), text, &route.name);

@@ -111,7 +111,7 @@ pub trait Admission: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
     /// The RPC has no rule in the table.
-    #[error("permission denied: this RPC is not in the authorization table")]
+    #[error("permission denied: unknown RPC; check that both nodes run the same release")]
     Unlisted,
     /// The client presented no certificate.
     #[error("permission denied: this RPC needs a node certificate; join the swarm first")]

@@ -303,7 +303,7 @@ impl Server {
         };
         match reason {
             Some(reason) => warn_refused(&self.validity_warnings, remote, format_args!("{reason}")),
-            None => tracing::debug!(%remote, refused = %error, "connection refused"),
+            None => tracing::debug!(%remote, refused = %error, "incoming connection rejected"),
         }
     }
 
@@ -332,11 +332,11 @@ fn has_data_protocol(tls: &TlsStream<BoxStream>) -> bool {
 /// Logs a refused connection, throttled because there may be thousands per second.
 fn warn_refused(throttle: &LogThrottle, remote: SocketAddr, reason: fmt::Arguments<'_>) {
     match throttle.record() {
-        Some(0) => tracing::warn!(%remote, "connection refused: {reason}"),
+        Some(0) => tracing::warn!(%remote, "incoming connection rejected: {reason}"),
         Some(suppressed) => {
-            tracing::warn!(%remote, "connection refused: {reason} (and {suppressed} more since the last warning)")
+            tracing::warn!(%remote, "incoming connection rejected: {reason} ({suppressed} more since the last warning)")
         }
-        None => tracing::debug!(%remote, "connection refused: {reason}"),
+        None => tracing::debug!(%remote, "incoming connection rejected: {reason}"),
     }
 }
 

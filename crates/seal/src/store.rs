@@ -94,7 +94,8 @@ pub enum KeyStoreError {
         reason: KeyFileError,
     },
     /// Too many keys are waiting to be retired.
-    #[error("the key file {} already holds {KEYS_MAX} data keys: older keys must be retired first", .0.display())]
+    #[error("cannot rotate this node's data encryption key: the key file {} is full ({KEYS_MAX} keys) because the \
+             daemon has not removed the old keys; check its log for earlier errors", .0.display())]
     TooMany(PathBuf),
 }
 

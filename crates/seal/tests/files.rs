@@ -207,7 +207,7 @@ async fn locking_works_at_the_key_limit() {
         }
     };
     assert_eq!(made, 16);
-    assert!(error.to_string().contains("older keys must be retired first"), "{error}");
+    assert!(error.to_string().contains("has not removed the old keys"), "{error}");
     assert!(fixture.keys.relock(Some(lock(1)), at(99)).await.unwrap());
     assert!(matches!(load(fixture.dir.path()).await, LoadedKeyStore::Locked(_)));
 }

@@ -47,7 +47,7 @@ impl RaftService {
         match target.parse() == Ok(self.raft.raft_id()) {
             true => Ok(()),
             false => Err(Status::failed_precondition(format!(
-                "this manager has the Raft id {}, the call is for {target}",
+                "the request is for the manager with Raft id {target}, but the manager at this address has Raft id {}",
                 self.raft.raft_id()
             ))),
         }

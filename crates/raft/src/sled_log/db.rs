@@ -112,7 +112,7 @@ impl Db {
             for row in trees.log.range(rows::key(range.start, 0)..rows::key(range.end, 0)) {
                 let (key, value) = row?;
                 let Some((index, piece)) = rows::parse_key(&key) else {
-                    let text = "a row of the Raft log has no valid key";
+                    let text = "a record in the Raft log has a corrupt entry number";
                     return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
                 };
                 if let Some((before, _)) = &open

@@ -132,7 +132,7 @@ impl AsyncRead for DataStream {
                 Some(Body::Data(data)) => self.unread = data,
                 Some(Body::End(_)) => self.is_read_closed = true,
                 Some(Body::Ticket(_)) => {
-                    let message = "the other node sent a ticket instead of data";
+                    let message = "the other node sent an access token instead of volume data";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, message)));
                 }
                 None => return Poll::Ready(Err(self.error(io::ErrorKind::ConnectionAborted))),

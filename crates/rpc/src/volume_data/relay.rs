@@ -82,12 +82,12 @@ impl VolumeData for DataRelay {
         let node = caller(&request)?.node_id;
         let mut messages = request.into_inner();
         let first = timeout(TICKET_TIMEOUT, messages.message()).await;
-        let first = first.map_err(|_elapsed| Status::deadline_exceeded("timed out waiting for the ticket"))??;
+        let first = first.map_err(|_elapsed| Status::deadline_exceeded("no access token arrived in time"))??;
         let Some(DataMessage { body: Some(Body::Ticket(ticket)) }) = first else {
-            return Err(Status::invalid_argument("the first message of a transfer must contain the ticket"));
+            return Err(Status::invalid_argument("the node began the volume transfer without an access token"));
         };
         let (side, revoked) = self.claim(&ticket, &node).ok_or_else(|| {
-            Status::permission_denied("the transfer's ticket has expired, was already used, or is for another node")
+            Status::permission_denied("the transfer's access token expired, was already used, or is for another node")
         })?;
         side.own_messages.send(messages).map_err(|_messages| peer_disconnected())?;
         match timeout(PEER_TIMEOUT, side.peer_messages).await {
