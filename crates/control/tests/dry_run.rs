@@ -253,7 +253,7 @@ fn baseline_steps_are_omitted() {
     let report = plan(&world, &[]);
     assert!(!report.changes && report.steps.is_empty(), "{report:#?}");
     assert!(
-        report.notes.iter().any(|n| n.ends_with("steps of web happen without this change and are not shown")),
+        report.notes.iter().any(|n| n.ends_with("steps for web that would happen even without this change")),
         "{report:#?}"
     );
     let report = plan(&world, &[change(&world, &db, |s| s.mode = Mode::Replicated { replicas: 2 })]);

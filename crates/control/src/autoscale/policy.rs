@@ -109,7 +109,8 @@ fn check_reachable(key: &str, target: Option<(u64, Baseline)>, limit: i64) -> Re
         return Ok(());
     }
     Err(format!(
-        "its limit keeps a task from exceeding {key}={percent} by {TOLERANCE_PERCENT}%, so it would never scale up; lower the target"
+        "it would never scale up, because usage must exceed the target {key}={percent} by {TOLERANCE_PERCENT}%, which \
+         the tasks' {key} limit prevents; lower the target"
     ))
 }
 

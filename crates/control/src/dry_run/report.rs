@@ -195,8 +195,8 @@ impl Notes {
         let services: Vec<&str> = services.into_iter().collect();
         let services = services.join(", ");
         self.0.push(match steps.len() {
-            1 => format!("1 step of {services} happens without this change and is not shown"),
-            n => format!("{n} steps of {services} happen without this change and are not shown"),
+            1 => format!("the plan omits 1 step for {services} that would happen even without this change"),
+            n => format!("the plan omits {n} steps for {services} that would happen even without this change"),
         });
     }
 

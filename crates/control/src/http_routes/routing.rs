@@ -63,7 +63,7 @@ pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Op
     let outdated = snapshot.nodes().filter(|node| !node.supports_volumes());
     let mut involved = outdated.filter(|node| node.manager.is_some() || policy.is_route_node(node));
     let name = &involved.find_map(|node| node.description.as_ref())?.hostname;
-    Some(format!("node {name} runs an earlier release, which closes routes with basicauth.usersfile: upgrade it"))
+    Some(format!("upgrade node {name}: its release rejects all requests to routes with basicauth.usersfile"))
 }
 
 fn resolution_label((host, found): (String, Option<&Arc<Service>>)) -> (String, String) {
@@ -124,7 +124,9 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
                 "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: `service why {other}` names the label to correct"
             ),
             (false, false) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give that service the label traefik.enable=false"
+                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive (the proxy \
+                 cannot reach its tasks): see `service why {other}`, or give that service the label \
+                 traefik.enable=false"
             ),
         })
     };

@@ -224,7 +224,7 @@ pub(crate) fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &
     }
     let mut services = copy.services.iter().filter_map(|name| snapshot.service_named(name));
     let other = services.find(|s| on_node_loss(snapshot, s) != OnNodeLoss::Restore && mounts_pinned(s, volume))?;
-    Some(format!("service {} also uses it, and does not have the policy restore", other.spec.name))
+    Some(format!("service {} also uses it, and does not have the volume policy `restore`", other.spec.name))
 }
 
 /// Announces an automatic restore. It has no countdown, because each change of a task's status is a commit.
