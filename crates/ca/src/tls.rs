@@ -55,7 +55,10 @@ enum WrongServer {
     Cluster(ClusterId),
     #[error("the peer is node {0}, not the expected node")]
     Node(NodeId),
-    #[error("the peer's certificate is signed but has no valid attestation from the swarm")]
+    #[error(
+        "the peer's certificate is signed but has no valid attestation from the swarm (the swarm-grant-* DNS name, \
+         which proves that a manager requested the certificate)"
+    )]
     NotGranted,
     #[error("the peer's certificate is {0}")]
     Invalid(#[from] crate::InvalidPeer),

@@ -175,7 +175,7 @@ async fn rm_reports_data_that_stays_on_an_unreachable_node() {
     assert_eq!(
         daemon.run(&["volume", "rm", "--force", "rows"]).await.stdout,
         "Deleted volume rows on node h1.\n\
-         Removed the record of volume rows on node h2 (down), which has the ID id-h2. No data was deleted there.\n"
+         Removed the record of volume rows on node h2 (down), node ID id-h2. No data was deleted on that node.\n"
     );
 }
 

@@ -211,5 +211,5 @@ fn strings(list: &Value) -> Vec<String> {
 }
 
 fn missing(part: &str) -> io::Error {
-    io::Error::other(format!("the exported image does not contain {part}"))
+    io::Error::other(format!("the image archive from Docker Engine does not contain {part}"))
 }

@@ -154,7 +154,9 @@ fn match_nodes(
                     "service {} needs node {name}: add that node, or name its replacement with --node {name}=NEW",
                     service.spec.name
                 )),
-                None => findings.differences.push(format!("node {name} has no replacement, so its labels are dropped")),
+                None => findings
+                    .differences
+                    .push(format!("Docker node {name} has no match in this swarm, so its labels are not imported")),
             },
         }
     }
@@ -166,7 +168,7 @@ fn match_nodes(
     if ids.len() < nodes.len() && swarm.services.iter().any(|service| service.spec.mode.global_job.is_some()) {
         findings
             .differences
-            .push("global jobs will run on this swarm's additional nodes, which do not replace a Docker node".into());
+            .push("global jobs will run on the nodes of this swarm that have no match in the Docker swarm".into());
     }
     Ok(ids)
 }

@@ -128,7 +128,10 @@ pub(super) fn moved_tasks(swarm: &DockerSwarm, ids: &NodeIds, tasks: &[Task], se
             let mut now = tasks.iter().filter(|t| t.service_id == new.id && t.slot == before.slot && is_running(t));
             if now.any(|task| ids.get(&before.node_id) != Some(&task.node_id)) {
                 let host = swarm.hostname(&before.node_id);
-                moved.push(format!("task {}.{} has left node {host}, where it had data", old.spec.name, before.slot));
+                moved.push(format!(
+                    "task {}.{} has left node {host}, where Docker stored its data, and now runs on another node",
+                    old.spec.name, before.slot
+                ));
             }
         }
     }

@@ -69,7 +69,9 @@ impl Phase {
     pub(super) async fn read(manager: &Machine) -> Result<Option<Phase>, CliError> {
         let content = Host::Remote(manager).read(&format!("{DIRECTORY}/phase")).await?;
         let phase = (!content.is_empty()).then(|| serde_json::from_slice(&content)).transpose();
-        phase.map_err(|_| manager.error(format!("cannot read {DIRECTORY}/phase: use the release that wrote it")))
+        phase.map_err(|_| {
+            manager.error(format!("cannot parse {DIRECTORY}/phase: use the release that started the migration"))
+        })
     }
 }
 
@@ -102,7 +104,7 @@ impl Migration {
         for name in &args.skip_node {
             let id = &find_node(&record.swarm.nodes, name)?.id;
             if record.members[0].node.id == *id {
-                return Err(manager.error("cannot skip this node, because it stores the migration's record"));
+                return Err(manager.error("cannot skip this node: --undo needs the migration state stored on it"));
             }
             record.members.retain(|member| member.node.id != *id);
         }

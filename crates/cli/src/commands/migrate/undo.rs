@@ -64,7 +64,9 @@ async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), Cli
                 && tasks.iter().all(|(task, _)| ids.get(&task.node_id) != Some(&copy.node.id))
             {
                 let host = swarm.hostname(&task.node_id);
-                problems.push(format!("volume {name} has moved: run `swarmlite volume move {name} {host}` first"));
+                problems.push(format!(
+                    "Docker expects volume {name} on node {host}: run `swarmlite volume move {name} {host}` first"
+                ));
             }
         }
     }

@@ -51,7 +51,8 @@ pub(super) async fn adapt(
         let name = &spec.name;
         match spec.labels.get(HOST_IP_LABEL) {
             None => ctx.note(format_args!(
-                "Note: service {name}: the host IP 0.0.0.0 is ignored, so upgraded nodes also open the port over IPv6; deploy again when all nodes are upgraded"
+                "Note: service {name}: the host IP 0.0.0.0 is ignored because some nodes run an older release, so \
+                 upgraded nodes also open the port over IPv6; deploy again when all nodes are upgraded"
             )),
             Some(ports) if errors.is_none() => {
                 return Err(CliError::text(format!(

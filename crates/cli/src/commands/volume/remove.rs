@@ -75,7 +75,7 @@ async fn report_dropped_records(
         if !kept_or_deleted.contains(&(&node.id, name)) {
             // Suggest no command that deletes the data: a new node with the same host name may have the current copy.
             ctx.line(format_args!(
-                "Removed the record of volume {name} on node {}, which has the ID {}. No data was deleted there.",
+                "Removed the record of volume {name} on node {}, node ID {}. No data was deleted on that node.",
                 node_with_state(node),
                 node.id
             ))?;
