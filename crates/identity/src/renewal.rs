@@ -192,7 +192,7 @@ impl RenewalSchedule {
         };
         let (from, until) = identity.validity();
         let (begins, ends, clock) = (ca::format_utc(from), ca::format_utc(until), ca::format_utc(now));
-        let text = "by this node's clock; compare it with the managers'";
+        let text = "by this node's clock; check that the clocks of this node and the managers agree";
         tracing::warn!(from = begins, until = ends, clock, "a new certificate is {problem} {text}");
         // An external CA may backdate a certificate so far that little of its validity remains. Limit the delay, so
         // that the certificate does not expire in the meantime.

@@ -217,7 +217,7 @@ impl AdmissionRollback {
             match self.store.propose(tx).await {
                 Err(ProposeError::Conflict(_)) => {}
                 Err(e) => {
-                    return tracing::debug!(node = %self.id, error = %e, "failed to remove a node that received no certificate");
+                    return tracing::debug!(node = %self.id, error = %e, "failed to remove a node whose join failed");
                 }
                 Ok(_) => return,
             }

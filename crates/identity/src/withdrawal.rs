@@ -61,6 +61,6 @@ impl PendingJoins {
                 }
             }
         }
-        Err(Status::aborted("the swarm changed while the join was being withdrawn, try again"))
+        Err(Status::aborted("the swarm kept changing while the manager was undoing the failed join, try again"))
     }
 }

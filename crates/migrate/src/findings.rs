@@ -91,7 +91,7 @@ impl Findings {
         for field in changing {
             for mount in container.mounts.iter().filter(|m| m.source.contains("{{") && m.source.contains(field)) {
                 block(&format!(
-                    "the mount source {} would get a new name: copy the data to a source without {field}",
+                    "mount source {} uses {field}, which the migration changes: copy the data to a fixed source name",
                     mount.source
                 ));
             }

@@ -323,7 +323,7 @@ impl SharedSocket {
                     shared.udp.wait();
                 }
                 // An ICMP error for an earlier datagram. The socket is still usable.
-                Err(error) => tracing::trace!(%error, "received an error for an encrypted datagram"),
+                Err(error) => tracing::trace!(%error, "failed to read from the UDP socket of encrypted networks"),
             }
         }
     }

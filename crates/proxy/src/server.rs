@@ -331,7 +331,7 @@ impl ConnectionContext {
         if options.is_sni_strict && !hello.server_name().is_some_and(has_certificate) {
             return Err("no certificate matches the server name".into());
         }
-        self.tls.select(options, hello).ok_or_else(|| "the TLS options of the server name are invalid".into())
+        self.tls.select(options, hello).ok_or_else(|| "the requested host's route has invalid TLS options".into())
     }
 
     /// Serves a connection of a TCP route. It continues during shutdown, until the drain timeout.

@@ -125,7 +125,7 @@ impl DataPathLauncher {
                 Ok(Ok((_, Welcome { unavailable: Some(reason), .. }))) => return Err(reason),
                 Ok(Ok(handshake)) => return Ok(handshake),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "timed out waiting for its welcome message".to_owned(),
+                Err(_) => "the connection handshake timed out".to_owned(),
             };
             if since.elapsed() >= START_TIMEOUT {
                 return Err(format!("the data path process does not respond at {}: {reason}", self.socket.display()));
@@ -146,7 +146,7 @@ async fn read_welcome(socket: &Path) -> io::Result<Handshake> {
     let mut stream = UnixStream::connect(socket).await?;
     match frames::read(&mut stream).await? {
         FromDataPath::Welcome(welcome) => Ok((stream, welcome)),
-        _ => Err(io::Error::other("its first message is not a welcome message")),
+        _ => Err(io::Error::other("it sent an unexpected message during the connection handshake")),
     }
 }
 
@@ -188,7 +188,7 @@ impl DataPathClient {
             let replaces = may_be_replaced && welcome.build != build_id();
             if let Err(error) = self.run_session(stream, &welcome, replaces).await {
                 match replaces {
-                    true => tracing::info!("replacing the data path process with the daemon's build"),
+                    true => tracing::info!("restarting the data path process: its build differs from the daemon's"),
                     false => {
                         tracing::warn!(%error, "lost the connection to the data path process; restarting it")
                     }

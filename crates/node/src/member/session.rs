@@ -68,7 +68,7 @@ impl Member {
             }
         });
         if let Err(e) = saved.await {
-            tracing::error!(error = %e, "the task that saves this node's swarm membership failed");
+            tracing::error!(error = %e, "failed to save this node's swarm membership because of an internal error");
         }
     }
 }
