@@ -85,7 +85,8 @@ fn parse(config: &Dependency, data: &Data) -> Result<Labels, String> {
 fn check_reservations(policy: &RoutePolicy) -> Result<(), String> {
     if policy.traefik.allows_any_host && !policy.reserved.is_empty() {
         return Err("cannot combine --route-any-host with --route-reserved, because a rule without a host would \
-                    receive the requests for the reserved hosts: turn off one of the two settings".to_owned());
+                    receive the requests for the reserved hosts: turn off one of the two settings"
+            .to_owned());
     }
     Ok(())
 }
