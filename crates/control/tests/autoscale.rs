@@ -73,7 +73,8 @@ impl Fixture {
         counts
     }
 
-    /// Reports each CPU usage in turn for the tasks of `web:1`, and zero for others. Returns the count after each.
+    /// Sends one usage report per percentage. Tasks with the image `web:1` report that CPU usage, and other tasks
+    /// report zero. Returns the replica count after each report.
     fn report_cpu(&mut self, percentages: &[u64]) -> Vec<u64> {
         let (mut load, mut counts) = (Load::default(), Vec::new());
         for percent in percentages {

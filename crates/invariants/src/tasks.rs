@@ -61,8 +61,8 @@ fn is_updated_in_place(before: &Task, after: &Task) -> bool {
             .all(|g| g.selection.signal.is_some() || g.payload().is_none_or(|p| old_payloads.contains(&p)))
 }
 
-/// S13: the leader's transitions end at `Assigned`, where the agent's begin. Several agent transitions may arrive in
-/// one commit.
+/// S13: no commit may skip `Assigned`, because the leader advances a task up to that state and the agent takes over
+/// from there. Several agent transitions may arrive in one commit.
 fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
     from == to || from >= TaskState::Assigned || to <= TaskState::Assigned
 }

@@ -73,8 +73,9 @@ fn check_exclusive(operation: &VolumeOperation, after: &Snapshot, out: &mut Vec<
     }
 }
 
-/// Returns true if the task may run on this drained node: a volume that pins it is being moved away, or a drain
-/// would move its volumes and another node is active. Whether that node has room for the task is not checked.
+/// Returns true if the task may run on this drained node while it waits for a volume to move. The volume must pin
+/// the task to the node, and the move must be in progress or expected. A move is expected if the data must be kept and
+/// another node is active. Whether that node has room for the task is not checked.
 pub(crate) fn may_await_move(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
     let Some(service) = snapshot.service(&task.service_id) else { return false };
     let can_move = keeps_data(snapshot, service, task.slot)

@@ -27,7 +27,7 @@ pub struct TcpRoute {
     pub port: Option<u16>,
     /// The version of the PROXY protocol header that the task expects.
     pub proxy_protocol: Option<u8>,
-    /// The client must be in a network of each of these lists.
+    /// Lists of allowed IP ranges. Every list must allow the client's address.
     pub allow_lists: Vec<Vec<IpNet>>,
     /// The TLS settings, if the proxy terminates TLS.
     pub tls: RouteTls,

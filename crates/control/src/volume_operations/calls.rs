@@ -120,8 +120,8 @@ impl Attempt<'_> {
         self.stage(usage, result).await
     }
 
-    /// Creates the staging volumes and pulls the services' images. All staging volumes are still empty, so each
-    /// request checks that there is space for all of them.
+    /// Creates the staging volumes and pulls the services' images. Each request checks the free space against the total
+    /// size of all volumes, because the staging volumes created before it do not take up their space yet.
     async fn stage(&self, mut usage: BTreeMap<VolumeName, VolumeUsage>, result: &mut PhaseResult) -> Outcome {
         let target = self.target()?;
         let required_bytes = usage.values().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
@@ -138,8 +138,8 @@ impl Attempt<'_> {
         if self.operation.source == self.operation.target { Ok(()) } else { self.pull_images().await }
     }
 
-    /// Pulls the services' images on the target. A move fails without the image of a running task, because it would
-    /// replace that task with one that cannot start.
+    /// Pulls the services' images on the target. A move fails if the target cannot pull the image of a running task,
+    /// because that task's replacement could not start there.
     async fn pull_images(&self) -> Outcome {
         let is_move = self.operation.kind == OperationKind::Move;
         let running = unfinished_tasks(self.snapshot, self.operation)
@@ -200,7 +200,8 @@ impl Attempt<'_> {
                 let directory_id = progress.staging.as_ref().map(|staging| staging.directory_id.clone());
                 VolumeRequest::Discard { volume, staging: staging_name(self.operation, name), directory_id }
             };
-            // Once one current copy has been replaced, the others must follow, or the volumes would not match.
+            // Once an in-place restore has replaced one volume's data, treat every error as retryable. Giving up would
+            // leave only some of the linked volumes restored.
             let must_continue =
                 activates && self.operation.source == self.operation.target && !result.activated.is_empty();
             let response = self.call(self.target()?, request).await;

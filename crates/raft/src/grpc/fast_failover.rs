@@ -24,7 +24,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// How many times each follower campaigns before it leaves the election to the usual timeouts.
 const CAMPAIGNS: u32 = 2;
 
-/// Signals when it is dropped together with a leader's replication stream.
+/// A drop guard that wakes [`FastFailover`] when the replication stream from the leader ends.
 pub(super) struct StreamEndSignal(pub(super) watch::Sender<()>);
 
 /// The background task that checks on the leader whenever its replication stream ends.

@@ -59,8 +59,8 @@ pub(super) async fn task(name: &'static str) -> Fallible<u16> {
     .await
 }
 
-/// Starts a backend that describes each request in an HTML page, and returns its port. `/status/N` has that status,
-/// and `/large` is large enough to be compressed.
+/// Starts a backend that describes each request in an HTML page, and returns its port. It responds to `/status/N` with
+/// status code N, and to `/large` with a page that is large enough to be compressed.
 pub(super) async fn site(name: &'static str, with_tls: bool) -> Fallible<u16> {
     let port = serve(move |request| {
         let path = request.uri().path();
