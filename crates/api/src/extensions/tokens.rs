@@ -89,7 +89,7 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
         .find(|(k, v)| k.trim().is_empty() || k.contains(char::is_control) || v.contains(char::is_control))
     {
         Some((key, _)) => Err(Failure::invalid(format_args!(
-            "invalid label {key:?}: a label needs a name and must not contain control characters"
+            "invalid label {key:?}: a label needs a name, and its name and value must not contain control characters"
         ))),
         None => Ok(()),
     }

@@ -179,7 +179,7 @@ pub async fn run_data_path(
     // Drains the engine's requests while the daemons are still connected, because a request may be waiting for an
     // address.
     if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
-        tracing::warn!("some of the engine's requests did not complete in time");
+        tracing::warn!("the network driver is stopping before it has answered all of Docker Engine's requests");
     }
     if let Ok(data_path) = &backend
         && let Err(error) = data_path.reconcile().await

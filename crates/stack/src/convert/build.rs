@@ -21,7 +21,7 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
     ("isolation", "it applies only to Windows"),
     ("provenance", "the swarm does not store attestations"),
     ("sbom", "the swarm does not store attestations"),
-    ("tags", "the image is named by the service's `image` key"),
+    ("tags", "the built image takes its name from the service's `image` key"),
 ];
 
 /// Which services' `build` sections are used.

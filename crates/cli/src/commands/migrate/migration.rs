@@ -166,7 +166,7 @@ impl Migration {
         let active = self.record.swarm.nodes.iter().filter(|node| node.spec.availability == "active");
         let mut arguments = vec!["set_availability", availability];
         arguments.extend(active.map(|node| node.id.as_str()));
-        let purpose = format!("set the availability of the nodes to {availability}");
+        let purpose = format!("set the availability of the Docker nodes to {availability}");
         Host::Remote(self.manager()).step(&purpose, &arguments, b"").await.map(drop)
     }
 
