@@ -128,7 +128,7 @@ async fn revoking_the_ticket_aborts_the_transfer() {
 
     let mut unused = Fixture::start(TestCluster::new()).await;
     unused.guard = None;
-    assert!(unused.connect_error('s').await.contains("has expired"));
+    assert!(unused.connect_error('s').await.contains("access token expired"));
 }
 
 #[tokio::test(start_paused = true)]
