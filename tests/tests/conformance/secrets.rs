@@ -279,10 +279,13 @@ async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
         .await?;
     check_contains(&output, "tmpfs the third\n")?;
     check_contains(&output, "tmpfs the key\n")?;
+    // Once no secret has the name `db`, it can match another secret as a prefix of its random ID.
+    let id = cli.ok(manager, &["secret", "inspect", "--format", "{{.ID}}", "db"]).await?;
+    let id = id.trim();
     if cli.ok(manager, &["secret", "rm", "db"]).await?.trim() != "db" {
         return Err("rm should print the name".into());
     }
-    cli.fails(manager, &["secret", "inspect", "db"], 1, "secret db not found").await
+    cli.fails(manager, &["secret", "inspect", id], 1, &format!("secret {id} not found")).await
 }
 
 /// Checks that the `signal` policy replaces a file in running tasks, and that `keep` leaves it until the tasks are
