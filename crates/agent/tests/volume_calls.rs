@@ -90,7 +90,8 @@ fn labels() -> BTreeMap<String, String> {
 }
 
 fn stage_request(required_bytes: u64) -> VolumeRequest {
-    VolumeRequest::Stage { volume: name("data"), staging: name("data.1"), labels: labels(), required_bytes }
+    let (volume, staging) = (name("data"), name("data.1"));
+    VolumeRequest::Stage { volume, staging, labels: labels(), required_bytes, required_files: 0 }
 }
 
 async fn stage(node: &Fixture) -> StagingVolume {
@@ -211,7 +212,7 @@ async fn stage_checks_space_and_names() {
 
     node.engine.put_volume("other", &["kept"]);
     let of_user = VolumeRequest::Discard { volume: name("data"), staging: name("other"), directory_id: None };
-    assert_fails(call(&node, of_user).await, "is not a staging volume");
+    assert_fails(call(&node, of_user).await, "an unrelated volume has that name");
     assert_fails(call(&node, VolumeRequest::Remove { volume: name("../data") }).await, "invalid volume name");
 }
 

@@ -1,6 +1,7 @@
 //! Tests of stack validation: `POST /swarmlite/validate` and its offline variant.
 
 use crate::support::{World, manager, minimal};
+use crate::volume_operations::change_node;
 use serde_json::{Value, json};
 use store::StoreClient as _;
 
@@ -42,6 +43,19 @@ async fn changes_are_checked_against_the_swarm_in_order() {
     assert!(found[0].starts_with("service new: ") && found[0].contains("port '8080' is already in use"), "{found:?}");
     assert!(found[1].starts_with("service old: ") && found[1].contains("mode change is not allowed"), "{found:?}");
     assert_eq!(errors(&world, json!({"RemovedServices": ["old"], "Services": [global]})).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn skipped_canaries_allow_a_change_of_ports() {
+    let world = manager().await;
+    change_node(&world, 1, |node| node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT).await;
+    let mut web = minimal("web", 1);
+    web["Labels"] = json!({"swarmlite.update.canary": "1"});
+    world.post("/services/create", &web).await.ok(201);
+    web["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["RELEASE=2"]);
+    web["EndpointSpec"]["Ports"] = json!([{"TargetPort": 80, "PublishMode": "host"}]);
+    assert!(errors(&world, json!({"Services": [web]})).await[0].contains("cannot use canaries"));
+    assert_eq!(errors(&world, json!({"Services": [web], "SkipCanaries": true})).await, [""; 0]);
 }
 
 // Promise: stack-validate

@@ -73,7 +73,8 @@ impl Fixture {
         counts
     }
 
-    /// Reports each CPU usage in turn for the tasks of `web:1`, and zero for others. Returns the count after each.
+    /// Sends one usage report per percentage. Tasks with the image `web:1` report that CPU usage, and other tasks
+    /// report zero. Returns the replica count after each report.
     fn report_cpu(&mut self, percentages: &[u64]) -> Vec<u64> {
         let (mut load, mut counts) = (Load::default(), Vec::new());
         for percent in percentages {
@@ -235,6 +236,19 @@ fn idle_canary_does_not_hide_an_overload() {
     let mut web = Fixture::new(original.clone());
     web.send(web.update(ServiceSpec { task: Arc::new(image("web:2")), ..original }));
     assert_eq!(web.report_cpu(&[100]), [2]);
+}
+
+#[test]
+fn blue_green_scales_with_the_version_that_serves() {
+    for (percent, replicas) in [("0", 1), ("100", 2)] {
+        let mut release = routed("max=9,cpu=50");
+        release.labels.insert("swarmlite.update.canary".into(), "9".into());
+        release.labels.insert("swarmlite.update.canary-traffic".into(), percent.into());
+        let mut web = Fixture::new(ServiceSpec { task: Arc::new(image("web:0")), ..release.clone() });
+        web.send(web.update(release));
+        web.world.run_for(12 * SECOND);
+        assert_eq!(web.report_cpu(&[100]), [replicas]);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId,
 use routes::{
     AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable,
 };
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Kind, Snapshot};
@@ -13,7 +14,9 @@ use store::{Kind, Snapshot};
 /// The default HTTP port.
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
-pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
+pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
+/// The start of the error of a proxy that runs, but whose port a service publishes.
+pub const PORT_PUBLISHED: &str = "its port is published";
 /// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
 
@@ -34,10 +37,10 @@ pub(crate) fn apply_settings<'a>(
     settings: &RouteSettings,
     services: impl IntoIterator<Item = &'a mut Labels>,
 ) {
-    let mut resolved = settings.clone();
-    resolved
-        .file
-        .extend(AuthenticatorResolver::new(snapshot).of_file(&settings.file).into_iter().map(resolution_label));
+    let mut resolved = Cow::Borrowed(settings);
+    for authenticator in AuthenticatorResolver::new(snapshot).of_file(&settings.file) {
+        resolved.to_mut().file.extend([resolution_label(authenticator)]);
+    }
     let mut services: Vec<&mut Labels> = services.into_iter().collect();
     resolved.apply(services.iter_mut().map(|labels| &mut **labels));
     let Some(first) = services.first_mut() else { return };
@@ -60,7 +63,7 @@ pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Op
     let outdated = snapshot.nodes().filter(|node| !node.supports_volumes());
     let mut involved = outdated.filter(|node| node.manager.is_some() || policy.is_route_node(node));
     let name = &involved.find_map(|node| node.description.as_ref())?.hostname;
-    Some(format!("node {name} runs an earlier release, which closes routes with basicauth.usersfile: upgrade it"))
+    Some(format!("upgrade node {name}: its release rejects all requests to routes with basicauth.usersfile"))
 }
 
 fn resolution_label((host, found): (String, Option<&Arc<Service>>)) -> (String, String) {
@@ -121,7 +124,9 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
                 "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: `service why {other}` names the label to correct"
             ),
             (false, false) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give that service the label traefik.enable=false"
+                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive (the proxy \
+                 cannot reach its tasks): see `service why {other}`, or give that service the label \
+                 traefik.enable=false"
             ),
         })
     };

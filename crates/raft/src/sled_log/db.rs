@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The size of sled's page cache. The live log is a few MiB; older entries for a lagging follower are read from disk.
-const CACHE_BYTES: u64 = 16 << 20;
+/// The size of sled's page cache. It is small, because recent entries come from the entry cache, and older ones are read
+/// only for a lagging follower and when they are purged.
+const CACHE_BYTES: u64 = 1 << 20;
 
 /// An open database with the log's two trees.
 pub(super) struct Db {
@@ -111,7 +112,7 @@ impl Db {
             for row in trees.log.range(rows::key(range.start, 0)..rows::key(range.end, 0)) {
                 let (key, value) = row?;
                 let Some((index, piece)) = rows::parse_key(&key) else {
-                    let text = "a row of the Raft log has no valid key";
+                    let text = "a record in the Raft log has a corrupt entry number";
                     return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
                 };
                 if let Some((before, _)) = &open

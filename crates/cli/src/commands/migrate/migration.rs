@@ -69,7 +69,9 @@ impl Phase {
     pub(super) async fn read(manager: &Machine) -> Result<Option<Phase>, CliError> {
         let content = Host::Remote(manager).read(&format!("{DIRECTORY}/phase")).await?;
         let phase = (!content.is_empty()).then(|| serde_json::from_slice(&content)).transpose();
-        phase.map_err(|_| manager.error(format!("cannot read {DIRECTORY}/phase: use the release that wrote it")))
+        phase.map_err(|_| {
+            manager.error(format!("cannot parse {DIRECTORY}/phase: use the release that started the migration"))
+        })
     }
 }
 
@@ -102,7 +104,7 @@ impl Migration {
         for name in &args.skip_node {
             let id = &find_node(&record.swarm.nodes, name)?.id;
             if record.members[0].node.id == *id {
-                return Err(manager.error("cannot skip this node, because it stores the migration's record"));
+                return Err(manager.error("cannot skip this node: --undo needs the migration state stored on it"));
             }
             record.members.retain(|member| member.node.id != *id);
         }
@@ -164,7 +166,7 @@ impl Migration {
         let active = self.record.swarm.nodes.iter().filter(|node| node.spec.availability == "active");
         let mut arguments = vec!["set_availability", availability];
         arguments.extend(active.map(|node| node.id.as_str()));
-        let purpose = format!("set the availability of the nodes to {availability}");
+        let purpose = format!("set the availability of the Docker nodes to {availability}");
         Host::Remote(self.manager()).step(&purpose, &arguments, b"").await.map(drop)
     }
 
@@ -213,11 +215,7 @@ impl Migration {
             let steps = nodes.into_iter().map(async |(member, machine)| {
                 let arguments = ["leave_docker", member.state_directory.as_str()];
                 let output = Host::Remote(machine).step("leave the Docker swarm", &arguments, b"").await?;
-                if output.is_empty() {
-                    Ok(())
-                } else {
-                    machine.report(ctx, "restarted Docker Engine to free its ports")
-                }
+                if output.is_empty() { Ok(()) } else { machine.report(ctx, "had to restart Docker Engine") }
             });
             run_all(limit, steps).await?;
         }

@@ -41,6 +41,17 @@ stop_tasks() {
         [ -z "$(tasks --filter "label=$1")" ] || fail "some containers did not stop: see 'docker ps'"
 }
 
+# Removes the containers of the tasks with a label. `docker rm` fails for those that the engine is already removing.
+remove_tasks() {
+    deadline=$(($(date +%s) + 120))
+    while :; do
+        remaining=$(tasks --all --filter "label=$1")
+        error=$(echo "$remaining" | cut -d ' ' -f 1 | xargs -r docker rm --force 2>&1 >/dev/null) && return
+        [ "$(date +%s)" -lt "$deadline" ] || fail "$error"
+        sleep 0.2
+    done
+}
+
 stop_engine() {
     docker ps --quiet >>"$saved/standalone"
     systemctl stop docker.service 2>/dev/null
@@ -100,6 +111,9 @@ step_check() {
         fail "it is part of another migration: use the manager that started it, or move $saved away"
     systemctl --quiet is-active docker.service || fail "Docker Engine does not run as docker.service: use 'migrate export'"
     ! grep -Eqs '^ *data-dir *=' /etc/swarmlite/daemon.toml || fail "remove data-dir from /etc/swarmlite/daemon.toml"
+    # Old engines leaked tasks into this file, and it does not shrink.
+    [ "$(stat -c %s "$1/worker/tasks.db")" -lt 1000000000 ] ||
+        fail "$1/worker/tasks.db exceeds 1 GB: stop Docker Engine, delete that file, and start the engine again"
     needed=$(du -sk "$1" | awk '{ print 2 * $1 }')
     [ "$(df -Pk /var/lib | awk 'NR > 1 { print $4 }')" -gt "$needed" ] ||
         fail "the copies of $1 need $((needed / 1024)) MiB in /var/lib: free some disk space"
@@ -174,10 +188,18 @@ step_leave_docker() {
     if [ -e "$1/docker-state.json" ]; then
         cmp -s "$1/certificates/swarm-root-ca.crt" "$saved/swarm/certificates/swarm-root-ca.crt" ||
             fail "the engine has joined another Docker swarm: run 'docker swarm leave' on it"
-        timeout 120 docker swarm leave --force >/dev/null
+        timeout 120 docker swarm leave --force >/dev/null || touch "$saved/stuck"
     fi
-    tasks --all --filter "label=com.docker.swarm.node.id=$(cat "$saved/node-id")" | cut -d ' ' -f 1 |
-        xargs -r docker rm --force >/dev/null
+    # An engine whose agent hangs can never leave. Without docker-state.json, it starts outside the swarm.
+    if [ -e "$saved/stuck" ]; then
+        echo restarted
+        rm -f "$1/docker-state.json"
+        stop_engine
+        start_engine
+        find "${1:?}/" -mindepth 1 -delete
+        rm "$saved/stuck"
+    fi
+    remove_tasks "com.docker.swarm.node.id=$(cat "$saved/node-id")"
     # If its peers leave at the same moment, the engine may keep the gossip port open until it exits.
     if ! retry has_released_networks; then
         echo restarted
@@ -210,7 +232,7 @@ step_stop_daemon() {
 step_leave_swarmlite() {
     stop_tasks com.swarmlite.node
     swarmlite proxy --retire
-    tasks --all --filter label=com.swarmlite.node | cut -d ' ' -f 1 | xargs -r docker rm --force >/dev/null
+    remove_tasks com.swarmlite.node
     docker network ls --quiet --filter label=com.swarmlite.network | xargs -r docker network rm >/dev/null
     swarmlite data-path --retire
     umount /run/swarmlite/* 2>/dev/null || true
@@ -235,7 +257,7 @@ step_restore() {
         sync "$saved"
     fi
     mkdir -p "$1"
-    find "$1/" -mindepth 1 -delete
+    find "${1:?}/" -mindepth 1 -delete
     cp --archive "$saved/swarm/." "$1"
     swarmlite migrate restore-tasks "$saved/tasks.db" "$1/worker/tasks.db"
     sync --file-system "$1"
