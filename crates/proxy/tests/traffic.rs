@@ -163,7 +163,7 @@ async fn one_daemon_at_a_time_receives_the_traffic() {
         former: None,
         config: config("swarmlite.route.wake=true", &[], 0),
     };
-    let serving = tasks.spawn("proxy", async { process.serve(std::future::pending()).await.unwrap() });
+    let serving = tasks.spawn("proxy", async { process.serve(Box::pin(std::future::pending())).await.unwrap() });
     let (sender, mut samples) = mpsc::unbounded_channel();
     let daemons = [0, 1].map(|daemon: usize| {
         let (socket, sender) = (socket.clone(), sender.clone());

@@ -3,7 +3,7 @@
 use super::ports;
 use super::wire::{ProxyCommand, ResponseCounts, Welcome};
 use crate::{Config, EntryPoint, Proxy};
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use network::linux::IngressNet;
 use network::{TcpPort, frames};
 use seams::{Tasks, ThreadPerCore, accept_with_retry};
@@ -84,7 +84,14 @@ impl ProxyProcess {
     ///
     /// # Errors
     /// Fails if the system cannot provide randomness or threads.
-    pub async fn serve(self, stop: impl Future<Output = ()>) -> io::Result<()> {
+    #[inline(never)]
+    pub fn serve(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, io::Result<()>> {
+        // An async function is compiled in the crate that polls it, and the binary's crate is optimized for size.
+        // Boxing here keeps the request path in this crate, which is optimized for speed.
+        Box::pin(self.serve_until(stop))
+    }
+
+    async fn serve_until(self, stop: impl Future<Output = ()>) -> io::Result<()> {
         let ProxyProcess { name, https_port, ports, control, former, config } = self;
         let env = seams::real::env();
         let (net, threads) = (Arc::new(IngressNet), ThreadPerCore::start("proxy")?);

@@ -90,8 +90,8 @@ impl BoundProxy {
     ///
     /// # Errors
     /// Fails if the system cannot provide randomness or threads.
-    pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), DaemonError> {
-        self.process.serve(stop).await.map_err(|source| DaemonError::Socket { path: self.socket, source })
+    pub async fn serve(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<(), DaemonError> {
+        self.process.serve(Box::pin(stop)).await.map_err(|source| DaemonError::Socket { path: self.socket, source })
     }
 }
 
@@ -132,7 +132,9 @@ mod tests {
             let options = ProxyOptions { dir: directory.path().to_owned(), http_port: 0, https_port };
             let open = open_proxy(&options).await.unwrap().expect("it is another one");
             let stopped = tasks.clone();
-            tasks.spawn_graceful("a proxy", async move { open.serve(stopped.stopped()).await.unwrap() });
+            tasks.spawn_graceful("a proxy", async move {
+                open.serve(async move { stopped.stopped().await }).await.unwrap()
+            });
         };
         open(ports[0]).await;
         futures::future::join_all(ports[1..].iter().map(|port| open(*port))).await;
