@@ -250,20 +250,22 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
         }
         ContainerPhase::Created => NextStep::Do(Action::Start),
         ContainerPhase::Running if container.health == Health::Unhealthy => stop(input, true),
-        ContainerPhase::Running if running => {
-            let status = new_status(input, TaskState::Running, "started", now);
-            // A user may have restarted the container: the task is the same, but the process and perhaps the ports are
-            // new.
-            let same = status.container == input.status.container && status.ports == input.status.ports;
-            if same {
-                NextStep::Do(Action::Wait)
-            } else {
-                NextStep::SetStatus(TaskStatus { at: input.status.at, ..status })
-            }
-        }
-        ContainerPhase::Running if container.health == Health::Starting => NextStep::Do(Action::Wait),
+        // A user may have restarted the container: the task is the same, but the process and perhaps the ports are new.
+        ContainerPhase::Running if running => report_new_process(input, "started", now),
+        // The PID shows the managers that the container can receive connections from the other replicas.
+        ContainerPhase::Running if container.health == Health::Starting => report_new_process(input, "starting", now),
         ContainerPhase::Running if !input.pause.is_zero() => NextStep::Do(Action::Pause(input.pause)),
         ContainerPhase::Running => NextStep::SetStatus(new_status(input, TaskState::Running, "started", now)),
+    }
+}
+
+/// Reports the container's process and ports if they have changed, and keeps the task's state and its timestamp.
+fn report_new_process(input: StepInput<'_>, message: &str, now: Timestamp) -> NextStep {
+    let status = new_status(input, input.status.state, message, now);
+    if status.container == input.status.container && status.ports == input.status.ports {
+        NextStep::Do(Action::Wait)
+    } else {
+        NextStep::SetStatus(TaskStatus { at: input.status.at, ..status })
     }
 }
 

@@ -204,6 +204,7 @@ async fn worker_shows_networks_in_use() {
         is_ready: task.status.state == TaskState::Running,
         is_yet_to_start: false,
         is_starting: false,
+        awaits_health_check: false,
         network_order: 0,
     };
     let service = ServiceRecord {

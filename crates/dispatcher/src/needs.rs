@@ -171,6 +171,7 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
     // by them.
     let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
     let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
+    let is_starting = task.status.state == TaskState::Starting && task.should_run();
     (!task.status.state.is_terminal()).then_some(EndpointRecord {
         network: network.id.clone(),
         task: task.id.clone(),
@@ -184,7 +185,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
         data_path: reachable_data_path(node)?,
         is_ready: task.status.state == TaskState::Running && task.should_run(),
         is_yet_to_start: task.status.state < TaskState::Starting,
-        is_starting: task.status.state == TaskState::Starting && task.should_run(),
+        is_starting,
+        awaits_health_check: is_starting && task.status.container.as_ref().is_some_and(|container| container.pid != 0),
         network_order: task.spec.swarm_networks().position(|id| *id == network.id).unwrap_or_default(),
     })
 }
@@ -209,6 +211,7 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
         is_ready: at.container.is_some(),
         is_yet_to_start: at.container.is_none(),
         is_starting: false,
+        awaits_health_check: false,
         network_order: 0,
     })
     .filter(|_| attachment.network == network.id)

@@ -212,9 +212,12 @@ pub struct EndpointRecord {
     /// Whether the container has not started yet, because the image is being pulled or a restart delay is pending.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_yet_to_start: bool,
-    /// Whether the container has started but is not healthy yet, and is not about to stop.
+    /// Whether the task is in the `starting` state and is not about to stop. Its container may not run yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_starting: bool,
+    /// Whether the task is starting, and its container runs but is not healthy yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_health_check: bool,
     /// The position of the network in the task's spec, which is the order in which names are looked up.
     #[serde(default, skip_serializing_if = "is_first")]
     pub network_order: usize,

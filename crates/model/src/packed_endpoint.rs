@@ -53,6 +53,8 @@ pub struct EndpointGroup {
     pub is_yet_to_start: bool,
     /// See [`EndpointRecord::is_starting`].
     pub is_starting: bool,
+    /// See [`EndpointRecord::awaits_health_check`].
+    pub awaits_health_check: bool,
     /// See [`EndpointRecord::network_order`].
     pub network_order: usize,
     name_ends_with_task: bool,
@@ -124,6 +126,7 @@ impl PackedEndpoint {
             is_ready: self.is_ready,
             is_yet_to_start: self.is_yet_to_start,
             is_starting: self.is_starting,
+            awaits_health_check: self.awaits_health_check,
             network_order: self.network_order,
         }
     }
@@ -153,6 +156,7 @@ impl From<EndpointRecord> for PackedEndpoint {
             is_ready: record.is_ready,
             is_yet_to_start: record.is_yet_to_start,
             is_starting: record.is_starting,
+            awaits_health_check: record.awaits_health_check,
             network_order: record.network_order,
             name_ends_with_task,
         };
@@ -219,7 +223,7 @@ mod tests {
             name in "[a.ÿ]{0,3}(0{25})?",
             aliases in vec("[A.ÿ]{0,3}", 0..3),
             addresses in vec(any::<IpAddr>(), 0..3),
-            flags in any::<[bool; 4]>(),
+            flags in any::<[bool; 5]>(),
             default_route_port in any::<Option<u16>>(),
             network_order in 0..3_usize,
         ) {
@@ -233,6 +237,7 @@ mod tests {
                 is_ready: flags[1],
                 is_yet_to_start: flags[2],
                 is_starting: flags[3],
+                awaits_health_check: flags[4],
                 name,
                 aliases,
                 addresses,

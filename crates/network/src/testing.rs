@@ -143,6 +143,7 @@ pub fn put_container_on(
         is_ready,
         is_yet_to_start: false,
         is_starting: false,
+        awaits_health_check: false,
         network_order: 0,
     };
     desired.endpoints.insert(record.into());

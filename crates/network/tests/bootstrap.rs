@@ -13,7 +13,9 @@ fn starting_service(network: &str) -> DesiredNetworks {
     put_service(&mut desired, &network, 1, "etcd", "10.1.0.2");
     put_container(&mut desired, &network, (1, 11), "etcd.1", "10.1.0.11", false);
     put_container(&mut desired, &network, (1, 12), "etcd.2", "10.1.0.12", false);
-    edit_container(&mut desired, &network, 11, |record| record.is_starting = true);
+    edit_container(&mut desired, &network, 11, |record| {
+        (record.is_starting, record.awaits_health_check) = (true, true)
+    });
     desired
 }
 
@@ -28,6 +30,14 @@ fn virtual_ip_uses_starting_tasks_until_one_is_healthy() {
     assert_eq!(targets(&desired), [true, false, false]);
     put_container(&mut desired, &id(1), (1, 13), "etcd.3", "10.1.0.13", true);
     assert_eq!(targets(&desired), [false, false, true]);
+}
+
+// Promise: network-bootstrap
+#[test]
+fn virtual_ip_skips_a_container_that_does_not_run_yet() {
+    let mut desired = starting_service("back");
+    edit_container(&mut desired, &id(1), 11, |record| record.awaits_health_check = false);
+    assert!(!vip_rules(&desired, desired.networks.keys()).full_script().as_str().contains("10.1.0.11"));
 }
 
 // Promise: network-bootstrap

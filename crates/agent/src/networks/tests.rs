@@ -27,6 +27,7 @@ fn endpoint(n: u64, network: &Network) -> EndpointRecord {
         is_ready: true,
         is_yet_to_start: false,
         is_starting: false,
+        awaits_health_check: false,
         network_order: 0,
     }
 }

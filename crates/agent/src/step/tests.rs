@@ -76,6 +76,17 @@ fn line(step: &NextStep) -> String {
     }
 }
 
+// Promise: network-bootstrap
+#[test]
+fn pid_is_reported_once_before_the_health_check_passes() {
+    let observed = running(Health::Starting);
+    let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Starting, &observed) else {
+        panic!("the PID was not reported");
+    };
+    assert_eq!(status.container.as_ref().unwrap().pid, 42);
+    assert_eq!(line(&step(step_input(&test_task(1), TaskGoal::Running, &status, &observed), NOW)), "wait");
+}
+
 // Promise: task-health
 #[test]
 fn task_lifecycle_transitions() {
@@ -102,7 +113,7 @@ fn task_lifecycle_transitions() {
         (WRunning, Starting, running(Health::None), "running `started`".into()),
         (WRunning, Running, running(Health::None), "wait".into()),
         // With a health check, the task is running once it is healthy.
-        (WRunning, Starting, running(Health::Starting), "wait".into()),
+        (WRunning, Starting, running(Health::Starting), "starting `starting`".into()),
         (WRunning, Starting, running(Health::Healthy), "running `started`".into()),
         (WRunning, Running, running(Health::Starting), "wait".into()),
         (WRunning, Starting, running(Health::Unhealthy), "stop 10s unhealthy".into()),

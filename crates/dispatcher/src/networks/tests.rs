@@ -156,6 +156,19 @@ fn only_desired_starting_task_is_marked_starting() {
     }
 }
 
+// Promise: network-bootstrap
+#[test]
+fn starting_task_awaits_its_health_check_once_it_has_a_process() {
+    let mut fixture = Fixture::new();
+    fixture.commit([put(network()), put(node(1))]);
+    for (pid, expected) in [(0, false), (42, true)] {
+        let mut task = task(5, 1, TaskState::Starting);
+        task.status.container = Some(ContainerStatus { pid, ..Default::default() });
+        fixture.commit([put(task)]);
+        assert_eq!(endpoint(&fixture.delta(&network().id, None).unwrap(), 5).awaits_health_check, expected);
+    }
+}
+
 // Promise: network-names
 #[test]
 fn records_carry_the_stack_and_the_network_order() {

@@ -258,10 +258,11 @@ impl Backends {
     fn of(address: IpAddr, endpoints: &[&PackedEndpoint]) -> Backends {
         let (mut ready, mut others) = (Vec::new(), Vec::new());
         // The replicas of a clustered application often become healthy only after they reach each other, so starting
-        // tasks receive connections while none is healthy.
+        // tasks receive connections while none is healthy. A container that does not run yet is excluded, because the
+        // client would wait one second to retransmit its lost SYN.
         let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
         for endpoint in endpoints {
-            let is_target = if has_ready { endpoint.is_ready } else { endpoint.is_starting };
+            let is_target = if has_ready { endpoint.is_ready } else { endpoint.awaits_health_check };
             let of_family = endpoint.addresses().iter().filter(|other| other.is_ipv4() == address.is_ipv4());
             if is_target { &mut ready } else { &mut others }.extend(of_family.copied());
         }

@@ -388,6 +388,7 @@ mod tests {
                 is_ready,
                 is_yet_to_start,
                 is_starting: false,
+                awaits_health_check: false,
                 network_order: 0,
             };
             desired.endpoints.insert(endpoint.into());
