@@ -224,6 +224,8 @@ fn stop(config: EngineConfig) -> Result<(), String> {
         std::thread::sleep(Duration::from_millis(50));
     }
     run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", tools::path()))?;
+    // Unless the parent mount is shared, dockerd bind-mounts its data directory, and it may leave that mount behind.
+    let _not_mounted = run::output(Command::new("umount").arg(format!("{}/docker", config.data_dir)));
     for directory in [config.run_dir, config.data_dir] {
         fs::remove_dir_all(directory).map_err(|error| format!("failed to remove {directory}: {error}"))?;
     }
