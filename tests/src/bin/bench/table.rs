@@ -248,7 +248,7 @@ impl ResultTable {
                 let (value, detail) = (line.unit.format(measurement.value), measurement.describe(line.unit));
                 if detail.is_empty() { value } else { format!("{value} ({detail})") }
             }
-            Some(Cell::Missing(reason)) => format!("not measured: {}", reason.replace('|', "/")),
+            Some(Cell::Missing(_)) => "not measured".into(),
             None => "–".into(),
         }
     }
@@ -363,7 +363,7 @@ mod tests {
         table.put(Product::Lite, "binary", Measurement::new(12.0));
         table.mark_missing(Product::Swarm, 10, "no dockerd\nmore");
         let text = table.render();
-        assert!(text.contains("| not measured: no dockerd | 12.0 MB |  | ≤ 35.0 MB | yes |"), "{text}");
+        assert!(text.contains("| not measured | 12.0 MB |  | ≤ 35.0 MB | yes |"), "{text}");
         assert_eq!(table.json()["rows"][0]["docker_swarm"]["missing"], "no dockerd");
     }
 }
