@@ -75,7 +75,7 @@ async fn missing_image_fails_only_a_move_of_a_running_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn anonymous_volume_inside_a_named_one_fails_backups_and_moves() {
+async fn anonymous_volume_inside_a_named_one_fails_backups_moves_and_restores() {
     for (path, is_inside) in [("/rows/data", true), ("/rows-cache", false), ("/rows", false)] {
         let swarm = database(&[]).await;
         let (snapshot, service) = (swarm.snapshot(), swarm.service("db"));
@@ -86,6 +86,7 @@ async fn anonymous_volume_inside_a_named_one_fails_backups_and_moves() {
         if is_inside {
             assert_failed(&outcome, "the files in /rows/data of service db are not in volume rows");
             assert_failed(&swarm.finish(&move_to(&swarm, "b").await).await, "are not in volume rows");
+            assert_failed(&swarm.finish(&restore(&swarm, None).await).await, "are not in volume rows");
             assert!(swarm.operations().iter().all(|operation| operation.stopped_at.is_none()));
         } else {
             assert_eq!(outcome, Succeeded, "{path}");

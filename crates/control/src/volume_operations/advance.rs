@@ -206,7 +206,7 @@ fn blocking_task<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> 
     unfinished_tasks(snapshot, operation).map(AsRef::as_ref).find(|task| !is_presumed(task))
 }
 
-fn is_on_lost_node(snapshot: &Snapshot, task: &Task) -> bool {
+pub(super) fn is_on_lost_node(snapshot: &Snapshot, task: &Task) -> bool {
     is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
 }
 

@@ -1,6 +1,6 @@
 //! Sends the requests of an operation's current phase to the nodes. Every request is safe to repeat.
 
-use super::advance::{PhaseResult, staging_name};
+use super::advance::{PhaseResult, is_on_lost_node, staging_name};
 use super::executor::VolumeExecutor;
 use super::group::{Group, unfinished_tasks};
 use super::settings;
@@ -81,6 +81,7 @@ impl Attempt<'_> {
     }
 
     async fn prepare_restore(&self, at: Option<Timestamp>, result: &mut PhaseResult) -> Outcome {
+        require_no_hidden_data(self.snapshot, self.operation)?;
         let (repository, swarm) = (self.repository()?, self.swarm()?);
         let is_own = |backup: &BackupInfo| backup.swarm == swarm.as_str();
         let mut candidates = Vec::new();
@@ -414,7 +415,9 @@ impl Attempt<'_> {
 /// Fails if a task's image declares a `VOLUME` below the mount point of a named volume. The files there appear to be
 /// in the named volume, but a copy omits them, and replacing the task discards them.
 fn require_no_hidden_data(snapshot: &Snapshot, operation: &VolumeOperation) -> Outcome {
-    for task in unfinished_tasks(snapshot, operation).filter(|task| task.job_iteration.is_none()) {
+    // A task on a lost node must not block a restore, because the user cannot copy its files out.
+    let tasks = unfinished_tasks(snapshot, operation).filter(|task| !is_on_lost_node(snapshot, task));
+    for task in tasks.filter(|task| task.job_iteration.is_none()) {
         let (Some(spec), Some(status)) = (task.spec.container(), &task.status.container) else { continue };
         for path in &status.anonymous_volumes {
             let parents = spec.mounts.iter().filter(|mount| Path::new(path).starts_with(&mount.target));
