@@ -1,4 +1,5 @@
-//! Tests of canary deployments. The harness checks S46 at every commit.
+//! Tests of canary deployments. The harness checks invariant S46 at every commit: the stable spec and its tasks are
+//! preserved until the canaries are promoted.
 
 use crate::common::*;
 use model::*;
@@ -109,7 +110,7 @@ impl Fixture {
         self.world.update_state(&self.id).unwrap().0
     }
 
-    /// Reports 200 requests to each task. `errors` of those to each canary failed.
+    /// Records 200 requests for each running task. For each canary, `errors` of the 200 are recorded as failed.
     fn serve(&self, load: &mut Load, errors: u64) {
         let (service, mut report) = (self.service(), UsageReport::default());
         let traffic = report.traffic.services.entry(self.id.clone()).or_default();

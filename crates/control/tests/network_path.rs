@@ -79,7 +79,8 @@ fn trace_reaches_destination_tasks() {
     assert!(lines[2].starts_with("stack_db.1 (10.0.6.") && lines[2].ends_with("accept connections"), "{lines:?}");
     assert!(lines[3].contains("over 4789/udp; run `swarmlite network check`"), "{lines:?}");
 
-    // Another service with the same alias gets some of the connections, which is the most common surprise.
+    // Another service with the same alias gets some of the connections. This often surprises users, so the trace
+    // mentions it.
     swarm.world.create_service("old_db", 1, on(&[(&back, "db")]));
     swarm.world.settle();
     let trace = swarm.trace(&shop, &db, "db");

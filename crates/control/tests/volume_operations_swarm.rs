@@ -53,7 +53,7 @@ pub struct State {
     /// The retention policy of the last request to expire backups.
     pub retention: Option<BackupRetention>,
     sent: BTreeMap<String, u64>,
-    /// The activated staging volumes, and whether each replaced data.
+    /// The activated staging volumes, and whether each activation replaced existing data.
     activated: BTreeMap<VolumeName, bool>,
 }
 

@@ -18,7 +18,7 @@ let loadError = "";
 /** @type {Set<() => void>} */
 const listeners = new Set();
 
-/** Keeps the alerts up to date. Returns a function that stops it. */
+/** Keeps the alerts up to date. Returns a function that stops the updates. */
 export function watchAlerts() {
   /** @param {AlertList | undefined} found */
   const publish = (found, error = "") => {
@@ -37,7 +37,7 @@ export function subscribeToAlerts(listener) {
   return () => listeners.delete(listener);
 }
 
-/** Returns the alerts that need attention. Pending alerts do not, because every deployment causes some. */
+/** Returns the alerts that need attention. Pending alerts are omitted, because every deployment causes some. */
 export const firingAlerts = () => latest?.Alerts.filter((alert) => alert.State === "firing") ?? [];
 
 /** Returns the reason why the webhook fails, if it does. */

@@ -121,7 +121,8 @@ export async function get(path) {
 }
 
 /**
- * Requests a path now, and again after each interval while the page is visible. Returns a function that stops it.
+ * Requests a path now, and again after each interval while the page is visible. Returns a function that stops the
+ * polling.
  * @param {string} path
  * @param {number} intervalMs
  * @param {(body: any) => void} onBody

@@ -74,7 +74,8 @@ export async function editService({ ID: id, Name: name }) {
   });
 
   async function updateRequest() {
-    // Read the service again: its version changes with every scaling step, which is no reason to reject the edit.
+    // Read the service again to get its current version. Every scaling step changes the version, and the edit must not
+    // be rejected just because the service was scaled.
     const { Spec: spec, Version: version } = await api.get(`/services/${id}`);
     const template = spec.TaskTemplate;
     if (editedParts(template) !== editedParts(original)) {

@@ -6,7 +6,10 @@ import { withoutDigest } from "./words.js";
 
 /** The timeout for a registry lookup. After it, the change is planned without a new digest. */
 const REGISTRY_TIMEOUT_MS = 5000;
-/** Matches a registry's denial, which the engine may report as its own error (500) with this text after a URL. */
+/**
+ * Matches a registry's "access denied" message. The engine may report the denial as its own error (status 500), in
+ * which this text follows a URL.
+ */
 const ACCESS_DENIED = /(?:^|[:\n])\s*(?:unauthorized|denied|no basic auth credentials)/;
 
 /**
@@ -48,7 +51,7 @@ export async function pin(task, input) {
   const found = await inspectImage(tagged);
   if (found?.isDenied) {
     container.Image = name;
-    // The tag may point to a new version, and only new tasks pull it.
+    // Force the tasks to be replaced, because the tag may point to a new version and only new tasks pull it.
     if (isUnchanged && !digest) task.ForceUpdate = (task.ForceUpdate ?? 0) + 1;
     return [
       `The registry denied access to ${tagged}. Each node will resolve the tag itself, so nodes may run different versions.`,

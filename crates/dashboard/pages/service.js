@@ -63,7 +63,8 @@ export function service(main, id) {
     timer = window.setTimeout(async () => {
       [timer, lastFetch] = [0, Date.now()];
       try {
-        // Without quorum, other reads wait for a leader, and would occupy all of the browser's connections.
+        // Use stale reads. Without quorum, ordinary reads would wait for a leader and occupy all of the browser's
+        // connections.
         const [found, tasks, reasons] = await Promise.all([
           api.get(`/services/${id}?stale=1`),
           api.get(`/tasks?stale=1&${api.filterQuery({ service: [id] })}`),
@@ -101,7 +102,8 @@ export function service(main, id) {
     }
     const found = [...bySlot].sort(([a], [b]) => compareNames(a, b));
     list(body, found, ([slot]) => slot, ([, tasks]) => JSON.stringify(tasks.slice(0, MAX_HISTORY + 1).map((task) => [task.ID, task.Status.State, task.NodeID, taskUsage.get(task.ID)])), ([, tasks]) => {
-      // The current task comes first. It is older than a canary that was rolled back.
+      // The sort above puts the current task first, even if the slot has a newer task, such as a canary that was rolled
+      // back.
       const [task, ...before] = tasks;
       const node = swarm.nodes.get(task.NodeID);
       const state = [element(`span.badge.${taskTone(task.Status.State)}`, {}, task.Status.State), task.Status.Err && element("div.bad", {}, task.Status.Err)];
@@ -185,7 +187,8 @@ export function service(main, id) {
 }
 
 /**
- * Separates the lines of `service why` that have their own section. Those about autoscaling follow the general ones.
+ * Splits the output of `service why` into general lines and autoscaling lines. In the input, the autoscaling lines
+ * follow the general ones. Lines about canaries are dropped, because canaries have their own section.
  * @param {string[]} lines
  */
 function splitDiagnosis(lines) {

@@ -12,7 +12,7 @@ import { compareNames, formatBytes, formatDuration, formatShortTime, plural } fr
 /** @typedef {{Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, LastFailure: {Error: string} | null}} Operation */
 /** @typedef {{Name: string, Services: string[], Copies: Copy[], StaleCopies: Copy[], Backup: Backup, Operation: Operation | null, RecentOperations: Operation[]}} Volume */
 
-/** The watch stream has neither progress nor overdue backups, so the pages poll at these intervals. */
+/** The pages poll at these intervals, because the watch stream omits operation progress and overdue backups. */
 const PAGE_INTERVAL_MS = 2000;
 const OVERVIEW_INTERVAL_MS = 30_000;
 /** Sizes are requested rarely, because the nodes must scan their volumes. */
@@ -21,7 +21,8 @@ const SIZE_INTERVAL_MS = 60_000;
 const MAX_NAMED_VOLUMES = 3;
 
 /**
- * Requests the volumes now, and again after each interval while the page is visible. Returns a function that stops it.
+ * Requests the volumes now, and again after each interval while the page is visible. Returns a function that stops the
+ * polling.
  * @param {string} query
  * @param {number} intervalMs
  * @param {(volumes: Volume[]) => void} onVolumes

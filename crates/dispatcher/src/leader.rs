@@ -156,8 +156,8 @@ impl LeaderReports {
 
     // --- statuses ---
 
-    /// Commits queued statuses, batching those that arrive meanwhile. Commits are immediate when idle and large under
-    /// load.
+    /// Commits queued statuses. Statuses that arrive during a commit are batched into the next one, so an idle leader
+    /// commits immediately and a busy leader commits large batches.
     async fn write_statuses(&self, store: &dyn StoreClient, mut queue: mpsc::Receiver<PendingReport>) {
         while let Some(first) = queue.recv().await {
             let mut reports = first.reports;

@@ -14,21 +14,24 @@ use tokio::time::Instant;
 const MAX_CHANGES: usize = 500;
 /// The default heartbeat period.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
-/// The default period is multiplied by the number of complete groups of this many nodes, which limits the managers' load.
+/// In a large swarm, the default heartbeat period is multiplied by `nodes / NODES_PER_PERIOD`, rounded down. This
+/// limits the managers' load.
 const NODES_PER_PERIOD: usize = 1000;
-/// The managers or their network are considered overloaded if the heartbeats of at least this many nodes, and of one in
-/// [`NODES_PER_LATE_NODE`], recently arrived late. A few slow hosts must not delay the failover of the others.
+/// The managers or their network are considered overloaded if at least this many nodes recently had a late heartbeat.
+/// The late nodes must also make up at least one in every [`NODES_PER_LATE_NODE`] nodes. These thresholds keep a few
+/// slow hosts from delaying the failover of other nodes.
 const MIN_LATE_NODES: usize = 10;
 const NODES_PER_LATE_NODE: usize = 200;
-/// The number of gossiping nodes that must fail together to confirm an outage for the nodes outside gossip.
+/// The number of gossiping nodes that must fail together to confirm an outage. During a confirmed outage, the nodes
+/// that do not take part in gossip get the same short timeout as the nodes that gossip suspects.
 const MIN_OUTAGE_SAMPLE: usize = 5;
 
 /// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
 /// its address once, or a few times if reports of its old session arrive late.
 const CLONE_ADDRESS_CHANGES: u32 = 6;
 /// The longest interval between address changes that counts as quick. Two hosts with one certificate alternate faster
-/// than this: on one manager they end each other's sessions every few seconds, and on different managers both are
-/// reported.
+/// than this. If they connect to the same manager, they end each other's sessions every few seconds. If they connect to
+/// different managers, both sessions are reported to the leader.
 const CLONE_CHANGE_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between warnings about a cloned node.
 const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
@@ -54,9 +57,9 @@ pub struct SessionRecords(BTreeMap<NodeId, SessionRecord>);
 pub struct SessionRecord {
     /// The time of its last heartbeat.
     pub last_heartbeat: Instant,
-    /// Whether the agent then closed the session gracefully.
+    /// Whether the agent closed the session gracefully, with a goodbye message, after its last heartbeat.
     pub closed: bool,
-    /// Whether the agent's side then ended the session without a goodbye.
+    /// Whether the agent's side ended the session without a goodbye message after its last heartbeat.
     aborted: bool,
     /// When a heartbeat last arrived a whole period late.
     late_at: Option<Instant>,
@@ -125,7 +128,8 @@ pub struct MassFailureGuard {
 /// Observations about the whole swarm that explain why a single node may be missing heartbeats.
 #[derive(Clone, Copy)]
 struct SwarmConditions {
-    /// Many heartbeats arrived late. Their nodes were alive, so a node that is still overdue probably is too.
+    /// Many heartbeats arrived late. The nodes that sent them were alive, so a node whose heartbeat is still overdue is
+    /// probably alive too.
     is_overloaded: bool,
     /// A manager has recently stopped responding. It forwards no heartbeats, and its agents move to another manager
     /// only when their connections time out.
@@ -173,7 +177,8 @@ impl SessionRecords {
             description_digest: 0,
             address_changes: AddressChanges::default(),
         });
-        // When a daemon exits after its goodbye, an older session on another manager can end too.
+        // Ignore an abort that follows a graceful close. When a daemon exits after its goodbye, an older session that
+        // it still has on another manager can be reported as aborted.
         if last >= session.last_heartbeat && !(report.aborted && session.closed) {
             let period = Duration::from_millis(report.grace_ms) / GRACE_PERIODS;
             let gap = now.saturating_duration_since(session.last_heartbeat);
@@ -220,8 +225,8 @@ impl SessionRecords {
         self.0.get(node)
     }
 
-    /// Moves the nodes' last heartbeats forward by `silence`, at most to now. [`Duration::MAX`] resets them. Nodes that
-    /// are down are skipped, because a recent heartbeat would mark them ready.
+    /// Moves the nodes' last heartbeats forward by `silence`, at most to now. [`Duration::MAX`] sets them to now. Nodes
+    /// that are down are skipped, because a recent heartbeat would mark them ready.
     pub fn extend_deadlines(&mut self, snapshot: &Snapshot, silence: Duration) {
         let now = Instant::now();
         for (id, session) in &mut self.0 {
@@ -258,7 +263,8 @@ impl SwarmConditions {
             let is_recently_late = session.late_at.is_some_and(|at| inputs.now.saturating_duration_since(at) < long);
             let silence = inputs.now.saturating_duration_since(session.last_heartbeat);
             late += usize::from(is_recently_late);
-            // A manager that has just returned may not have forwarded all heartbeats yet.
+            // A manager whose own heartbeat was recently late still counts as missing. It has only just returned, and
+            // may not have forwarded all of its agents' heartbeats yet.
             if is_recently_late || (overdue_after(period)..long * 2).contains(&silence) {
                 is_manager_missing |= snapshot.node(id).is_some_and(|node| node.manager.is_some());
             }
@@ -317,25 +323,29 @@ fn restart_timeout(period: Duration) -> Duration {
     period * 7 / 4
 }
 
-/// Returns whether the node's daemon can restart within [`restart_timeout`]. A manager takes longer to start, and the
-/// systemd unit of the release with store format 2 first waits for a second. Older releases send no fast heartbeats.
+/// Returns whether the node's daemon can restart within [`restart_timeout`]. A manager cannot, because it takes longer
+/// to start. Neither can the release with store format 2, whose systemd unit waits a second before restarting. Older
+/// releases need no check: they send no fast gossip heartbeats, so they are never detected as crashed.
 fn restarts_quickly(node: &Node) -> bool {
     let format = node.description.as_ref().map(|description| description.reads_format);
     node.manager.is_none() && format != Some(persisted::FORMAT_WITH_NETWORKS)
 }
 
-/// Returns whether the node's daemon has died. A pause or a partition closes no connection, and an agent that only
-/// changes its manager keeps gossiping, if it still takes part in gossip.
+/// Returns whether the node's daemon has died. Two signs are required: the session was aborted, and the node's fast
+/// gossip heartbeats have stopped. The first rules out a pause or a partition, which closes no connection. The second
+/// rules out an agent that is only switching managers, but it is meaningful only if the node still takes part in
+/// gossip.
 fn has_crashed(snapshot: &Snapshot, node: &NodeId, inputs: LivenessInputs<'_>) -> bool {
     inputs.unresponsive.contains(node)
         && inputs.sessions.get(node).is_some_and(|s| s.aborted)
         && gossips(snapshot, node)
 }
 
-/// Returns the silence after which a node counts as part of a larger failure.
+/// Returns the time without a heartbeat after which a node counts toward a failure of several nodes.
 ///
 /// Nodes that fail together reach their timeouts up to one heartbeat period apart, so each would appear to fail alone.
-/// This time is therefore 1.25 periods shorter than the grace period. A healthy node's next report arrives earlier.
+/// This time is therefore 1.25 periods shorter than the grace period. A healthy node's next report still arrives within
+/// this time.
 fn overdue_after(period: Duration) -> Duration {
     period * GRACE_PERIODS - period * 5 / 4
 }
@@ -422,7 +432,8 @@ fn evaluate_node(
         return NodeDecision::Wait(Some(inputs.leader_since + period * GRACE_PERIODS));
     }
     let timeout = if closed {
-        // A node that stopped gracefully has left gossip but may return soon, so only the timeout counts.
+        // A node that stopped gracefully has left gossip but may return soon, so ignore gossip and use the long
+        // timeout.
         period * long
     } else if has_crashed(snapshot, &node.id, inputs) && restarts_quickly(node) {
         restart_timeout(period)

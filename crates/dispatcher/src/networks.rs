@@ -38,8 +38,8 @@ struct NetworkMembers {
     /// The IDs of recently added, changed or removed records. An agent whose version predates this history gets all
     /// records.
     changes: ChangeHistory<ObjectId>,
-    /// Up to this log index, the history may lack changes that other managers sent to their agents. An agent that got
-    /// an older version from another manager needs all records.
+    /// Up to this log index, the history may lack changes that other managers sent to their agents. If an agent got its
+    /// version from another manager and that version predates this index, it needs all records.
     incomplete_up_to: u64,
     /// The nodes to notify of changes, each with the number of this network's records that belong to that node.
     nodes: BTreeMap<NodeId, usize>,

@@ -274,7 +274,8 @@ impl<P: RelayProtocol> Relay<P> {
         if state.listeners.contains_key(node) && state.in_flight >= P::MAX_IN_FLIGHT {
             return Err(P::TOO_MANY);
         }
-        // The lock is held until the request is registered, so a fast agent cannot miss it.
+        // The lock is held until the request is registered, so even an immediate response from the agent finds the
+        // request in `pending`.
         if !state.notify(node, P::open(request)) {
             return Err(RelayError::NodeUnavailable(node.clone()));
         }

@@ -143,7 +143,8 @@ pub(crate) async fn send_sessions(
     let mut term_open = true;
     let mut last_contact = Instant::now();
     let mut denied = false;
-    // Whether the last report failed. Otherwise a long time without contact only means that this manager was stalled.
+    // Whether the last report failed. If it did not, a long time without contact means that this manager was stalled,
+    // not that the leader is unreachable.
     let mut has_failed = false;
     loop {
         let due = Instant::now() + period() / 4;

@@ -344,7 +344,8 @@ impl Shared {
             }
             let last = self.sessions.lock().last_heartbeat(node, id).ok_or_else(session_invalid)?;
             let deadline = extended_until.max(last + period * GRACE_PERIODS);
-            // If a heartbeat is already overdue, this manager's keepalive may have closed the connection.
+            // Report a closed connection as an abort only if no heartbeat is overdue. Otherwise, the connection may
+            // have been closed by this manager's keepalive instead of by the agent.
             let abort = || (last.elapsed() <= period * 5 / 4).then_some(Disconnect::Abort);
             tokio::select! {
                 biased;
@@ -370,8 +371,8 @@ impl Shared {
                 },
                 () = tokio::time::sleep_until(deadline) => {
                     if deadline.elapsed() > period / 4 && deadline != extended_until {
-                        // This manager is stalled or overloaded, so the heartbeat may still be unread. Ending the
-                        // session would add a TLS handshake to the load.
+                        // The timer fired late because this manager is stalled or overloaded, so the heartbeat may
+                        // still be unread. Ending the session would add a TLS handshake to the load.
                         extended_until = Instant::now() + period * GRACE_PERIODS;
                     } else if self.sessions.lock().last_heartbeat(node, id) == Some(last) {
                         return Err(Status::aborted("heartbeat failure"));

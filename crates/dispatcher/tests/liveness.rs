@@ -197,7 +197,8 @@ async fn guard_holds_while_majority_is_unresponsive() {
     // Two of five do not activate the guard.
     let (written, guard, _) = evaluate(&[GOOD, GOOD, GOOD, gone(3000), gone(2400)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![(4, NodeState::Down)], None));
-    // Exactly half does not activate it: the worker of a two-node swarm must be able to go down.
+    // The guard stays inactive if exactly half of the nodes fail. Otherwise, it would delay marking the worker of a
+    // two-node swarm as down.
     let (written, guard, _) = evaluate(&[GOOD, gone(3000)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![(2, NodeState::Down)], None));
     // Nodes that never return are marked down eventually, and a check is scheduled for that.
@@ -448,7 +449,8 @@ impl Swarm {
         }
     }
 
-    /// Returns the number of nodes that are marked down at this second, if gossip suspects its participants in `lost`.
+    /// Returns the number of nodes that are marked down at this second. Of the nodes in `lost`, those that take part in
+    /// gossip are treated as suspected.
     fn marked_down(&self, second: u64, lost: Range<usize>) -> usize {
         let suspects = self.ids[lost].iter().filter(|id| gossips(&self.snapshot, id)).cloned().collect();
         let inputs = LivenessInputs {

@@ -7,9 +7,11 @@ bodies! {
     pub struct CanaryReport {
         /// `none`, `starting`, `waiting`, `analyzing` or `paused`. With `none`, only the message and version are set.
         "State" state: String;
-        /// The progress of the deployment. With `none`, the reason for the last automatic rollback, if any.
+        /// The progress of the deployment. If the state is `none`, this is the reason for the last automatic rollback,
+        /// if any.
         "Message" message: String;
-        /// The service's version, with which a client promotes exactly this deployment.
+        /// The service's version. A client sends it with a promotion to ensure that it promotes exactly this
+        /// deployment.
         "Version" version: u64;
         /// The canaries' percentage of routed requests.
         "TrafficPercent" traffic_percent: u64;

@@ -1,4 +1,4 @@
-//! Counters of requests and restarts that also provide their recent increase.
+//! Counters of requests and restarts. Each provides a total, and the increase over a recent period.
 
 use model::{RequestCounts, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -80,15 +80,16 @@ impl TrafficRates {
 // === impl RestartCounter ===
 
 impl RestartCounter {
-    /// Counts a restart. One that is replayed from the Raft log stays out of the total, where Prometheus would see it
-    /// as new.
+    /// Counts a restart. A restart that is replayed from the Raft log is added only to the hourly counts. If it were
+    /// added to the total, Prometheus would see it as a new restart.
     pub(super) fn record(&mut self, at: Timestamp, is_replayed: bool) {
         self.total += u64::from(!is_replayed);
         *self.by_hour.entry(hour_of(at)).or_default() += 1;
         self.by_hour.retain(|hour, _| hour.abs_diff(hour_of(at)) <= HOURS_PER_DAY);
     }
 
-    /// Takes the higher count of each hour, because another manager has observed some of the same restarts.
+    /// Merges another manager's counts by taking the higher count for each hour. Adding them would double-count the
+    /// restarts that both managers observed.
     pub(super) fn merge(&mut self, other: RestartCounter) {
         for (hour, count) in other.by_hour {
             let own = self.by_hour.entry(hour).or_default();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-/// The number of points of a series at each resolution. Together they take at most 32 KiB.
+/// The number of points of a series at each resolution. The points of both resolutions together take at most 32 KiB.
 pub(super) const HOUR_POINTS: usize = 120;
 pub(super) const DAY_POINTS: usize = 144;
 /// The time between the points of the last 24 hours.
@@ -177,7 +177,8 @@ fn append(points: &mut Vec<HistoryPoint>, point: HistoryPoint, limit: usize) {
     if points.len() >= limit {
         points.remove(0);
     }
-    // Growing one point at a time would fragment the heap for as long as the series takes to fill.
+    // Grow the capacity in powers of two, up to the limit. Reallocating for every new point would keep fragmenting the
+    // heap until the series is full.
     points.reserve_exact((points.len() + 1).next_power_of_two().min(limit).saturating_sub(points.len()));
     points.push(point);
 }

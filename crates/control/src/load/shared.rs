@@ -19,7 +19,8 @@ impl SharedLoad {
         read(&self.load.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the load unless that would block the thread. An update can cover all tasks.
+    /// Reads the load, or returns `None` if that would block the thread. An update may hold the lock while it processes
+    /// every task in the swarm.
     pub fn try_read<T>(&self, read: impl FnOnce(&Load) -> T) -> Option<T> {
         self.load.try_read().ok().map(|load| read(&load))
     }
@@ -34,7 +35,7 @@ impl SharedLoad {
         self.wakes.send_replace(());
     }
 
-    /// Subscribes to the reports in which a request waits for a task.
+    /// Returns a receiver that is notified whenever a usage report shows that a request is waiting for a task.
     pub fn wakes(&self) -> watch::Receiver<()> {
         self.wakes.subscribe()
     }

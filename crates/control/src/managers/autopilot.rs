@@ -127,8 +127,8 @@ fn name(node: &Node) -> String {
     hostname.unwrap_or(node.id.as_str()).to_owned()
 }
 
-/// Returns the lost managers, longest down first. A manager that has not been down for long enough only gets a status
-/// message.
+/// Returns the lost managers, longest down first. For a manager that is down but does not count as lost yet, adds a
+/// status message and a wake-up time to `advice`.
 fn lost_managers(
     snapshot: &Snapshot,
     policy: Autopilot,
@@ -139,7 +139,8 @@ fn lost_managers(
     for node in snapshot.nodes().filter(|n| is_manager(n) && n.status.state == NodeState::Down) {
         let since = down_since(node);
         let at = since.plus(policy.after);
-        // If the clock jumped back by more than the timeout, the timestamp is meaningless, but the node is still down.
+        // If the clock jumped back by more than the timeout, `since` is meaningless. The node is still down, so treat
+        // it as lost.
         if at <= now || since.since(now) > policy.after {
             lost.push((since, node.clone()));
         } else {

@@ -1,5 +1,6 @@
 //! Raft membership: a pure function from the store and the current Raft group to the next membership change. The leader
-//! applies one change at a time. If it fails in between, the next leader sees the same difference and continues.
+//! applies one change at a time. If the leader fails between two changes, the next leader compares the store with the
+//! group again and applies the remaining changes.
 
 use model::{Cluster, Node, NodeId, Role, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,9 @@
 //! Maintains the tasks of a service during a canary deployment, in place of the updater.
 //!
-//! A canary shares its slot with a stable task. Each pass splits the slots in two and runs the ordinary loops on each
-//! half: on the stable tasks with the stable spec, and on the canaries with the service's. After a promotion, such a
-//! slot is a start-first replacement whose new task is already running, so the updater needs no special case.
+//! A canary shares its slot with a stable task. Each pass separates the canaries from the stable tasks and runs the
+//! ordinary control loops on each set. The stable tasks use the stable spec, and the canaries use the service's current
+//! spec. After a promotion, a slot with a canary looks like a start-first replacement whose new task is already
+//! running, so the updater needs no special case.
 
 use crate::canary::CanaryPolicy;
 use crate::canary::lifecycle::{self, FAILED};
@@ -15,8 +16,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
 
-/// How long a stopping canary remains listed at most. Its endpoint reaches the proxies separately from the list, and they
-/// would treat an unlisted task as a stable one.
+/// The maximum time that a stopping canary stays in the deployment's list of canary tasks. The proxies receive that
+/// list and the task's endpoint separately. If the task left the list before its endpoint was removed, they would treat
+/// it as a stable task.
 const ENDPOINT_REMOVAL_TIME: Duration = Duration::from_secs(5);
 
 /// Runs one pass. Returns whether the work exceeded the budget, and the service if it changed.
@@ -28,7 +30,8 @@ pub(crate) fn reconcile(
 ) -> (bool, Option<Service>) {
     let (snapshot, service, now) = (context.snapshot, context.service, context.now);
     let mut canaries = split_off_canaries(service, slots);
-    // The record outlives the stop requests by one pass, because they may not all fit in one transaction.
+    // Keep the record of a withdrawn deployment until a later pass finds that every canary has been told to stop. The
+    // stop requests may not all fit in one transaction.
     let is_over = canary.is_withdrawn && !canaries.values().any(Slot::is_wanted);
 
     let stable = stable_view(snapshot, service, canary, now);
@@ -51,7 +54,7 @@ pub(crate) fn reconcile(
     let count = policy.as_ref().filter(|_| failure.is_none()).map_or(0, |policy| policy.count);
     maintain_canaries(context, &mut canaries, slots, usize::try_from(count).unwrap_or(usize::MAX));
 
-    // Stable tasks are placed first, so that they get scarce capacity.
+    // Stable tasks are placed first, so that they have priority if capacity is scarce.
     start_and_reap(&mut stable_context, slots, &canaries, planner);
     let mut wakes = stable_context.wakes;
     context.wakes.append(&mut wakes);
@@ -117,8 +120,9 @@ fn split_off_canaries(service: &Service, slots: &mut Slots) -> Slots {
     canaries
 }
 
-/// Returns the service as the stable tasks know it. Its update is paused, so that no loop replaces a running task, and
-/// only secret and config data that is delivered by a signal reaches them.
+/// Returns a copy of the service with the stable spec, for reconciling the stable tasks. The copy's update is marked as
+/// paused, so that no control loop replaces a running task. New secret and config data therefore reaches the stable
+/// tasks only if it is delivered by a signal.
 fn stable_view(snapshot: &Snapshot, service: &Service, canary: &CanaryDeployment, now: Timestamp) -> Service {
     let spec = ServiceSpec { mode: service.spec.mode.clone(), ..canary.stable.clone() };
     let mut view = Service { spec, spec_version: canary.stable_version, ..service.clone() };
@@ -153,7 +157,7 @@ fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<Strin
     Some(format!("failure or early termination of task {}", failed.task.id))
 }
 
-/// Keeps an up-to-date canary in `count` of the `stable` slots, and stops all others.
+/// Keeps an up-to-date canary in `count` of the `stable` slots, and stops all other canaries.
 fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, stable: &Slots, count: usize) {
     data_versions::update_in_place(context, canaries);
     let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();

@@ -63,7 +63,7 @@ fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     old.task == new.task && was == is
 }
 
-/// Removes the ports that a change closes from the spec that is still in effect.
+/// Removes from `earlier`, the spec that is still in effect, the ports that `old` has and `new` does not.
 fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
     let [old, new]: [BTreeSet<&PortConfig>; 2] =
         [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect());
@@ -91,7 +91,8 @@ fn clear_wait(service: &mut Service) {
 
 /// The state of a service with respect to its dependencies.
 pub(crate) enum DependencyStatus {
-    /// The service is not waiting, or its canary deployment keeps the earlier spec in effect and delays the canaries.
+    /// The service is not waiting for a dependency. This is also the status of a waiting service with a canary
+    /// deployment, because that deployment already keeps the earlier spec in effect and delays the canaries.
     NotWaiting,
     /// The dependencies are now satisfied. Contains the service with its wait cleared.
     Satisfied(Service),
@@ -135,7 +136,7 @@ pub(crate) fn merge_deferred(service: &Service, changed: Service) -> Service {
     if let Some(was) = service.revision_before_pending_change() {
         earlier.spec.mode.clone_from(&was.spec.mode);
     }
-    // The control loops may have rolled back the earlier spec.
+    // Refresh the rollback target, because the control loops may have rolled back the earlier spec.
     let previous_spec = Some(earlier.spec.clone());
     let waits = Some(PendingChange { before: Some(Box::new(earlier)) });
     Service { endpoint, previous_spec, progress: ServiceProgress { waits, ..progress }, ..service.clone() }

@@ -81,7 +81,7 @@ pub(crate) fn is_finished(snapshot: &Snapshot, service: &Service, slots: &Slots,
 }
 
 /// Returns true if the run is partly pruned, because pruning it took more than one transaction. The lowest slots are
-/// created first and pruned first.
+/// created first and pruned first, so such a run has no slot 0.
 fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     let numbers =
         slots.values().filter(|s| s.key.run == Some(run) && s.is_occupied()).filter_map(|s| match s.key.slot {

@@ -32,7 +32,8 @@ pub(crate) fn place_tasks(
         unplaced.for_each(|item| assign(item, None, Some(reason), context));
         return;
     }
-    // The other version's tasks count until their stop is committed.
+    // Use the stored state of the other version's assigned tasks, so that a task that this plan stops still counts
+    // until the stop is committed.
     let others = others.values().flat_map(Slot::present);
     let others = others.map(|i| snapshot.task(&i.task.id).filter(|t| t.node_id.is_some()).unwrap_or(&i.task).as_ref());
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref()).chain(others);
@@ -126,8 +127,9 @@ pub(crate) fn place_tasks(
     standby::resolve_deadlocks(context, slots, planner, &spread);
 }
 
-/// Returns the node on which the slot ran in a Docker swarm, which has the image and the data of bind mounts. It remains
-/// preferred while later tasks exit there, as many do when all services start at the same time.
+/// Returns the node on which the slot ran before the migration from Docker Swarm. That node is preferred because it has
+/// the image and the data of bind mounts. It stays preferred as long as every later task of the slot was assigned to it
+/// and exited there. Such exits are common when all services start at the same time.
 fn node_before_migration(slot: &Slot) -> Option<NodeId> {
     let origin = &slot.present().find(|item| item.was_stopped_for_migration())?.task;
     let has_exited = |task: &Task| matches!(task.status.state, TaskState::Complete | TaskState::Failed);

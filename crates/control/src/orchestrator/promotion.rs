@@ -38,12 +38,13 @@ fn promote_because(
     Ok(tx)
 }
 
-/// Analyzes the service's canaries. Returns `None` unless they have started and are promoted automatically.
+/// Analyzes the service's canaries. Returns `None` unless they have started and automatic promotion is enabled.
 pub fn evaluate(service: &Service, load: &Load, now: Timestamp) -> Option<AnalysisResult> {
     let running_since = service.active_canary()?.running_since?;
     let policy = CanaryPolicy::of(&service.spec)?;
     let auto = policy.auto_promotion.filter(|_| policy.count > 0)?;
-    // A manager that restarted has missed the earlier requests, so it observes a full period of its own.
+    // A manager that restarted has missed the earlier requests, so the analysis period begins no earlier than the time
+    // at which this manager started to collect traffic.
     let since = running_since.max(load.started_at().unwrap_or(now));
     let (traffic, elapsed) = (load.canaries.of(service), now.since(since));
     check_served(&auto, &traffic, policy.traffic_percent, elapsed).or_else(|| Some(analyze(&auto, &traffic, elapsed)))

@@ -29,8 +29,8 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Deletes the tasks of removed slots once they have ended, or once no node can report on them. Until then they block
-/// the slot, in case it is created again.
+/// Deletes the tasks of removed slots once they have ended, or once no node can report on them. The tasks are kept
+/// until then so that, if the slot is created again, its new task waits for them to stop.
 pub(crate) fn reap_removed(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     reap(slots, |task| restart::has_ended(context, task));
 }

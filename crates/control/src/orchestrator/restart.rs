@@ -40,7 +40,8 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
         let is_migrated = newest.was_stopped_for_migration();
         slot.add(context, carry);
         if let Some(new) = slot.items.last_mut().filter(|_| is_migrated) {
-            // A migration must not upgrade an image whose tag has moved in the registry.
+            // Prefer the image that the node already has. The tag may now point to a newer image in the registry, and a
+            // migration from Docker Swarm must not upgrade the service.
             std::sync::Arc::make_mut(new.edit().inherited.get_or_insert_default()).prefers_local_image = true;
         }
         if let (Some(old), Some(new)) = (interrupted, slot.items.last_mut()) {
@@ -51,8 +52,9 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Returns true if the replacement must use the task's own spec instead of the service's. While an update is paused, the
-/// service's spec is the one that failed, and a backup must not roll it out.
+/// Returns true if the replacement must use the task's own spec instead of the service's. This applies to a task that
+/// was stopped for a volume operation, such as a backup, while an update is paused. The service's spec is then the one
+/// that failed, and restarting the task must not roll that spec out.
 fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
     let state = context.service.current_update().map(|update| update.state);
     item.was_stopped_for_volume()
@@ -60,7 +62,7 @@ fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
         // The secret and config data of the task's spec is protected from deletion only while the stored task is
         // active.
         && context.snapshot.task(&item.task.id).is_some_and(|stored| stored.is_active())
-        // Addresses are allocated on the networks of the service's spec.
+        // Both specs must have the same networks, because addresses are allocated from the service's spec.
         && item.task.spec.swarm_networks().eq(context.service.spec.task.swarm_networks())
 }
 
@@ -86,8 +88,8 @@ fn is_done(item: &SlotTask) -> bool {
     item.task.job_iteration.is_some() && item.task.status.state == TaskState::Complete
 }
 
-/// Returns true if the task ended during its restart delay, for example because its image cannot be pulled. The delay
-/// still runs to its end, or the task would be replaced as fast as it fails.
+/// Returns true if the task ended during its restart delay, for example because its image cannot be pulled. Such a task
+/// is not replaced until the delay is over. Otherwise, tasks would be replaced as fast as they fail.
 fn is_in_restart_delay(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
     let wait = restart_delay(context.service, item.task.failures);
     item.task.run_after.is_some_and(|at| !context.is_due(at, wait))

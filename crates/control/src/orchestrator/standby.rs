@@ -64,8 +64,8 @@ fn can_start(context: &ServiceContext<'_>, standby: &Task) -> bool {
     standby.status.state == TaskState::Ready && node.is_some_and(|n| n.status.state == NodeState::Ready)
 }
 
-/// Stops old tasks whose standby cannot be placed while they run. If a standby is unschedulable for another reason, its
-/// old task keeps running.
+/// Stops an old task if its standby cannot be placed until that task has stopped. If a standby is unschedulable for
+/// another reason, its old task keeps running.
 pub(crate) fn resolve_deadlocks(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,

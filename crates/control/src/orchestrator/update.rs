@@ -87,7 +87,7 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     let width = if is_unlimited { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     let free = width.saturating_sub(progress.busy + progress.retrying).min(context.slot_budget);
     let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
-    // Retries come last, or they would block all other slots.
+    // Retries come last. Otherwise, slots that keep failing would use up the parallelism and block all other slots.
     for key in progress.outdated.iter().chain(&progress.due_for_retry).take(free) {
         if let Some(slot) = slots.get_mut(key) {
             replace(context, slot, config.order, keeps_running);

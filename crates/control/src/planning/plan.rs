@@ -76,7 +76,8 @@ pub(crate) struct ChangeGroup {
     pub(crate) create: Vec<Arc<Task>>,
     pub(crate) update: Vec<Arc<Task>>,
     pub(crate) remove: Vec<Arc<Task>>,
-    /// The nodes that may run a task of the slot. The changes may depend on these nodes being down.
+    /// The nodes on which a task of the slot may still be running. The changes may rely on one of these nodes being
+    /// down.
     pub(crate) nodes: BTreeSet<NodeId>,
     /// For a global service, the node of the slot. The changes are committed only if this node is unchanged.
     pub(crate) owner_node: Option<NodeId>,
@@ -232,8 +233,8 @@ impl<'a> Planner<'a> {
         self.transaction.changes.push(Change::Put(service));
     }
 
-    /// Creates or replaces the record of a volume. This is treated as a change group, so [`Self::add`] no longer
-    /// exempts the next group from the budget.
+    /// Creates or replaces the record of a volume. The write counts as a change group. [`Self::add`] exempts only a
+    /// plan's first group from the budget, so any group that is added after this call must fit.
     pub(crate) fn put_volume(&mut self, volume: Volume) {
         let id = ObjectId::from(&volume.id);
         self.check(match self.snapshot.volume(&volume.id) {
@@ -374,7 +375,7 @@ impl<'a> Planner<'a> {
 /// Returns the nodes that lose a task once the moves in progress have finished.
 fn move_sources(snapshot: &Snapshot) -> Vec<NodeId> {
     let moves = snapshot.moving_services().filter_map(|s| s.progress.rebalance.as_ref()?.moving.as_ref());
-    // Once the new task runs, the old one is already being stopped.
+    // Skip a move whose new task is running, because its old task is already being stopped.
     let in_progress =
         |m: &&TaskMove| snapshot.task(&m.task).is_some_and(|t| t.is_active() && t.status.state < TaskState::Running);
     moves.filter(in_progress).map(|m| m.from.clone()).collect()

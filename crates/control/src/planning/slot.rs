@@ -244,7 +244,8 @@ impl Slot {
     /// yields an ID that is already taken. In that case, another ID is derived from the taken one.
     fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
         let node = self.key.node().and_then(|id| context.snapshot.node(id));
-        // A slot's first canary and its first stable task both lack a predecessor, so their seeds must differ otherwise.
+        // A slot's first canary and its first stable task both lack a predecessor, so they would get the same ID. To
+        // keep the IDs distinct, a canary's seed uses the bitwise complement of the service version.
         let (version, is_canary) = (context.service.meta.version, context.service.progress.canary.is_some());
         let seed = TaskIdSeed {
             service: &context.service.id,

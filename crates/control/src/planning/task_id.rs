@@ -12,8 +12,8 @@ pub struct TaskIdSeed<'a> {
     pub service_version: u64,
     /// The slot that the task fills.
     pub slot: &'a SlotKey,
-    /// The version of the slot's node, or 0 if the slot has none. It distinguishes the tasks before and after a drain,
-    /// which deletes a pending task without leaving a predecessor.
+    /// The version of the slot's node, or 0 if the slot has none. A drain deletes a pending task, so that task cannot
+    /// be the predecessor of the next one. The node's version keeps the next task from getting the deleted task's ID.
     pub node_version: u64,
     /// The slot's last task, or `None` if the slot is empty.
     pub predecessor: Option<&'a TaskId>,

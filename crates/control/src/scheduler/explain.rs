@@ -84,8 +84,8 @@ pub fn explain(obstacles: impl Iterator<Item = Filter>) -> String {
     if reasons.is_empty() { "no suitable node".into() } else { format!("no suitable node ({reasons})") }
 }
 
-/// Returns true if `error` comes from [`explain`] and says that nodes are full, or that none is available. Running the
-/// filters again would take time in the number of nodes for each service.
+/// Returns true if `error` comes from [`explain`] and says that nodes are full, or that none is available. This parses
+/// the message because running the filters again would cost a pass over all nodes for each service.
 pub(crate) fn is_capacity_shortage(error: &str) -> bool {
     let Some(reasons) = error.strip_prefix("no suitable node (") else { return false };
     let names = |filter: Filter| reasons.contains(filter.message(1).replace("1 node", "").trim());

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 /// The rank of a node. Lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    /// The number of recent failures, or 0 below the threshold. SwarmKit compares failures as soon as one of two nodes
-    /// reaches the threshold, which gives the same order.
+    /// The number of recent failures, or 0 below the threshold. This gives the same order as SwarmKit, which compares
+    /// the failure counts of two nodes only if at least one of them has reached the threshold.
     pub(super) failures: usize,
     pub(super) service_tasks: usize,
     pub(super) active: usize,

@@ -61,7 +61,8 @@ impl<'a> HttpsHosts<'a> {
     /// Lists the routed hosts that a certificate serves, each with a service that has a route for it.
     pub fn served_by<'b>(&'b self, scope: &'b CertificateScope) -> impl Iterator<Item = (&'b Host, &'a Arc<Service>)> {
         scope.hosts.iter().flat_map(move |own| {
-            // Wildcards sort first, so a certificate for one host needs no scan of all routes.
+            // Wildcard hosts sort first in the map. If `own` is not a wildcard, it is enough to scan those entries and
+            // then look up `own` directly.
             let scanned = self.0.iter().take_while(move |(host, _)| own.is_wildcard() || host.is_wildcard());
             let exact = self.0.get_key_value(own).filter(|_| !own.is_wildcard());
             scanned.filter(move |(host, _)| host.overlaps(own)).chain(exact).flat_map(move |(host, services)| {
@@ -71,8 +72,8 @@ impl<'a> HttpsHosts<'a> {
     }
 }
 
-/// Checks that every routed host keeps a certificate when `old` is removed or becomes `new`. Returns the other certificates that
-/// the result depends on, or the names of the services that would lose HTTPS.
+/// Checks that every routed host keeps a certificate when `old` is removed or replaced by `new`. Returns the other
+/// certificates that the result depends on, or the names of the services that would lose HTTPS.
 pub(crate) fn replacements(
     state: &Snapshot,
     old: &Dependency,

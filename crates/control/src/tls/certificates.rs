@@ -202,7 +202,8 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
         let tcp = parsed.tcp_routes.iter().filter(|route| route.is_open && route.is_active && !route.is_passthrough);
         for (rule, tls) in https.map(|r| (&r.rule, &r.tls)).chain(tcp.map(|r| (&r.rule, &r.tls))) {
             let hosts = Vec::from_iter(rule.hosts());
-            // If the rule lists its hosts, no request needs a certificate for another one.
+            // A rule that lists only exact hosts matches no request for any other host. Its TLS domains are therefore
+            // ignored, except for wildcards if a DNS provider is configured.
             let is_exact = !hosts.is_empty() && hosts.iter().all(|host| !host.is_wildcard());
             let domains = tls.domains.iter().flat_map(|domain| domain.sans.iter().chain([&domain.main]));
             names.extend(domains.filter(|name| !is_exact || name.is_wildcard() && settings.dns.is_some()));
@@ -219,11 +220,13 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
         hosts.retain(|host| {
             let wildcard = wildcard_of(host);
             let order = snapshot.cluster().and_then(|cluster| cluster.acme.orders.get(&wildcard));
-            // A wildcard that cannot be issued must not let a working certificate expire.
+            // A host that a wildcard covers needs no certificate of its own. But if the wildcard's order has failed,
+            // keep renewing the host's existing certificate so that it does not expire.
             !wildcards.contains(&wildcard) || renewable.contains(host) && order.is_some_and(|o| !o.error.is_empty())
         });
     } else {
-        // These renewals fail, which warns the user before the certificate expires.
+        // A wildcard certificate cannot be issued without a DNS provider. Try to renew the existing ones anyway,
+        // because the failed order warns the user before the certificate expires.
         wildcards.retain(|name| renewable.contains(name));
     }
     hosts.extend(wildcards);

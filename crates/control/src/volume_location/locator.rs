@@ -227,7 +227,8 @@ pub(crate) fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &
     Some(format!("service {} also uses it, and does not have the volume policy `restore`", other.spec.name))
 }
 
-/// Announces an automatic restore. It has no countdown, because each change of a task's status is a commit.
+/// Returns the status text that announces an automatic restore. The text has no countdown, because every change to a
+/// task's status requires a commit.
 fn restore_notice(service: &Service, volume: &VolumeName) -> String {
     let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
     let wait = service.spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default);

@@ -33,7 +33,8 @@ pub(crate) enum Evidence {
 pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
     let empty = || Volume::new(name.clone());
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
-    // A location is stored as soon as a task is starting. If that start fails, the copy has no data.
+    // A location is stored as soon as a task is starting. If the task then fails to start and was the copy's first
+    // user, the copy has no data, so drop it from the record.
     for task in snapshot.tasks_mounting(name).filter(|task| task.should_run() && failed_to_start(task)) {
         volume.copies.retain(|copy| !is_first_user(task, copy));
     }

@@ -34,15 +34,15 @@ const HELD_RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// of the phase. A failure after this range is assumed to have interrupted a long transfer, so the phase gets all
 /// [`ATTEMPTS_MAX`] attempts.
 const UNREACHABLE_PERIOD: Range<Duration> = Duration::from_secs(30)..Duration::from_secs(120);
-/// The time limit of the final pass for an empty volume.
+/// The minimum time limit of the final copy pass, which runs while tasks are stopped.
 const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 /// The time limit of the final pass grows by one second for this many bytes in the volumes.
 const FINAL_PASS_BYTES_PER_SECOND: u64 = 20 << 20;
-/// The maximum number of copy passes while tasks run.
+/// The maximum number of live passes, which copy the data while tasks are still running.
 const LIVE_PASSES_MAX: u32 = 4;
 /// After a live pass that transfers at most this many bytes, another one would not shorten the downtime.
 const SMALL_PASS_BYTES: u64 = 16 << 20;
-/// The longest wait for a running job before the tasks are stopped.
+/// How long an operation that must stop tasks waits for a running job to finish. After this time, the operation fails.
 const JOB_TIMEOUT: Duration = HOUR;
 /// The maximum length of a stored error, in characters.
 const ERROR_CHARS_MAX: usize = 2000;
@@ -65,7 +65,7 @@ pub(super) enum Step {
 pub(super) struct PhaseResult {
     /// The new value of [`VolumeOperation::volumes`].
     pub(super) volumes: BTreeMap<VolumeName, OperationVolume>,
-    /// The volumes that have the staged data on the target.
+    /// The volumes whose staged data has been activated on the target.
     pub(super) activated: BTreeSet<VolumeName>,
     /// The volumes whose staging volume remains on the target.
     pub(super) replaced: BTreeSet<VolumeName>,
@@ -132,7 +132,7 @@ pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: T
         _ if waits_for_target && !operation.target.iter().all(is_ready) => Step::Wait(now.plus(BACKOFF.max)),
         _ => {
             let backoff = if operation.holds_tasks() { HELD_BACKOFF } else { BACKOFF };
-            // A failure in the future means that the clock went back.
+            // Ignore a failure whose timestamp is in the future, which means that the clock was set back.
             let failed_at = operation.last_failure.as_ref().map(|(at, _)| *at).filter(|at| *at <= now);
             let retry_at = failed_at.map(|at| at.plus(backoff.delay(operation.failures)));
             retry_at.filter(|at| *at > now).map_or(Step::Run, Step::Wait)
@@ -384,8 +384,9 @@ pub(super) fn fail(
     } else if operation.phase == CleaningUp {
         abandon_cleanup(snapshot, operation, &message, now)
     } else if failure.repository_full {
-        // The partial upload would keep the repository full for all volumes, and a stricter retention policy would
-        // never take effect. After other failures, the partial upload stays so that the next backup can reuse it.
+        // Run the cleanup to delete the partial upload. Otherwise, the upload would keep the repository full for all
+        // volumes, and a stricter retention policy would never take effect. After other failures, the partial upload
+        // stays so that the next backup can reuse it.
         abort_to(snapshot, operation, OperationOutcome::Failed(message), CleaningUp, now)
     } else {
         abort(snapshot, operation, OperationOutcome::Failed(message), now)

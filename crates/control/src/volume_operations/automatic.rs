@@ -52,7 +52,7 @@ pub(super) struct Scan<'a> {
 
 /// The action that a backup schedule requires now.
 enum Due {
-    /// The schedule has changed, and this status records that.
+    /// The schedule has changed. Contains the new status to store.
     Reset(BackupStatus),
     /// A scheduled time has passed, or the last backup of the swarm's state has an outdated volume location.
     Backup,
@@ -163,7 +163,8 @@ impl Scan<'_> {
             let copies = used_copies(snapshot, &volume);
             for node in copies.iter().map(|copy| &copy.node).filter(|node| !is_usable(node)) {
                 let operation = if is_down(snapshot.node(node)) {
-                    // With several copies in use, it is unknown which of them a backup belongs to.
+                    // Restore only if a single copy is in use. With several, it is unknown which copy a backup was
+                    // taken from.
                     (copies.len() == 1).then(|| self.restore(snapshot, name, node)).flatten()
                 } else {
                     self.drain(snapshot, name, node)
@@ -325,7 +326,7 @@ impl Scan<'_> {
 
     /// Returns true if the delay has passed since the attempt ended.
     fn has_waited(&mut self, attempt: &VolumeOperation, delay: Duration) -> bool {
-        // An attempt in the future means that the clock went back.
+        // Skip the delay if the attempt's timestamp is in the future, which means that the clock was set back.
         attempt.phase_since > self.now || self.is_due(attempt.phase_since.plus(delay))
     }
 

@@ -273,7 +273,7 @@ impl Attempt<'_> {
         let retention = settings::retention(&self.group()?).map_err(VolumeFailure::permanent)?;
         let keep_all = BackupRetention::default();
         let shrunk = if retention == keep_all { None } else { self.shrunk_volume().await? };
-        // Linked volumes are restored together, so all of them keep their backups.
+        // Linked volumes are restored together, so if one of them must keep all its backups, the others must too.
         let retention = if shrunk.is_some() || self.is_partly_backed_up().await? { keep_all } else { retention };
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);

@@ -220,7 +220,8 @@ impl Driver {
         };
         let ended_at = self.now();
         let mut failures = 0;
-        // A conflict repeats only the commit, not the requests. A successful commit changes the operation.
+        // After a conflict, retry only the commit, without sending the requests again. A successful commit changes the
+        // operation, which ends this loop.
         while let Some(snapshot) = self.snapshot_if_running(operation) {
             let transaction = match &result {
                 Ok(result) => advance::complete(&snapshot, operation, result, ended_at, self.now()),

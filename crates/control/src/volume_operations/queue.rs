@@ -25,7 +25,8 @@ pub(super) fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
     let mut backup_runs = false;
     let mut transfers: BTreeMap<&NodeId, usize> = BTreeMap::new();
     for operation in snapshot.volume_operations().filter(|o| o.phase != OperationPhase::Queued) {
-        // The cleanup of a backup counts, because restic needs an exclusive lock to delete data.
+        // A backup in its cleanup phase still blocks other backups, because restic needs an exclusive lock to delete
+        // data.
         backup_runs |= is_backup(operation) && operation.phase != OperationPhase::Finished;
         if operation.is_in_progress() {
             transfer_nodes(snapshot, operation).for_each(|node| *transfers.entry(node).or_default() += 1);

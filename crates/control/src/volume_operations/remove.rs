@@ -113,8 +113,8 @@ pub(super) fn commit(
     }
 }
 
-/// Returns the record without these copies. Also deletes the task history that would bring a current copy back,
-/// because locations are derived from tasks.
+/// Returns the record without these copies. Also deletes the old tasks that point to a removed current copy. Locations
+/// are derived from tasks, so those tasks would otherwise add the copy to the record again.
 fn without(
     snapshot: &Snapshot,
     transaction: &mut Transaction,

@@ -33,8 +33,8 @@ pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
     Ok(method)
 }
 
-/// Returns a retention policy that keeps every backup that one of the group's services asks for. Services without
-/// backup labels count only if no service has any. Without services, every backup is kept.
+/// Returns a retention policy that keeps every backup that one of the group's services asks for. If any service has
+/// backup labels, the services without them are ignored. If the group has no services, every backup is kept.
 pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
     let has_labels = |service: &Service| service.spec.labels.keys().any(|key| key.starts_with(LABEL_PREFIX));
     let any_has_labels = group.services.iter().any(|service| has_labels(service));

@@ -16,9 +16,9 @@ use store::{Snapshot, Transaction};
 
 /// The assumed time that a task needs to stop and to start again.
 const RESTART_TIME: Duration = Duration::from_secs(5);
-/// The assumed number of files that the last pass examines per second.
+/// The assumed number of files that the final copy pass examines per second.
 const FILES_PER_SECOND: u64 = 10_000;
-/// The assumed number of bytes that the last pass examines per second.
+/// The assumed number of bytes that the final copy pass examines per second.
 const BYTES_PER_SECOND: u64 = 500 << 20;
 
 /// A valid request. The operation exists once the transaction is committed.

@@ -50,7 +50,8 @@ pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: 
     let is_required = |name: &VolumeName| {
         let volume = observe(snapshot, name, Evidence::Started);
         let copy = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty());
-        // A service with `start-empty` must not create an empty volume that another service would then use.
+        // Even a service with the `start-empty` policy requires the volume if it shares the copy with a service that
+        // has another policy. Otherwise, it could create an empty volume that the other service would then use.
         copy.is_some_and(|copy| {
             let mut users = copy.services.iter().filter_map(|name| snapshot.service_named(name));
             keeps_data(service) || users.any(|user| keeps_data(user))

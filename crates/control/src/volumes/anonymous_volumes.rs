@@ -5,8 +5,8 @@ use model::{Service, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// Returns a warning if `service` replaces tasks of the snapshot whose containers have anonymous volumes. Agents report those
-/// volumes, because a manager's own engine may not have the image that declares them.
+/// Returns a warning if the new spec of `service` would replace existing tasks whose containers have anonymous volumes.
+/// Agents report those volumes, because a manager's own engine may not have the image that declares them.
 pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     // Each run of a job starts from scratch anyway.
     if service.spec.mode.is_job() {

@@ -156,8 +156,7 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             ));
         }
     }
-    // Sharing warnings also apply to ordinary setups, so they are reported only for the change that introduces the
-    // mount.
+    // Many ordinary setups share volumes, so warn about sharing only for the change that introduces the mount.
     let had_mount = |volume: &VolumeName| {
         let before = service.previous_spec.clone().map(|spec| Service { spec, ..service.clone() });
         before.is_some_and(|before| {

@@ -92,7 +92,8 @@ impl<'a> RouteHealth<'a> {
             listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
         closed.sort_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
-        // Whether a route forwards requests depends on the labels of all services.
+        // A closed port is a fault only if a route forwards requests to it, which depends on the labels of all
+        // services.
         if !self.forwarded_ports.get_or_init(|| forwarded_ports(self.snapshot)).get(&service.id)?.contains(&port) {
             return None;
         }
@@ -100,9 +101,9 @@ impl<'a> RouteHealth<'a> {
         let subject =
             format!("{} {}", join_list(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
         let is_starting = |(task, listeners): &(&Task, &Listeners)| {
-            // A task that has opened no port yet gets the longer limit. A port bound to loopback counts as open only if
-            // it is the route's port. Other loopback ports may belong to helpers, such as a database, that start before
-            // the web server.
+            // A task that has opened no port yet gets the longer startup time limit. A port bound to loopback counts as
+            // open only if it is the route's port. Other loopback ports may belong to helpers, such as a database, that
+            // start before the web server.
             let mut candidates = port
                 .map_or([Some(Listeners::HTTP_PORT), listeners.exposed_port], |p| [Some(p), None])
                 .into_iter()

@@ -67,7 +67,8 @@ pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec
     let mut all: Vec<_> = services.iter().zip(&parsed).map(|(service, own)| lister.routes_of(service, own)).collect();
     for conflict in RouteTable::new(parsed).1.into_iter().filter(|conflict| !conflict.is_shared) {
         let own = all.get_mut(conflict.service).and_then(|own| own.iter_mut().find(|r| r.name == conflict.route));
-        // It makes no difference which of two identical redirects responds.
+        // Report the conflict only if the route forwards requests to a port. With two identical redirects, it makes no
+        // difference which one responds.
         if let (Some(route), Some(winner)) = (own.filter(|r| r.port.is_some()), services.get(conflict.by_service)) {
             route.problems.push(format!("its requests go to service {}, which has the same route", winner.spec.name));
         }
@@ -81,7 +82,8 @@ pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec
     all
 }
 
-/// Reports services that publish port 80 or 443. The managers cannot tell whether a node's proxy uses other ports.
+/// Reports services that publish port 80 or 443. The conflict is reported even if the proxy listens on other ports,
+/// because the managers do not know which ports a node's proxy uses.
 fn add_port_conflicts(snapshot: &Snapshot, all: &mut [RouteStatus]) {
     for port in routing::WEB_PORTS {
         let Some(publisher) = snapshot.services().find(|service| routing::publishes(service, port)) else { continue };
@@ -206,7 +208,8 @@ impl RouteLister<'_> {
             let named = all.iter_mut().filter(|route| route.name == error.route);
             match named.max_by_key(|route| route.is_tcp == is_tcp) {
                 Some(route) => route.problems.push(redacted(error)),
-                // A router that the proxy ignores has no route, but its owner expects to find it.
+                // A router that the proxy ignores has no route. List it anyway, because the user who defined it expects
+                // to see it.
                 None => {
                     let problems = vec![redacted(error)];
                     all.push(RouteStatus { is_tcp, problems, ..RouteStatus::new(service, &error.route, None) });
@@ -266,7 +269,8 @@ impl RouteLister<'_> {
         let is_healthy = |task: &Task| {
             task.status.state == TaskState::Running && task.status.listeners.as_ref().is_none_or(|l| !l.lacks(number))
         };
-        // A slot has several tasks during an update, and its task may be waiting for a restart delay.
+        // Count slots instead of tasks, because a slot can have several tasks during an update. Include the slots whose
+        // task is still waiting for its restart delay.
         let mut slots = BTreeMap::new();
         for task in self.snapshot.tasks_of_service(&service.id).filter(|task| task.desired <= TaskState::Running) {
             *slots.entry(task.slot_key()).or_insert(false) |= task.should_run() && is_healthy(task);
@@ -281,7 +285,8 @@ impl RouteLister<'_> {
         }
     }
 
-    /// A route that also works without TLS needs no certificate, unless an order for one fails.
+    /// Adds each host's certificate and its problems to `status`. A missing certificate is a problem only if the route
+    /// requires TLS, or if an order for the certificate has failed.
     fn add_certificates(&self, status: &mut RouteStatus, requires_tls: bool) {
         for host in &status.hosts {
             let expiry = self.certificates.expiry(host);

@@ -265,8 +265,8 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {
                 let grace = task.spec.stop_grace_period();
-                // The stop was requested no later than the task's last change, and the node reports nothing more until
-                // the task has stopped.
+                // Use `updated_at` as the time of the stop request. The request was made no later than that, and the
+                // node sends no further status until the task has stopped.
                 let late = explainer.now.since(task.meta.updated_at.plus(grace.saturating_add(limits::KILL_MARGIN)));
                 if late.is_zero() {
                     return format!(

@@ -4,7 +4,8 @@ use super::Severity::{Broken, Note};
 use super::{Comparison, Finding, shell_word, swarm_update};
 use crate::tls::acme_settings::{EAB_SECRET_LABEL, PROVIDER_LABEL};
 
-/// The hosts of the ACME servers that `--acme-server` has a name for. The first is Traefik's default.
+/// The known ACME servers, each as its host and the name that `--acme-server` accepts for it. The first is Traefik's
+/// default.
 const SERVERS: [(&str, &str); 4] = [
     ("acme-v02.api.letsencrypt.org", "letsencrypt"),
     ("acme-staging-v02.api.letsencrypt.org", "letsencrypt-staging"),
@@ -16,7 +17,8 @@ const DNS_PROVIDERS: [&str; 4] = ["rfc2136", "cloudflare", "route53", "httpreq"]
 /// The options of a certificate resolver.
 struct Resolver {
     section: String,
-    /// `None` for another server, whose URL may contain a token.
+    /// The server's name from `SERVERS`, or `None` for any other server. The URL is not kept, because it may contain a
+    /// token.
     server: Option<&'static str>,
     email: Option<String>,
     storage: String,
@@ -24,7 +26,8 @@ struct Resolver {
     has_eab: bool,
 }
 
-/// Returns the findings, which belong after the import of the certificates.
+/// Returns the findings instead of reporting them, so that the caller can list them after the finding that tells the
+/// user to import the existing certificates.
 pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
     let names = comparison.options.names("certificatesresolvers");
     let mut all: Vec<Resolver> = names.iter().filter_map(|name| Resolver::read(comparison, name)).collect();

@@ -19,7 +19,7 @@ struct EntryPoint {
     published: Vec<u16>,
     /// Whether it listens or is published on specific addresses only.
     is_restricted: bool,
-    /// `http` or `https`, if a port of the proxy replaces it.
+    /// The proxy port (`http` or `https`) that replaces this entry point, if any.
     role: Option<&'static str>,
 }
 
@@ -120,7 +120,8 @@ fn compare_trust(comparison: &mut Comparison<'_>, served: &[EntryPoint], section
     } else if trusts_all && own.is_empty() {
         let message = "the proxy accepts client addresses only from the load balancers that you list";
         let fix = format!("if you have one, run `{}`", swarm_update(flag, "ADDRESSES"));
-        // An unexpected PROXY header makes every request invalid.
+        // The PROXY protocol is the more severe case: if a load balancer sends a PROXY header that the proxy does not
+        // expect, every request is invalid.
         let severity = if section == "proxyprotocol" { Broken } else { Note };
         comparison.report(severity, &format!("entrypoints.*.{section}.insecure"), message, fix);
     }

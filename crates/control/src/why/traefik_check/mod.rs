@@ -25,7 +25,8 @@ use store::Snapshot;
 
 /// The maximum number of names in one finding.
 const NAMED_MAX: usize = 5;
-/// The options that concern only Traefik's own process. Routes that use a plugin are reported individually.
+/// The options that concern only Traefik's own process. The plugin options are included because each route that uses a
+/// plugin is reported separately.
 const IRRELEVANT: [&str; 8] = [
     "log",
     "global.checknewversion",

@@ -10,7 +10,7 @@ use routes::{LabelError, Labels, ParsedLabels, Resolution, RouteTable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns the number of routes, and the findings whose fixes make the proxy serve them.
+/// Returns the number of routes, and the findings that tell the user how to activate those routes in the proxy.
 pub(super) fn compare(
     comparison: &mut Comparison<'_>,
     traefik: Option<&Service>,
@@ -70,7 +70,7 @@ fn subject(service: &Service) -> String {
     format!("service {}", service.spec.name)
 }
 
-/// Reports the differences for one service, and returns the finding that activates its routes.
+/// Reports the differences for one service, and returns the finding that tells the user how to activate its routes.
 fn compare_service(
     comparison: &mut Comparison<'_>,
     traefik: Option<&Service>,

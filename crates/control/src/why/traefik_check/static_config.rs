@@ -13,11 +13,13 @@ const DIRECTORIES: [&str; 3] = ["/etc/traefik", "", "/root/.config"];
 const SUBJECT: &str = "static configuration";
 const PASS_FILE: &str = "copy the file here, and run `swarmlite route check --static-config FILE`";
 
-/// Options by lowercase dotted name, with comma-separated lists. Values may be credentials, so there is no `Debug`.
+/// Traefik's options, keyed by their lowercase dotted names. A list is stored as one comma-separated value. This type
+/// does not implement `Debug`, because the values may be credentials.
 #[derive(Default)]
 pub(super) struct StaticConfig(BTreeMap<String, String>);
 
-/// Returns the options, and a finding if Traefik may use others.
+/// Returns the options that could be read. Also returns a finding if Traefik's actual configuration may differ from
+/// them, for example because it is in a mounted file.
 pub(super) fn load(
     snapshot: &Snapshot,
     traefik: Option<&Service>,
