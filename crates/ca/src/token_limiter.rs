@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The limit per source. The burst gives a user who types a token a few attempts.
+/// The limit per source. The burst allows a user who mistypes a token to retry a few times.
 const SOURCE_LIMIT: RateLimit = RateLimit { interval: Duration::from_secs(6), burst: 10 };
 /// The limit across all sources.
 const TOTAL_LIMIT: RateLimit = RateLimit { interval: Duration::from_millis(20), burst: 500 };

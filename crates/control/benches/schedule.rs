@@ -38,7 +38,8 @@ fn main() {
     large();
 }
 
-/// Measures a task reporting that it runs, as after each step of an update. This requires no action.
+/// Measures the handling of one task's report that it is running, which happens after each step of an update. The
+/// control loops have nothing to change in response.
 fn one_runs(running: &Snapshot) -> Duration {
     let store: Arc<Store> = running.clone().into();
     let mut task = running.tasks().next().expect("there are tasks").as_ref().clone();

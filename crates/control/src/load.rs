@@ -30,7 +30,8 @@ use store::{Object, Snapshot};
 const STALE_AFTER_INTERVALS: u32 = 3;
 /// The number of CPU samples kept for each task, in addition to the latest one.
 const EARLIER_CPU_SAMPLES: usize = 3;
-/// All intervals grow by their base value for each this many nodes, or tasks.
+/// The intervals are multiplied by a factor, the pace, which grows by one per `NODES_PER_PACE` nodes or per
+/// `TASKS_PER_PACE` tasks, whichever gives the larger factor.
 const NODES_PER_PACE: usize = 500;
 const TASKS_PER_PACE: usize = 10_000;
 /// Limits on the routes with separate counters. The requests of other routes still count toward their service.
@@ -169,7 +170,8 @@ impl Load {
             entry.host = Some(Sampled { at: now, value });
         }
         let traffic = &report.traffic;
-        // A report without an interval says nothing about traffic. Any other replaces the proxy's previous demand.
+        // A report with no traffic interval and no services carries no traffic data. Every other report replaces the
+        // demand that this node's proxy reported earlier.
         if traffic.interval_micros > 0 || !traffic.services.is_empty() {
             let known = || traffic.services.iter().filter(|(id, _)| snapshot.service(id).is_some());
             for id in std::mem::replace(&mut entry.requested, known().map(|(id, _)| id.clone()).collect()) {
@@ -232,8 +234,8 @@ impl Load {
         }
         service.requests.get_or_insert_with(|| Box::new(new_meter())).record(&total, now);
         self.requests.get_or_insert_with(new_meter).record(&total, now);
-        // Calls to an authenticator count only for its tasks. Requests that the proxy rejects are never in flight, so
-        // they do not keep a service awake.
+        // Take the larger of the two totals, because `forwardauth` calls to a service appear only in its per-task
+        // counts. Requests that the proxy rejects are never in flight, so they do not keep a service awake.
         let in_flight = in_flight(&total).max(in_flight_by_task.values().fold(0.0, |sum, n| sum + n));
         if in_flight > 0.0 || traffic.waiting > 0 {
             service.last_request = Some(now);
@@ -340,8 +342,8 @@ impl Load {
     }
 
     /// Returns whether every node that serves routes and is not down has reported recently. Otherwise a service may
-    /// receive more requests than [`Load::demand`] shows. At least one must report, because a proxy keeps serving while
-    /// its daemon is stopped.
+    /// receive more requests than [`Load::demand`] shows. Returns false if there is no such node, because a node that
+    /// is down may only have a stopped daemon, and its proxy then keeps serving.
     pub fn has_all_traffic(&self, snapshot: &Snapshot, now: Timestamp) -> bool {
         let Some(cluster) = snapshot.cluster() else { return false };
         snapshot

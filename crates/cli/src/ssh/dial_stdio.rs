@@ -22,7 +22,7 @@ pub(super) const EXIT_DENIED: u8 = 77;
 pub(super) const EXIT_UNAVAILABLE: u8 = 69;
 /// The exit code if the daemon is a manager that cannot reach a leader (`EX_TEMPFAIL`).
 pub(super) const EXIT_NO_LEADER: u8 = 75;
-/// How long the daemon may take to confirm that it is a manager, and again that it has a leader.
+/// The timeout for each of two checks: that the daemon is a manager, and that it can reach a leader.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -48,7 +48,7 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
         Err(ClientError::Denied(_)) => return fail(EXIT_DENIED, "permission denied"),
         Err(_) => return fail(EXIT_UNAVAILABLE, "its Swarmlite daemon is not running"),
     }
-    // With socket activation, connecting succeeds even if the daemon fails to start.
+    // Ping the daemon, because with socket activation, connecting succeeds even if the daemon fails to start.
     if args.require_manager {
         match tokio::time::timeout(PING_TIMEOUT, ctx.client.ping_header("swarm")).await {
             Ok(Ok(status)) if status == "active/manager" => {}

@@ -22,8 +22,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_LOGIN_BYTES: u64 = 1 << 20;
 /// The amount of standard error that is kept.
 const STDERR_TAIL_BYTES: usize = 64 << 10;
-/// The options for every `ssh` process. They override the user's settings that suit only interactive logins, and enable
-/// keepalives to detect a lost host. Another log level would hide the cause of a failure, or print statistics after it.
+/// The options for every `ssh` process. They override user settings that suit only interactive logins, and enable
+/// keepalives to detect a lost host. The log level is fixed: a quieter level would hide the cause of a failure, and a
+/// more verbose level would print statistics after the error message.
 const OPTIONS: [&str; 5] = [
     "RemoteCommand=none",
     "ClearAllForwardings=yes",

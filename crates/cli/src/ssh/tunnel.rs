@@ -39,7 +39,7 @@ type Link = SendRequest<Bytes>;
 /// A failed attempt to open the tunnel.
 struct DialError {
     error: SshError,
-    /// Whether the manager was only slow or without a leader, so that it is still of use if all others fail.
+    /// Whether the manager was only slow or had no leader. Such a manager is tried again if all others fail.
     is_degraded: bool,
 }
 
@@ -159,8 +159,8 @@ fn lost(destination: &Destination, error: &h2::Error) -> SshError {
     SshError::new(destination, format!("the connection was lost ({error}); run the command again"))
 }
 
-/// Returns whether the manager has no leader or is slow. `ConnectTimeout` also covers the time that a jump host or a
-/// proxy command takes, and `ssh` then reports a timeout of the banner exchange.
+/// Returns whether the manager has no leader or is slow to reach. `ConnectTimeout` includes the time spent in a jump
+/// host or a proxy command. If one of them is too slow, `ssh` reports a timeout during the banner exchange.
 fn is_degraded(exit: &EarlyExit) -> bool {
     exit.code == Some(EXIT_NO_LEADER.into()) || exit.stderr.contains("timed out during banner exchange")
 }

@@ -1,4 +1,4 @@
-//! The capacity that the swarm lacks: the reservations of the tasks that another node would allow to run.
+//! The capacity that the swarm lacks: the total reservations of the pending tasks that could run if a node were added.
 
 use crate::scheduler::is_capacity_shortage;
 use model::Timestamp;
@@ -19,7 +19,8 @@ pub struct MissingCapacity {
 }
 
 /// Returns the missing capacity. Omits tasks that are tied to one node, and tasks whose constraints no existing node
-/// satisfies, because a scale set would otherwise add nodes without end.
+/// satisfies. If those counted, a cloud autoscaler that follows this value would keep adding nodes that cannot run
+/// them.
 pub fn missing_capacity(snapshot: &Snapshot) -> MissingCapacity {
     let mut missing = MissingCapacity::default();
     let mut satisfiable = BTreeMap::new();

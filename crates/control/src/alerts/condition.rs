@@ -8,7 +8,7 @@ use store::Snapshot;
 /// The maximum length of an alert's message and of its subject.
 const TEXT_BYTES_MAX: usize = 400;
 
-/// A kind of problem. Causes come before their effects, which is the order in messages.
+/// A kind of problem. Messages list alerts in the order of these variants, which puts causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlertKind {
     /// A manager cannot reach a quorum. That manager reports it, because there is no leader.

@@ -18,7 +18,8 @@ const CRASH_LOOP_FAILURES: u32 = 5;
 /// The number of crashes of long-running tasks in a slot, within [`SLOW_CRASH_WINDOW`], that make a slow crash loop.
 const SLOW_CRASHES: usize = 3;
 const SLOW_CRASH_WINDOW: Duration = Duration::from_secs(30 * 60);
-/// The longest run, and the longest restart delay, of a task in an exit loop. Slower cycles are periodic work.
+/// The limit on both the run time and the restart delay of a task in an exit loop (see [`exit_loop`]). A task that
+/// cycles more slowly is assumed to do periodic work.
 const QUICK_EXIT: Duration = Duration::from_secs(10);
 /// How long a task that has not failed may take to pull its image, wait for its dependencies and become healthy.
 const STARTUP_GRACE: Duration = Duration::from_secs(600);
@@ -84,7 +85,8 @@ pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
             by_slot.entry(task.slot_key()).or_default().push(task);
         }
     }
-    // One crash fewer keeps an alert firing, so that it does not resolve between two crashes.
+    // Starting an alert takes `SLOW_CRASHES` crashes. One fewer is enough to keep an existing alert firing, so that it
+    // does not resolve between two crashes.
     let crashes = by_slot.into_values().max_by_key(Vec::len).filter(|crashes| crashes.len() + 1 >= SLOW_CRASHES)?;
     let wait = if crashes.len() >= SLOW_CRASHES { Duration::ZERO } else { Duration::MAX };
     let (name, count, minutes) = (service.spec.name.as_str(), crashes.len(), SLOW_CRASH_WINDOW.as_secs() / 60);
@@ -124,14 +126,15 @@ fn regular_tasks<'a>(service: &Service, slot: &'a Slot) -> Vec<&'a Task> {
     slot.present().map(|item| &*item.task).filter(|task| !service.is_canary(task)).collect()
 }
 
-/// Times a slot that has no stable task. Returns `None` if the slot is empty on purpose.
+/// For a slot without a stable task, returns when the outage began and how long it may last before an alert fires.
+/// Returns `None` if the slot is empty on purpose.
 fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Duration) -> Option<SlotOutage<'a>> {
     let tasks = regular_tasks(service, slot);
     let task = *tasks.last()?;
     let last_run = tasks.iter().rposition(|task| task.status.running_at.is_some());
     let stopped_at = last_run.map(|at| tasks[at].meta.updated_at);
     let replaced_at = tasks.get(last_run.map_or(0, |at| at + 1)).map(|next| next.meta.created_at);
-    // A task that exits with status 0 is done, or runs periodically by means of its restart delay.
+    // A task that exits with status 0 has either finished its work, or uses its restart delay to run periodically.
     let follows_success = tasks.iter().rev().nth(1).is_some_and(|before| before.status.state == TaskState::Complete);
     let hold = hold_on(snapshot, task).map(|(_, operation)| &operation.kind);
     let is_done =

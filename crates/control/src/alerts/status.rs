@@ -43,7 +43,7 @@ pub enum AlertPhase {
     Muted,
 }
 
-/// Returns the most urgent alerts, and the number of the others.
+/// Returns the most urgent alerts, and the number of alerts that were omitted.
 pub fn list(snapshot: &Snapshot, managers: &RaftGroup, now: Timestamp) -> (Vec<AlertStatus>, usize) {
     let settings = AlertSettings::of(snapshot);
     let stored = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.alerts.alerts);

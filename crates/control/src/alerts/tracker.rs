@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
-/// The maximum number of stored alerts of one kind. One further alert counts the rest.
+/// The maximum number of stored alerts of one kind. Any others are replaced by one alert that reports their number.
 pub const ALERTS_PER_KIND_MAX: usize = 30;
 /// The subject of the alert that counts the rest.
 pub(super) const OVERFLOW_SUBJECT: &str = "(others)";
@@ -28,7 +28,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 pub struct AlertTracker {
     /// When this leader first saw each current condition.
     seen_at: BTreeMap<AlertKey, Timestamp>,
-    /// The current conditions that have been due at some time since they appeared.
+    /// The current conditions that have lasted long enough to fire, at any point since they appeared.
     due: BTreeSet<AlertKey>,
     /// When the condition of each stored alert disappeared.
     cleared_at: BTreeMap<AlertKey, Timestamp>,
@@ -74,7 +74,8 @@ pub fn after_delivery(
     AlertState { failure: Some(failure), ..state.clone() }
 }
 
-/// Replaces the conditions that do not fit into the store with one for each kind. Stored alerts keep their entries.
+/// Limits the conditions of each kind to [`ALERTS_PER_KIND_MAX`], and replaces the excess with one summary condition
+/// per kind. A condition that already has a stored alert is always kept.
 fn limit(conditions: Vec<Condition>, stored: &BTreeMap<AlertKey, Alert>, now: Timestamp) -> Vec<Condition> {
     let (mut kept, mut new): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|c| stored.contains_key(&c.key));
     let remaining = |c: &Condition| c.since.unwrap_or(now).plus(c.wait).since(now);

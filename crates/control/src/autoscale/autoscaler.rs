@@ -28,7 +28,8 @@ pub struct Autoscaler {
 /// The recent load of a service that is awake.
 #[derive(Debug)]
 struct LoadHistory {
-    /// The recommendations that no later one has reached, so the first is both the oldest and the highest.
+    /// The recent recommended replica counts, for a sliding-window maximum. An entry is dropped once a later count is
+    /// at least as high, so the first entry is both the oldest and the highest.
     peaks: Vec<(Timestamp, u64)>,
     /// The last time that the service was starting, or may have had a request.
     active_at: Timestamp,
@@ -37,9 +38,10 @@ struct LoadHistory {
 /// A limit that an unfinished update puts on scaling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Restriction {
-    /// Removing tasks could remove canaries, or the failures by which the update is judged.
+    /// Only scaling up is allowed. Scaling down could remove canaries, or the failed tasks that determine whether the
+    /// update has failed.
     OnlyUp,
-    /// The update is paused, so additional tasks would use the spec that failed.
+    /// No scaling is allowed. The update is paused, so additional tasks would use the spec that failed.
     Suspended,
 }
 
@@ -57,7 +59,8 @@ pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
     }
 }
 
-/// Returns the reason why a service with `min=0` must stay awake: it gets requests that could not wake it.
+/// Returns the reason why a service with `min=0` must not sleep (scale to zero), if there is one. A service must stay
+/// awake if some of its requests would not wake it.
 pub(crate) fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<&'static str> {
     if service.progress.is_authenticator {
         return Some("a forwardauth middleware uses it");
@@ -76,7 +79,7 @@ fn growth_limit(service: &Service, current: u64, now: Timestamp) -> u64 {
 fn scale(service: &Service, to: u64, reason: String, now: Timestamp) -> Transaction {
     let mut scaled = service.clone();
     set_bounded_count(&mut scaled.spec, to);
-    // The previous spec follows, so that it still differs only by what the last update changed.
+    // Scale the previous spec too, so that the two specs still differ only by what the last update changed.
     scaled.previous_spec.iter_mut().for_each(|previous| set_bounded_count(previous, to));
     let steps = &mut scaled.progress.scaling;
     steps.push(ScalingStep { at: now, from: service.spec.replicas().unwrap_or(0), to, reason });
@@ -132,7 +135,8 @@ impl Autoscaler {
             } else if to != current {
                 transactions.push(scale(service, to, reason, now));
             }
-            // A service that wakes before the next evaluation must not inherit its idle time.
+            // Drop the history of a service that scales to zero. If the service wakes before the next evaluation, its
+            // earlier idle time must not count.
             if to > 0 {
                 self.histories.insert(service.id.clone(), history);
             }

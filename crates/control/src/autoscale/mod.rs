@@ -3,8 +3,8 @@
 //! A scaling step changes the count in the stored spec, but not the spec's version. It is therefore not an update: it
 //! leaves the update status and the rollback target in place, and does not conflict with a user's change.
 //!
-//! The leader remembers recent recommendations only in memory. They can only delay a scale-down, and a new leader
-//! assumes that the current count was needed until it took over.
+//! The leader keeps the recently recommended replica counts only in memory, because their only use is to delay a
+//! scale-down. A new leader has no such history, so it assumes that the current count was needed until it took over.
 
 mod autoscaler;
 pub mod driver;

@@ -81,7 +81,8 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     if policy.min == 0 && spec.endpoint.as_ref().is_some_and(|endpoint| !endpoint.ports.is_empty()) {
         return Err("with min=0, a connection to a published port cannot wake it; remove the port, or use min=1".into());
     }
-    // Such a volume is pinned only while the service has one replica.
+    // A writable local volume whose name is the same for all slots pins its task to a node only while the service has
+    // one replica. Reject a range that allows both one replica and more.
     if policy.min <= 1
         && policy.max > 1
         && let Some(mount) = service.local_mounts(1).find(|mount| !mount.per_slot && !mount.read_only)
@@ -101,7 +102,7 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     }
 }
 
-/// Rejects a target that the task's limit keeps it from exceeding, because the service would never scale up.
+/// Rejects a target that a task cannot exceed because of its resource limit. The service would never scale up.
 fn check_reachable(key: &str, target: Option<(u64, Baseline)>, limit: i64) -> Result<(), String> {
     let Some(((percent, baseline), limit)) = target.zip(positive(limit)) else { return Ok(()) };
     let threshold = u128::from(baseline.amount) * u128::from(percent * (100 + TOLERANCE_PERCENT)) / 10_000;

@@ -127,8 +127,9 @@ impl<'a> Observation<'a> {
     ) -> Recommendation {
         let current = service.spec.replicas().unwrap_or(0);
         let (mut used, mut measured, mut unmeasured) = (0.0, 0_u64, 0_u64);
-        // The version that receives little traffic would hide an overload of the other. The canaries count only in a
-        // blue-green deployment, because a scale-up otherwise adds none.
+        // Measure either the canaries or the stable tasks. In a combined average, the version with little traffic would
+        // hide an overload of the other. Use the canaries only if they get most of the traffic and there is one for
+        // each replica (a blue-green deployment). With fewer canaries, scaling up adds only stable tasks.
         let by_canaries =
             traffic_percent(service) > 50 && CanaryPolicy::of(&service.spec).is_some_and(|p| p.count >= current);
         let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| service.is_canary(task) == by_canaries);
@@ -152,12 +153,14 @@ impl<'a> Observation<'a> {
 
     /// Returns the usage of a task that has warmed up. CPU usage is averaged, so that a short burst adds no tasks.
     fn usage(&self, task: &Task) -> Option<ResourceSample> {
-        // The status has the node's time, which can differ from the leader's.
+        // The reported time comes from the node's clock, which can differ from the leader's. Clamp it between the
+        // task's creation and its last update.
         let reported = task.status.running_at.unwrap_or(task.status.at);
         let started_at = reported.max(task.meta.created_at).min(task.meta.updated_at);
         let is_warm = |at: Timestamp| at.since(started_at) >= WARM_UP;
         let latest = self.load.task_usage(&task.id, self.now).filter(|_| is_warm(self.now))?;
-        // An older sample could include load that has since moved to a new task, which would then count twice.
+        // Average only samples newer than `WARM_UP`. An older sample could include load that has since moved to a new
+        // task, and that load would count twice.
         let earlier = self.load.task(&task.id)?.earlier_cpu.iter().flatten();
         let (sum, count) = earlier
             .filter(|sample| is_warm(sample.at) && self.now.since(sample.at) < WARM_UP)

@@ -70,8 +70,9 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
     }
 }
 
-/// Prevents a promotion if the canaries served nothing although their share of `percent` amounts to many requests. The
-/// proxies skip a task that does not listen on the route's port, so such a release causes no errors until it is promoted.
+/// Prevents a promotion if the canaries served no requests, although their traffic share (`percent`) should have given
+/// them many. The proxies skip a task that does not listen on the route's port, so a release with that fault causes no
+/// errors until it is promoted.
 pub(crate) fn check_served(
     policy: &AutoPromotion,
     traffic: &TrafficComparison,

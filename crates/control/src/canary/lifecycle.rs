@@ -92,7 +92,8 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     // Time without replicas does not count toward the analysis.
     canary.running_since = canary.running_since.filter(|_| continues && old.spec.replicas() != Some(0));
     new.spec_version = new.spec_version.max(canary.stable_version + 1);
-    // A rollback reverts a replica count that came with the release, but not one that was set separately.
+    // If the replica count changed separately from the task spec, copy it to the stable spec, so that a rollback keeps
+    // it. A count that changed together with the task spec is rolled back with it.
     if canary.is_withdrawn || continues && new.spec.mode != old.spec.mode {
         canary.stable.mode = new.spec.mode.clone();
     }
@@ -108,8 +109,9 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     new.progress.canary = Some(canary);
 }
 
-/// Applies new secret or config data to the canary deployment. Data that joins a rollback, or a user's update without
-/// canaries, starts none, because they would halt that rollout and treat its spec as stable.
+/// Applies new secret or config data to the canary deployment. No canary deployment starts if the data is rolled out as
+/// part of a rollback, or of a user's update that has no canaries. Starting one would halt that rollout and treat its
+/// spec as stable.
 pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
     let joins_rollout = match old.current_update() {
         Some(update) => update.state == UpdateState::RollbackStarted,
@@ -132,8 +134,8 @@ pub(crate) fn on_rollback(old: &Service, new: &mut Service) {
     let Some(canary) = &mut new.progress.canary else { return };
     canary.is_withdrawn = true;
     new.progress.waits = None;
-    // A second rollback must not deploy the rejected spec. Only its secret and config versions are recorded, so that
-    // they are not rolled out again.
+    // Do not keep the rejected spec as `previous_spec`, because a second rollback would deploy it. Record only its
+    // secret and config versions there, so that they are not rolled out again.
     let mut record = new.spec.clone();
     Arc::make_mut(&mut record.task).copy_data_selections(&old.spec.task);
     new.previous_spec = (record != new.spec).then_some(record);
@@ -149,7 +151,7 @@ pub(crate) fn pause(service: &mut Service, reason: &str, now: Timestamp) {
 
 fn is_in_service(service: &Service) -> bool {
     let has_started = service.progress.waits != Some(PendingChange { before: None });
-    // An autoscaled service without replicas is only asleep.
+    // An autoscaled service with no replicas is only asleep, so it still counts as in service.
     has_started && (service.spec.replicas() != Some(0) || service.spec.labels.contains_key(model::AUTOSCALE_LABEL))
 }
 

@@ -85,7 +85,8 @@ impl CanaryPolicy {
         CanaryPolicy::parse(spec).ok().flatten()
     }
 
-    /// Parses the labels. The other labels may stay while the count is 0, so that one update can skip the canaries.
+    /// Parses the labels. The traffic and promotion labels are accepted even if the canary count is 0, so that a user
+    /// can skip the canaries for one update without removing them.
     pub(crate) fn parse(spec: &ServiceSpec) -> Result<Option<CanaryPolicy>, CanaryError> {
         let label = |name: &str| spec.labels.get(name).map(|text| text.trim());
         let number = |name: &'static str, text: &str, max: u64| {

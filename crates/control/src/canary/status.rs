@@ -57,8 +57,8 @@ impl CanaryStatus {
     }
 }
 
-/// Returns the percentage of routed requests that the service's canaries receive. It is 0 until all of them run, because
-/// the first to start would otherwise receive the share of all.
+/// Returns the percentage of routed requests that the service's canaries receive. It is 0 until all canaries are
+/// running, because the first one to start would otherwise receive the traffic meant for all of them.
 pub fn traffic_percent(service: &Service) -> u8 {
     let policy = service.active_canary().and_then(|c| c.running_since).and_then(|_| CanaryPolicy::of(&service.spec));
     policy.map_or(0, |policy| policy.traffic_percent)

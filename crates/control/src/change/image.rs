@@ -22,12 +22,12 @@ pub enum ImageRejection {
     /// No pushed image has this name or ID.
     #[error("image {0} was not found in the swarm: run `swarmlite image ls` to list the pushed images")]
     NotFound(String),
-    /// The swarm still needs the image. The second field describes its user.
+    /// The swarm still needs the image. The second field describes what uses it.
     #[error(
         "cannot remove image {0}: {1} needs it; update or remove the service first, or use --force to remove only the tag"
     )]
     InUse(String, String),
-    /// The named node could not store or download the image.
+    /// The named node runs an earlier release, which cannot store or download pushed images.
     #[error("node {0} runs an earlier release that does not support pushed images: upgrade that node first")]
     OldNode(String),
     /// There are too many images or tags.
@@ -54,8 +54,9 @@ pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
     }
 }
 
-/// Undoes [`pin`] if an update requests the tag that the service already had before that tag was pushed. Otherwise
-/// scaling the service would replace its image. A forced update does switch to the pushed image.
+/// Undoes [`pin`] if an update leaves the service's image tag unchanged. An image with that tag may have been pushed
+/// since the service was deployed, and merely scaling the service must not switch to it. A forced update does switch to
+/// the pushed image.
 pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: &TaskSpec) {
     let is_same_tag = !requested_image.contains('@') && current.container().is_some_and(|c| c.image == requested_image);
     if is_same_tag

@@ -22,7 +22,7 @@ pub struct History {
     pub ports: Vec<PortConfig>,
     /// The last tasks.
     pub tasks: Vec<PastTask>,
-    /// The locations of volumes that none of the tasks reveals.
+    /// The node of each volume whose location cannot be derived from the imported tasks.
     pub volumes: BTreeMap<VolumeName, NodeId>,
 }
 
@@ -68,7 +68,7 @@ pub fn create(
     for past in history.tasks {
         tx.create(task(state, &new, past, now));
     }
-    // An existing record already leads the service to the data.
+    // Skip volumes that already have a record, because that record tells the scheduler where the data is.
     for (name, node) in history.volumes.into_iter().filter(|(name, _)| state.volume(name).is_none()) {
         let host = state.node(&node).and_then(|node| node.description.as_ref());
         let (hostname, engine_id) = host.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();

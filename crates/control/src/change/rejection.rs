@@ -215,7 +215,8 @@ pub struct InUse {
     pub is_certificate: bool,
     /// Whether the swarm's backup settings name it. `services` is then empty.
     pub is_backup_secret: bool,
-    /// The flag of `swarm update` that names it, if another setting of the swarm uses it. `services` is then empty.
+    /// If another swarm setting uses the secret or config, the `swarm update` flag of that setting. `services` is then
+    /// empty.
     pub swarm_flag: Option<&'static str>,
 }
 

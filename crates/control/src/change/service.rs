@@ -88,7 +88,7 @@ pub(super) fn build(
         progress: ServiceProgress { job, ..ServiceProgress::default() },
         endpoint: Default::default(),
     };
-    // A service that can sleep starts awake, which shows whether it works.
+    // A service that can scale to zero still starts with at least one replica, so that the user sees whether it works.
     let initial_count = service.spec.replicas().unwrap_or(0).max(1);
     autoscale::set_bounded_count(&mut service.spec, initial_count);
     check_autoscaling(state, &service)?;
@@ -200,7 +200,8 @@ fn build_update(
         begin_rollback(&mut new, MANUAL_ROLLBACK.into(), now);
     } else {
         depends_on::defer_change(Some(service), &mut new);
-        // An update that paused after its promotion resumes without canaries, or the failed spec would count as stable.
+        // If an update paused after its canaries were promoted, resume it without new canaries. A new canary deployment
+        // would treat the failed spec as the stable one.
         if may_start_canaries && !resumes || service.progress.canary.is_some() {
             canary::on_update(service, &mut new, now);
         }
@@ -263,7 +264,8 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
         return (requested == 0 && is_unchanged && autoscale::can_sleep(&service.spec))
             .then(|| format!("service {name} has 0 replicas, and requests no longer wake it: scale it to start it"));
     }
-    // A client that read the service before the last step only sends the earlier count back.
+    // Do not warn if the client read the service before the last scaling step and is only sending back the count that
+    // it read.
     let is_outdated = update.version != service.meta.version
         && service.progress.scaling.last().is_some_and(|step| step.from == requested);
     (!is_unchanged && !is_outdated).then(|| {

@@ -1,8 +1,8 @@
-//! Validates the swarm's route settings, and keeps them in step with the config that holds Traefik's dynamic
+//! Validates the swarm's route settings, and keeps them in sync with the config that holds Traefik's dynamic
 //! configuration.
 //!
-//! The cluster object stores the config's parsed data. The transaction that names the config or changes its data also
-//! writes that copy, so only the API parses the file, and only valid data reaches the proxies.
+//! The cluster object stores a parsed copy of the config's data. Any transaction that selects the config or changes its
+//! data also updates that copy. As a result, only the API parses the file, and only valid data reaches the proxies.
 
 use crate::http_routes::routing::{apply_settings, service_labels};
 use model::{Cluster, Data, Dependency, Node, Role, RoutePolicy};
@@ -13,8 +13,8 @@ use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 /// Loads the dynamic configuration that the updated `cluster` names, and validates its route settings.
 ///
 /// # Errors
-/// Fails if the config is missing or invalid, if a node's release would ignore the settings, or if they would close a
-/// route that is open.
+/// Fails if the config is missing or invalid, if a node runs a release that would ignore the settings, or if they would
+/// make a working route reject requests.
 pub fn update_cluster(state: &Snapshot, cluster: &mut Cluster, tx: &mut Transaction) -> Result<(), String> {
     let Some(before) = state.cluster().map(|cluster| &cluster.spec.policy.routes.traefik) else { return Ok(()) };
     let settings = &mut cluster.spec.policy.routes.traefik;
@@ -29,10 +29,10 @@ pub fn update_cluster(state: &Snapshot, cluster: &mut Cluster, tx: &mut Transact
     validate(state, cluster)
 }
 
-/// Updates the route settings in `tx` if they name the config, whose data becomes `data`.
+/// If the route settings use `config`, adds a change to `tx` that updates them from the config's new `data`.
 ///
 /// # Errors
-/// Fails if the new data is invalid or would close a route that is open.
+/// Fails if the new data is invalid, or would make a working route reject requests.
 pub fn update_config(state: &Snapshot, config: &Dependency, data: &Data, tx: &mut Transaction) -> Result<(), String> {
     let Some(mut cluster) = cluster_naming(state, config, tx).cloned() else { return Ok(()) };
     cluster.spec.policy.routes.traefik.file = parse(config, data)?;
@@ -68,7 +68,8 @@ pub fn check_initial(policy: &RoutePolicy) -> Result<(), String> {
     check_reservations(policy)
 }
 
-/// Returns the cluster if its settings name the config. Either way, `tx` fails if they change concurrently.
+/// Returns the cluster if its route settings use the config. Whether or not they do, this adds a check that makes `tx`
+/// fail if the cluster changes concurrently.
 fn cluster_naming<'a>(state: &'a Snapshot, config: &Dependency, tx: &mut Transaction) -> Option<&'a Cluster> {
     let cluster: &Cluster = state.cluster().filter(|_| Kind::from(config.id.kind()) == Kind::Config)?;
     tx.check(Check::Unchanged { id: ObjectId::from(&cluster.id), version: cluster.meta.version });
@@ -116,11 +117,12 @@ fn validate(state: &Snapshot, cluster: &Cluster) -> Result<(), String> {
     check_routes_stay_open(state, &policy.routes, &before.routes.traefik)
 }
 
-/// Checks that the dynamic configuration and default middlewares of `policy` work for every route that works with those
-/// of `before`. This keeps a typing error from taking down all routes.
+/// Checks that every route that works with the settings in `before` still works with the dynamic configuration and
+/// default middlewares of `policy`. This keeps a typing error from taking down all routes.
 fn check_routes_stay_open(state: &Snapshot, policy: &RoutePolicy, before: &RouteSettings) -> Result<(), String> {
     let (services, mut labels): (Vec<_>, Vec<_>) = service_labels(state, policy).into_iter().unzip();
-    // This route tests the defaults alone, even if the swarm has no route yet.
+    // Add a dummy route that uses only the default middlewares, so that they are checked even if the swarm has no
+    // routes yet.
     labels.push([(ROUTE_LABEL.to_owned(), "example.invalid".to_owned())].into());
     let read = |settings: &RouteSettings| {
         let mut labels = labels.clone();

@@ -15,7 +15,8 @@ use store::{Kind, Snapshot};
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
 pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
-/// The start of the error of a proxy that runs, but whose port a service publishes.
+/// The prefix of the error that a node reports if its proxy is running but unreachable, because a service publishes the
+/// proxy's port.
 pub const PORT_PUBLISHED: &str = "its port is published";
 /// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
@@ -57,7 +58,8 @@ pub fn is_users_file(object: &store::Object) -> bool {
     secret.spec.labels.get(routes::USERS_FILE_LABEL).is_some_and(|value| matches!(value.as_str(), "true" | "yes"))
 }
 
-/// Describes a node whose release closes the route because of its `basicauth.usersfile`.
+/// If the route uses `basicauth.usersfile` and a manager or route node is too old to support it, returns a message that
+/// names the node. Its release rejects all requests to such a route.
 pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
     let policy = &snapshot.cluster().filter(|_| route.middlewares.needs_users_file())?.spec.policy;
     let outdated = snapshot.nodes().filter(|node| !node.supports_volumes());

@@ -24,7 +24,7 @@ pub struct KeyReport {
     pub installed: Vec<u32>,
     /// The key that it encrypts with.
     pub primary: Option<u32>,
-    /// A key that it has used for so much data that it must be rotated.
+    /// A key that must be rotated, because the node has encrypted too much data with it.
     pub exhausted: Option<u32>,
 }
 

@@ -51,9 +51,11 @@ pub(super) fn untag_in_background(tags: &BTreeSet<String>) {
 
 /// Builds images with the features that the user's `docker build` has.
 pub(crate) struct ImageBuilder {
-    /// Docker 20.10 includes BuildKit, but uses it only on request. Later versions use it whenever it is installed.
+    /// Whether to enable BuildKit explicitly. Docker 20.10 includes BuildKit, but uses it only on request. Later
+    /// versions use it whenever it is installed.
     requests_buildkit: bool,
-    /// Without `--load`, a remote buildx builder would leave the old image under the tag. Only buildx has the flag.
+    /// Whether `docker build` accepts `--load`, which only buildx does. Without that flag, a remote buildx builder
+    /// would not copy its result to the engine, and the tag would still refer to the old image.
     has_load_flag: bool,
 }
 

@@ -37,7 +37,7 @@ type KnownLayers = BTreeMap<Digest, Layer>;
 struct PushTarget {
     listener: Box<dyn Listener>,
     tag: String,
-    /// The tag, and those that interrupted pushes left behind.
+    /// `tag`, plus any temporary tags that earlier, interrupted pushes left behind.
     tags_to_remove: BTreeSet<String>,
 }
 
@@ -101,7 +101,7 @@ pub(crate) async fn export(
     let failed =
         |error: io::Error| CliError::text(format!("cannot read image {name} from your Docker Engine: {error}"));
     let unnamed = || CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`"));
-    // Removing the temporary tag would delete an image that has no other.
+    // Reject an image ID. The image may have no tag of its own, and removing the temporary tag would then delete it.
     if name.starts_with("sha256:") {
         return Err(unnamed());
     }
@@ -182,7 +182,8 @@ async fn export_with_save(name: &str, platform: &str, known: &KnownLayers) -> io
 
 fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
     archive.rewind()?;
-    // Symbolic links can be skipped. Docker 20.10 uses them only for the repetitions of a layer, which are never read.
+    // Skip symbolic links. Docker 20.10 uses them only when a layer occurs more than once in an image, and only the
+    // first occurrence is read.
     let mut extents = BTreeMap::new();
     for entry in tar::Archive::new(archive).entries_with_seek()? {
         let entry = entry?;

@@ -77,7 +77,7 @@ impl LoopbackRegistry {
     }
 
     async fn respond(self, request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, http::Error> {
-        // The engine would retry for a minute after a server error, but not after this status.
+        // Report every failure as 403. After a 5xx status, the engine would keep retrying for a minute.
         let response = self.handle(request).await.unwrap_or_else(|_| status(403));
         response.header("Docker-Distribution-API-Version", "registry/2.0").body(Empty::new())
     }

@@ -16,7 +16,7 @@ use seal::{Key, KeyFormat};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Identifies the encrypted copy of a task database.
+/// The encryption context for a copy of a Docker node's task database. Decryption requires the same context.
 const TASK_DATABASE_CONTEXT: &[u8] = b"docker task database";
 
 /// Arguments of `migrate export`.
@@ -74,7 +74,8 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
     let is_locked = Host::Local.get::<ClusterInfo>("/swarm").await?.spec.encryption_config.auto_lock_managers;
     let unlock_key = if is_locked { Some(ask_unlock_key().await?) } else { None };
     let mut swarm = Host::Local.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
-    // The import would need a replacement for a lost node, when it is too late to remove that node.
+    // Reject unhealthy nodes now. The import needs a replacement for every node, including a lost one, and by then it
+    // is too late to remove that node from the Docker swarm.
     prepare::require_healthy(&swarm.nodes).map_err(with_advice("No file was written."))?;
     let mut findings = report::check(ctx, &mut swarm);
     findings

@@ -15,10 +15,10 @@ use std::time::Duration;
 const STEPS: &str = include_str!("steps.sh");
 /// The amount of a file that one command reads.
 const BLOCK_BYTES: usize = 4 << 20;
-/// The size limit for a file of Docker or of a migration.
+/// The size limit for reading one of Docker's state files, or a file that the migration wrote.
 pub(super) const MAX_FILE_BYTES: usize = 1 << 30;
-/// The number of consecutive zeros that show that the rest of a log segment is unused. Its content is encrypted, so it
-/// has no such run.
+/// The number of consecutive zero bytes that mark the rest of a Raft log segment as unused. The used part is encrypted,
+/// so it never contains this many zeros in a row.
 const UNUSED_BYTES: usize = 4096;
 /// The timeout for a step on this machine.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);

@@ -44,7 +44,8 @@ pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) 
         };
         update_node(ctx, id, apply).await?;
     }
-    // Tasks that were pending must not take the resources of those that were running.
+    // Import services with pending tasks last, so that those tasks do not take the resources needed by tasks that were
+    // running.
     let mut services: Vec<&Service> = swarm.services.iter().collect();
     services.sort_by_cached_key(|service| swarm.tasks_of(service).any(|task| task.status.state == "pending"));
     for service in services {
@@ -106,7 +107,7 @@ async fn wait_for_tasks(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Re
         let is_late = |service: &&Service| {
             let before = swarm.tasks_of(service).filter(|task| is_running(task)).count() as u64;
             let now = service.service_status.clone().unwrap_or_default();
-            // A global service desires no tasks until it is first reconciled.
+            // A global service reports 0 desired tasks until it is first reconciled, so assume at least one.
             now.running_tasks < before.min(now.desired_tasks.max(service.spec.mode.global.is_some().into()))
         };
         let late: Vec<String> = current.iter().filter(is_late).map(|service| service.spec.name.clone()).collect();
@@ -119,7 +120,7 @@ async fn wait_for_tasks(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Re
     }
 }
 
-/// Describes the tasks with data on their node's disk that run on another node than they did in the Docker swarm.
+/// Returns a line for each task that had local data in the Docker swarm and now runs on a different node.
 pub(super) fn moved_tasks(swarm: &DockerSwarm, ids: &NodeIds, tasks: &[Task], services: &[Service]) -> Vec<String> {
     let mut moved = Vec::new();
     for old in swarm.services.iter().filter(|service| service.spec.mode.replicated.is_some()) {

@@ -19,7 +19,7 @@ pub(super) const DIRECTORY: &str = "/var/lib/swarmlite-migration";
 /// The limit on nodes. Each has an open SSH connection, and all of them switch at the same time.
 pub(super) const MAX_NODES: usize = 100;
 
-/// How far a migration has come. Each phase is stored before its first change.
+/// The progress of a migration. Each phase is recorded before the migration makes any change in that phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Phase {
     /// Docker runs the services, but its nodes may be paused.
@@ -138,8 +138,8 @@ impl Migration {
         self.record.swarm.cluster.spec.encryption_config.auto_lock_managers.then_some(&self.key)
     }
 
-    /// Returns the input of the steps that encrypt and decrypt the task databases. The key is derived, because workers
-    /// must not receive the unlock key.
+    /// Returns the key for the steps that encrypt and decrypt the task databases, as a line for their standard input.
+    /// It is a hash of the record's key, because that key may be the unlock key, which workers must not receive.
     pub(super) fn task_database_key(&self) -> String {
         let digest = Sha256::new_with_prefix("docker task database").chain_update(self.key.as_bytes()).finalize();
         Key::from_bytes(digest.into()).to_text(KeyFormat::Backup) + "\n"
@@ -176,8 +176,8 @@ impl Migration {
         self.record.swarm.services.iter().map(line).collect()
     }
 
-    /// Fails if the user has put the Docker swarm back into service after an interruption. Tasks may then have moved,
-    /// so neither the record nor the copies may be used.
+    /// Fails if the user has put the Docker swarm back into service after an interruption. Tasks may have moved since
+    /// then, so the record and the nodes' saved copies of Docker's state must not be used.
     pub(super) async fn require_paused(&self) -> Result<(), CliError> {
         let (host, saved) = (Host::Remote(self.manager()), &self.record.swarm);
         // The engine rejects the request once the manager has left or lost its quorum.
@@ -205,8 +205,8 @@ impl Migration {
     /// Stops Docker's tasks gracefully, and takes all nodes out of the Docker swarm.
     pub(super) async fn leave_docker(&self, ctx: &Context) -> Result<(), CliError> {
         self.everywhere("stop the tasks", "stop_docker_tasks", &self.grace_periods()).await?;
-        // An engine that leaves together with all of its peers may need a restart. Nodes with standalone containers
-        // therefore go first, a few at a time.
+        // An engine that leaves at the same time as all of its peers may need a restart, which would disrupt its
+        // standalone containers. Nodes with such containers therefore leave first, a few at a time.
         let (first, rest): (Vec<_>, Vec<_>) = self.nodes().partition(|(member, _)| {
             let inventory = self.record.swarm.inventories.get(&member.node.id);
             inventory.is_some_and(|node| node.containers.iter().any(|container| container.service.is_none()))
@@ -222,7 +222,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Starts the engines at the same time, because a leader replaces the tasks of nodes that are late.
+    /// Starts all engines at the same time, because Docker's leader replaces the tasks of a node that reconnects late.
     pub(super) async fn start_docker(&self) -> Result<(), CliError> {
         let starts = self.nodes().map(async |(member, machine)| {
             let key = self.unlock_key().filter(|_| member.node.manager_status.is_some());

@@ -149,7 +149,8 @@ async fn ask_key(name: &str, format: KeyFormat) -> Result<Key, CliError> {
     Key::parse(format, &text.ok_or(CliError::Silent(EXIT_INTERRUPTED))?).map_err(|error| failed(error.to_string()))
 }
 
-/// Asks for Docker's unlock key. A running manager would reveal it, but the user must have it to resume or undo.
+/// Asks the user for Docker's unlock key. The key could be fetched from a running manager, but asking ensures that the
+/// user has it, because it is needed to resume or undo the migration.
 async fn ask_unlock_key() -> Result<Key, CliError> {
     ask_key("the Docker swarm's unlock key", KeyFormat::Unlock).await
 }

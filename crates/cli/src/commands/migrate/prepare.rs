@@ -92,7 +92,7 @@ async fn discover(args: &MigrateArgs, manager: Machine, mut unlock_key: Option<K
     }
     require_healthy(&swarm.nodes)?;
     let member = |node: &Node| {
-        // The status of a manager may have the address 0.0.0.0 or 127.0.0.1.
+        // Prefer a manager's control address, because its `status.addr` may be 0.0.0.0 or 127.0.0.1.
         let control = node.manager_status.as_ref().and_then(|manager| manager.addr.parse::<SocketAddr>().ok());
         let address = control.map(|control| control.ip()).or_else(|| node.status.addr.parse().ok());
         let destination = address.map(|address| manager.destination.with_host(address).to_string());

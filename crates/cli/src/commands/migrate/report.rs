@@ -12,7 +12,8 @@ const DEFAULT_GRACE_SECONDS: u64 = 10;
 /// An estimate of the time to leave one swarm and form the other.
 const SWITCH_SECONDS: usize = 10;
 
-/// Runs all checks, including an import into a swarm in memory. Removes the previous specs that cannot be imported.
+/// Runs all checks, including a trial import into an in-memory swarm. If a service's previous spec (its rollback
+/// target) cannot be imported, that spec is removed from `swarm`.
 pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
     let mut findings = Findings::of(swarm);
     let reason = |failure: Failure| crate::client::without_rpc_prefix(&failure.message);

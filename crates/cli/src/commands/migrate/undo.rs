@@ -122,8 +122,11 @@ async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
     }
 }
 
-/// Keeps the tasks that did not start again with their data, because Docker may replace them on any node once the nodes
-/// are active. Constrains a service with one replica to its node. Fails for more replicas, unless `force` is set.
+/// Prevents tasks that did not restart from being separated from their local data. Once the nodes are active, Docker
+/// may replace such a task on any node.
+///
+/// A service with one replica is constrained to the node that has its data. For a service with more replicas, this
+/// fails unless `force` is set.
 async fn keep_tasks_with_data(
     ctx: &Context,
     migration: &Migration,
@@ -133,9 +136,11 @@ async fn keep_tasks_with_data(
     let (swarm, mut problems) = (&migration.record.swarm, Vec::new());
     for service in &swarm.services {
         let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
-        // These include slots whose task had just exited, and whose replacement has no node yet.
+        // Find the tasks that should run again. This includes a task that exited just before the migration and whose
+        // replacement had no node yet.
         let to_run = swarm.last_tasks(service).into_iter().filter(|(_, state)| *state == "shutdown");
-        // A global service also has a history on the nodes that it no longer runs on.
+        // For a global service, keep only the tasks that were running, because it also has old tasks on nodes where it
+        // no longer runs.
         let to_run = to_run.filter(|(task, _)| replicas.is_some() || is_running(task));
         for (task, _) in to_run.filter(|(task, _)| has_restarted(task, tasks) != Some(true)) {
             let host = swarm.hostname(&task.node_id);

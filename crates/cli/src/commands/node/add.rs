@@ -238,7 +238,8 @@ async fn apply(
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
             first.machine.report(ctx, "creating a new swarm")?;
-            // One script does both, because it outlives an interrupted command, whose repetition skips this step.
+            // Run both commands in one script, which keeps running if `node add` is interrupted. A repeated `node add`
+            // skips this step once the swarm exists, so it would never set the route nodes.
             let script = r#"swarmlite init "$1" >/dev/null; swarmlite swarm update --route-nodes "$2""#;
             first.machine.run("create the swarm", script, &[first.address_flag().as_str(), route_nodes], b"").await?;
         }

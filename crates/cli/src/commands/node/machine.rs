@@ -74,8 +74,8 @@ impl Machine {
         Ok(Facts::parse(&output, ctx.now()))
     }
 
-    /// Returns the address from which the machine reaches a manager. If the manager `is_running`, this also tests the
-    /// connection.
+    /// Returns the address from which the machine reaches a manager. If `is_running` is set, the manager should already
+    /// be listening, so this also tests the connection.
     pub(super) async fn source_address(&self, manager: SocketAddr, is_running: bool) -> Result<IpAddr, CliError> {
         let (address, port) = (manager.ip().to_string(), manager.port().to_string());
         let arguments = if is_running { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
@@ -198,7 +198,8 @@ mod tests {
 
     #[tokio::test]
     async fn package_tools_are_retried_only_while_locked() {
-        // The tool fails with the message until the script has slept once.
+        // The fake tool prints the message and fails. The fake `sleep` makes it succeed, so the script succeeds only if
+        // it retries.
         let scenario = r#"sleep() { code=0; }; tool() { echo "$1"; return $code; }; code=2; package_tool tool "$1""#;
         let script = format!("{}{scenario}", COMMON.replace("/run/swarmlite-setup.lock", "lock"));
         for (message, is_retried) in [

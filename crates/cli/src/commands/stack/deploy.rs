@@ -645,7 +645,9 @@ impl<'a> Deployment<'a> {
 
     fn query(&self, old: &Service, spec: &ServiceSpec, auth: &[(&str, String)]) -> Vec<(&'static str, &'static str)> {
         let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
-        // Unlike an update, a rollback also rejects the secret and config data that only the canaries use.
+        // If `stack rollback` returns to the spec from before a canary deployment, request a service rollback. Unlike
+        // an update, that also rejects the secret and config data that only the canaries use. In all other cases,
+        // `stack rollback` sends an update that skips the canaries.
         let method = || if is_stable_spec(old, spec) { ("rollback", "previous") } else { ("canary", "skip") };
         auth_from.into_iter().chain(self.is_rollback.then(method)).collect()
     }

@@ -80,7 +80,8 @@ impl DeploymentRecord {
         });
         let existing = find_secret_or_config(ctx, "config", &name).await?;
         let Some(data) = data else {
-            // With the old record, a rollback would go back by more than one deployment.
+            // The new record is too large to store. Delete the old one, because a rollback that used it would go back
+            // by more than one deployment.
             if let Some(existing) = existing {
                 ctx.client.delete(&format!("/configs/{}", existing.id), &[]).await?;
             }

@@ -58,7 +58,8 @@ async fn remove(ctx: &Context, name: &str, args: &RmArgs) -> Result<(), CliError
     report_dropped_records(ctx, &before, &removal).await
 }
 
-/// Lists the copies that left the volume's record without being deleted, because their node is removed or unreachable.
+/// Prints the copies that were dropped from the volume's record while their data was left in place. This happens if a
+/// copy's node has been removed or is unreachable.
 async fn report_dropped_records(
     ctx: &Context,
     before: &SwarmVolume,
@@ -73,7 +74,8 @@ async fn report_dropped_records(
         kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect();
     for VolumeCopy { node, name, .. } in before.copies.iter().chain(&before.stale_copies) {
         if !kept_or_deleted.contains(&(&node.id, name)) {
-            // Suggest no command that deletes the data: a new node with the same host name may have the current copy.
+            // Do not suggest a command that deletes the data. The user might run it on a new node that has the same
+            // host name and holds the current copy.
             ctx.line(format_args!(
                 "Removed the record of volume {name} on node {}, node ID {}. No data was deleted on that node.",
                 node_with_state(node),

@@ -231,10 +231,11 @@ impl ProgressWatcher {
         Outcome::InProgress
     }
 
-    /// Follows a canary deployment. Returns `None` if the ordinary progress applies.
+    /// Updates the progress of a canary deployment. Returns `None` if the caller should show ordinary progress instead.
     fn observe_canaries(&mut self, service: &Service, monitor: Duration) -> Option<Outcome> {
         let (status, name) = (service.update_status.as_ref()?, &service.spec.name);
-        // `stack deploy` also watches services that it did not change, whose rollback may be an old one.
+        // `stack deploy` also watches services that it did not change, and their status may describe an earlier
+        // rollback. It therefore reports a rollback only if it has seen the canaries itself.
         let is_own_update = self.had_canaries || !self.require_all_running;
         if let Some((_, reason)) = status.message.split_once(CANARY_FAILED_MARKER).filter(|_| is_own_update) {
             return Some(Outcome::Failed(format!("service {name} was rolled back: its canaries failed: {reason}")));
@@ -252,7 +253,8 @@ impl ProgressWatcher {
             return Some(Outcome::InProgress);
         }
         self.explain(None);
-        // A task without a health check counts as running even if it exits a moment later.
+        // Wait for the monitor period, because a task without a health check counts as running even if it exits a
+        // moment later.
         if self.now.saturating_sub(*self.canaries_running_at.get_or_insert(self.now)) < monitor {
             self.last_progress_at = self.now;
             self.lines.set("canary", "verifying that the new tasks are stable".to_owned(), None);

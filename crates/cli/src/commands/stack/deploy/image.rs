@@ -61,7 +61,8 @@ impl Deployment<'_> {
         let Some(older) = running.iter().find(|container| container["ImageID"] != current["Id"]) else {
             return Some(false);
         };
-        // In the containerd store, even a fully cached build has a new ID, but it keeps its platform's manifest.
+        // Compare manifests too. With the containerd image store, even a fully cached build gets a new image ID, but
+        // the manifest for its platform stays the same.
         let manifest = &older["ImageManifestDescriptor"]["digest"];
         Some(!current["Manifests"].as_array().is_some_and(|all| all.iter().any(|entry| entry["ID"] == *manifest)))
     }
