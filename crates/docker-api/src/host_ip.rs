@@ -154,8 +154,9 @@ impl ServiceSpec {
         Err(InvalidHostIp { entry: entries[at].chars().take(64).collect(), reason })
     }
 
-    /// Moves the `host_ips` of the ports into [`HOST_IP_LABEL`]. A label is used because every client preserves it, and
-    /// because older managers reject it instead of publishing the ports on all addresses.
+    /// Moves the `host_ips` of the ports into [`HOST_IP_LABEL`]. The addresses are stored in a label for two reasons.
+    /// Every client preserves labels. Also, an older manager rejects this label, instead of ignoring the addresses and
+    /// publishing the ports on all addresses.
     pub fn store_host_ips(&mut self) {
         let Some(endpoint) = &mut self.endpoint_spec else { return };
         merge_bound(&mut endpoint.ports);
@@ -182,7 +183,8 @@ impl ServiceSpec {
 
     /// Changes the published ports and keeps [`HOST_IP_LABEL`] consistent with them. `edit` sees and sets their `host_ips`.
     pub fn edit_ports<T>(&mut self, edit: impl FnOnce(&mut Vec<PortConfig>) -> T) -> T {
-        // Entries that cannot be applied stay in the label. They may refer to a port that `edit` adds; otherwise the API rejects them.
+        // Ignore the error, because an entry that cannot be applied yet may refer to a port that `edit` adds. The entry
+        // stays in the label, and the API rejects it if it is still invalid.
         let _ = self.load_host_ips();
         let result = match &mut self.endpoint_spec {
             Some(endpoint) => edit(&mut endpoint.ports),

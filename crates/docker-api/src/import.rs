@@ -33,7 +33,8 @@ bodies! {
         "Ports" ports: Vec<PortConfig>, "omit";
         /// The last tasks.
         "Tasks" tasks: Vec<ImportedTask>, "omit";
-        /// The node ID of each local volume whose location the tasks do not reveal.
+        /// Maps volume names to the ID of the node that holds the volume. It lists only local volumes whose location
+        /// cannot be inferred from `tasks`.
         "Volumes" volumes: BTreeMap<String, String>, "omit";
     }
 
@@ -45,9 +46,9 @@ bodies! {
         "Slot" slot: u64;
         /// The node of this swarm on which it ran, if any.
         "NodeID" node_id: String, "omit";
-        /// `complete`, `failed`, or `shutdown` for a task that must start again.
+        /// The final state: `complete`, `failed` or `shutdown`. `shutdown` means that the task must be restarted.
         "State" state: String;
-        /// The volumes of that node whose data is on shared storage.
+        /// The volumes on the task's node that keep their data on shared storage.
         "NonLocalVolumes" non_local_volumes: Vec<String>, "omit";
     }
 }

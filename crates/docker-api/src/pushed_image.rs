@@ -31,7 +31,7 @@ bodies! {
         "Manifest" manifest: String;
     }
 
-    /// The request for known layers, or for missing chunks.
+    /// A request that asks a manager which of the listed layers it has, or which of the listed chunks it lacks.
     pub struct DigestList {
         /// The digests, each as `sha256:HEX`.
         "Digests" digests: Vec<String>;

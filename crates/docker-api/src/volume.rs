@@ -54,7 +54,7 @@ bodies! {
     pub struct VolumeCopy {
         /// The node.
         "Node" node: VolumeNode;
-        /// The name in the node's engine. It differs from the volume's name for data that was replaced.
+        /// The name of this copy in the node's engine. It differs from the volume's name if `replaced` is true.
         "Name" name: String;
         /// The size in bytes, or `null` if it was not requested or the node did not report it in time.
         "Size" size: Option<u64>;

@@ -67,7 +67,7 @@ pub async fn stage(
     Ok(StagingVolume { name: staging.clone(), directory_id: directory.id })
 }
 
-/// Fails unless the part of `required` that is not `staged` yet fits on the disk.
+/// Checks that the disk has room for the data that remains to be copied: `required` minus `staged`, plus a margin.
 fn check_space(
     volume: &VolumeName,
     required: VolumeSize,
@@ -132,8 +132,8 @@ pub async fn activate(
     finish_activation(engine, volume, &staging.name, work).await
 }
 
-/// Removes a staging volume, unless it holds data that an activation replaced. `directory_id` is `None` only if no
-/// activation was attempted.
+/// Removes a staging volume, unless [`activate`] has moved the previous data of `volume` into it. `directory_id` is the
+/// ID that [`stage`] returned. It may be `None` only if no activation was attempted.
 ///
 /// # Errors
 /// Fails if `staging` is not a staging volume for `volume`, or if the engine cannot remove it.
@@ -144,7 +144,8 @@ pub async fn discard(
     directory_id: Option<&str>,
     work: &VolumeWork,
 ) -> Result<StagingOutcome, VolumeFailure> {
-    // An activation cannot have happened if the volume's directory cannot be exchanged.
+    // If `volume` has the staged directory, it was already activated. Skip that check for a volume whose directory
+    // cannot be exchanged, because such a volume cannot have been activated.
     if let Some(id) = directory_id
         && engine.volume(volume).await?.is_some_and(|state| state.unsupported.is_none())
         && engine.volume_directory(volume).await?.is_some_and(|directory| directory.id == id)

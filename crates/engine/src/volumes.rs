@@ -137,14 +137,16 @@ pub trait Volumes: Send + Sync + 'static {
         stream: &mut BoxStream,
         work: &VolumeWork,
     ) -> Result<u64, VolumeFailure>;
-    /// Makes a volume equal to the peer's, durably. Returns the number of bytes that differed.
+    /// Receives a volume from a peer that calls [`Volumes::volume_send`], and durably replaces the local volume's
+    /// content with it. Returns the number of bytes that differed.
     async fn volume_receive(
         &self,
         name: &VolumeName,
         stream: &mut BoxStream,
         work: &VolumeWork,
     ) -> Result<u64, VolumeFailure>;
-    /// Backs up a volume. A [`BackupPass::Stopped`] backup fails and is not listed if the volume changes meanwhile.
+    /// Backs up a volume. A [`BackupPass::Stopped`] backup fails if the volume changes during the backup, and
+    /// [`Volumes::volume_backups`] then does not list it.
     async fn volume_back_up(
         &self,
         access: RepositoryAccess<'_>,
@@ -165,7 +167,8 @@ pub trait Volumes: Send + Sync + 'static {
         name: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Deletes one swarm's preliminary backups of a volume, and those that `retention` does not keep.
+    /// Deletes a volume's preliminary backups ([`BackupPass::Preliminary`]), and its other backups that `retention`
+    /// does not keep. Only backups that `swarm` created are affected.
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,

@@ -47,7 +47,7 @@ async fn replace_twice(fixture: &Fixture, [source, target, first, second]: &[Vol
     let too_large = staging::stage(engine, target, first, labels, size(u64::MAX), work).await.unwrap_err();
     assert!(too_large.message.contains("not enough disk space"), "{too_large}");
 
-    // The target is new, so the staging volume is removed.
+    // The target volume has no previous data to keep, so activation removes the staging volume.
     let staged = staging::stage(engine, target, first, labels, size(6_000_000), work).await.unwrap();
     assert!(copy(engine, source, &staged, CopyPass::Live).await >= 6_000_000);
     copy(engine, source, &staged, CopyPass::Final).await;
@@ -58,7 +58,7 @@ async fn replace_twice(fixture: &Fixture, [source, target, first, second]: &[Vol
     assert_eq!(engine.volume(first).await, Ok(None));
     run(fixture, target, "[ $(cat /data/file) = one ] && [ $(busybox wc -c < /data/large) = 6000000 ]").await;
 
-    // The target has data, which the staging volume keeps.
+    // The target volume now has data. After activation, the staging volume remains and holds that previous data.
     run(fixture, source, "echo two > /data/file").await;
     let staged = staging::stage(engine, target, second, labels, size(0), work).await.unwrap();
     copy(engine, source, &staged, CopyPass::Final).await;

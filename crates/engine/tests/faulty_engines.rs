@@ -175,7 +175,8 @@ async fn rejected_api_version_triggers_renegotiation() {
     let (engine, upgraded) = upgraded();
     engine.engine.describe().await.unwrap();
     upgraded.store(true, Ordering::Relaxed);
-    // No event stream noticed the upgrade. The call fails as unavailable, so the caller retries it.
+    // No event stream is open, so the client has not noticed the upgrade and uses the old API version. The error must
+    // report the engine as unavailable, so that the caller retries.
     let lost = engine.engine.list("x").await.unwrap_err();
     assert!(lost.is_unavailable() && lost.to_string().contains("1.41 is too old"), "{lost}");
     assert_eq!(engine.engine.list("x").await, Ok(vec![]));

@@ -72,13 +72,13 @@ pub struct GossipConfig {
 pub struct GossipTimings {
     /// The time between gossip rounds. Each round contacts three live nodes.
     pub interval: Duration,
-    /// A node is suspected after this multiple of its mean heartbeat interval without a heartbeat.
+    /// A node is suspected once the time since its last heartbeat exceeds this multiple of its mean heartbeat interval.
     pub phi_threshold: f64,
     /// The assumed heartbeat interval before any is measured. It has the weight of five samples.
     pub initial_interval: Duration,
-    /// The number of samples kept per node. The window is small so that `initial_interval` keeps enough weight to act
-    /// as a floor for the mean. In a small cluster, a node's heartbeats arrive many times per round, and without that
-    /// floor a half-second stall would make the node suspected.
+    /// The number of samples kept per node. In a small cluster, a node's heartbeats arrive many times per round. The
+    /// measured intervals are then so short that a half-second stall would make the node a suspect. A small window
+    /// prevents this: `initial_interval` keeps enough weight in the mean to stop the mean from getting too low.
     pub sampling_window: usize,
     /// Longer intervals are not sampled.
     pub max_interval: Duration,

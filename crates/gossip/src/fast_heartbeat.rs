@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 /// The interval between heartbeats to the same node.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The minimum share of the heartbeat period per recipient. The period is this value multiplied by the number of
-/// recipients, but at least [`PERIOD`]. A node therefore sends at most 1,000 heartbeats per second.
+/// Lengthens the heartbeat interval in large swarms. The interval is this value multiplied by the number of recipients,
+/// but at least [`PERIOD`]. A node therefore sends at most 1,000 heartbeats per second.
 const PERIOD_PER_LISTENER: Duration = Duration::from_millis(1);
 /// The number of missed heartbeats after which a node is unresponsive.
 const MISSED_HEARTBEATS_MAX: u32 = 4;

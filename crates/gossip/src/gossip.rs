@@ -413,8 +413,8 @@ impl Runner {
 }
 
 /// Returns a reason to restart chitchat if its state is larger than all nodes together should publish. This is the only
-/// defense against a member that floods the state, because members hold the key. Tombstones are counted too, because
-/// each is kept for an hour so that its deleted entry does not reappear.
+/// defense against a member that floods the state, because a member has the cluster key and passes authentication.
+/// Tombstones count toward the size too: chitchat keeps them for an hour, so that deleted entries do not reappear.
 async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option<String> {
     let (entries, bytes) = handle
         .with_chitchat(|chitchat| {

@@ -64,7 +64,8 @@ impl SourceLimiter {
         if self.known.len() >= SOURCES_MAX {
             self.known.retain(|_, refilled_at| now.saturating_duration_since(*refilled_at) < IDLE_TIMEOUT);
         }
-        // If the table is still full, the source keeps using the shared bucket, which is slower but does not block it.
+        // If the table is still full, the source keeps using the shared bucket. It may get a lower rate there, but it
+        // is not blocked.
         if self.known.len() < SOURCES_MAX {
             self.known.insert(source, now);
         }

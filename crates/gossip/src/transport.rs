@@ -118,7 +118,8 @@ impl Socket for EncryptedSocket {
         if to == self.config.advertise_addr || !self.enabled.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // The last of a round's three messages only carries changes, and no node waits for it.
+        // Do not send an empty `Ack`. It is the last of a round's three messages and serves only to carry changes, so
+        // the peer does not wait for it.
         if message == (ChitchatMessage::Ack { delta: Default::default() }) {
             return Ok(());
         }

@@ -55,7 +55,8 @@ async fn lost_node_is_unresponsive_within_1500_ms() {
             "occasional packet loss is tolerated"
         );
         cluster.net.lose_one_in(0);
-        // Record a heartbeat that every node received. Injecting a lost one would deliver it for the first time.
+        // Wait for a heartbeat that is sent without packet loss, so that it can be replayed below. Injecting a
+        // heartbeat that was lost would be a first delivery, not a replay.
         tokio::time::sleep(Duration::from_secs(1)).await;
 
         let recorded = cluster.net.captured().into_iter().rfind(|(from, ..)| *from == lost.addr).unwrap();

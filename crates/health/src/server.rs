@@ -28,7 +28,8 @@ const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 /// The timeout for the leader check. AWS health checks time out after 2 s.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long the leader check is cached. Metrics are cached longer, because they count all tasks.
+/// How long the result of the leader check is cached. Metrics are cached longer, because computing them visits every
+/// task.
 const LEADER_CHECK_TTL: Duration = Duration::from_secs(1);
 const METRICS_TTL: Duration = Duration::from_secs(5);
 /// The content type of the Prometheus text format.

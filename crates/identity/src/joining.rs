@@ -117,8 +117,9 @@ impl JoinCredentials {
 
 /// Requests a certificate from each manager in turn.
 ///
-/// A root mismatch is not final, because a lagging manager may have an older or newer root than the token. If no
-/// manager succeeds, a mismatch is reported in preference to a timeout, because it is more informative.
+/// If a manager's root CA does not match the token, the next manager is tried: managers can lag, so their roots may be
+/// older or newer than the token's. If all managers fail, a mismatch is reported rather than a timeout, because the
+/// mismatch is more informative.
 ///
 /// # Errors
 /// Fails if no manager issues a certificate.

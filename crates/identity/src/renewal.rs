@@ -180,9 +180,9 @@ impl RenewalSchedule {
         at.saturating_duration_since(Instant::now())
     }
 
-    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. Either the
-    /// node's session has not yet delivered the manager's latest state, or the clocks differ and renewing again would
-    /// not help.
+    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. This has two
+    /// possible causes. The node's session may not have delivered the manager's latest state yet. Or the clocks of the
+    /// node and the manager differ, in which case renewing again would not help.
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {
@@ -350,7 +350,8 @@ mod tests {
         ] {
             assert_eq!(renewal_reason(&manager, &reported, now, later), reason, "{case}");
         }
-        // An attested certificate whose validity an external CA chose.
+        // An attested certificate needs no renewal. The desired expiry is zero, because an external CA chooses the
+        // validity period.
         let mut attesting = cluster.clone();
         attesting.security.attestation = Some(ca::generate_attestation_key(&OsRand));
         let attested = self::identity(&attesting, Role::Manager, 7, NOW);

@@ -113,9 +113,10 @@ enum RotationPlan {
     RotateTo(RootCa),
 }
 
-/// Plans how to handle a request for a new root. If a rotation is in progress, the new root replaces its target, and
-/// nodes that already switched must switch again. Requesting the current root cancels the rotation. Requesting the
-/// current or target root again can add its key, or remove the key so that an external CA signs.
+/// Plans how to handle a request for a new root. If a rotation is in progress, the requested root becomes the
+/// rotation's new target, and nodes that switched to the previous target must switch again. Requesting the current root
+/// cancels the rotation. A request for the current root or the target root also updates that root's private key. If the
+/// request includes the key, the key is stored. Otherwise the stored key is removed, so that an external CA signs.
 fn plan_rotation(
     cluster: &Cluster,
     new_root: NewRoot,
@@ -162,8 +163,9 @@ fn update_key(root: &mut RootCa, requested: RootCa) -> bool {
     root.has_key() && !had_key
 }
 
-/// Removes the external CAs of the signing root. A user who supplies its key wants the managers to sign: the external
-/// CA may be gone, and managers would keep calling it while it is configured.
+/// Removes the external CAs of the signing root. This is called when a user supplies that root's private key, which
+/// means that the managers should sign. Managers keep calling an external CA for as long as it is configured, even if
+/// it no longer exists.
 fn remove_external_cas(cluster: &mut Cluster) {
     let gone = cluster.external_cas_of(cluster.signing_root());
     let gone: Vec<model::ExternalCa> = gone.into_iter().cloned().collect();
@@ -200,8 +202,8 @@ pub(crate) fn begin(
 fn finish(cluster: &Cluster, rand: &dyn Rand) -> Option<Cluster> {
     let mut cluster = cluster.clone();
     let old = std::mem::replace(&mut cluster.root_ca, cluster.security.root_rotation.take()?.new);
-    // An external CA without an explicit root certificate follows the current root. It holds only the old root's key,
-    // so pin it to the old root.
+    // An external CA without an explicit root certificate is assumed to sign for the current root. Such a CA has only
+    // the old root's key, so set its root certificate to the old root explicitly.
     for ca in cluster.spec.external_cas.iter_mut().filter(|ca| ca.ca_cert_pem.trim().is_empty()) {
         ca.ca_cert_pem.clone_from(&old.cert_pem);
     }

@@ -126,7 +126,8 @@ impl CaService {
         let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
         // Put the log index that created the node into the certificate, so that any replica that has applied this index
-        // knows the node. The transaction's check guarantees that the cluster is unchanged.
+        // knows the node. `cluster` is still current at that index, because the transaction commits only if the cluster
+        // object is unchanged.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {
@@ -286,8 +287,8 @@ pub(crate) async fn renew(
     let node = state
         .node(node_id)
         .ok_or_else(|| Status::permission_denied(format!("node {node_id} is not part of this swarm any more")))?;
-    // A worker certificate tells a demoted manager that it may stop, so withhold it until the node has left the Raft
-    // group.
+    // A demoted manager stops acting as a manager when it receives a worker certificate. Do not issue that certificate
+    // until the node has left the Raft group.
     if node.spec.role == Role::Worker && node.manager.is_some() {
         return Err(Status::failed_precondition("the node is still being removed from the Raft group, try again"));
     }

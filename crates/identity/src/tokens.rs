@@ -14,7 +14,8 @@ use tonic::Status;
 pub(crate) const ATTEMPTS: u32 = 24;
 /// The maximum delay before a retry.
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
-/// The minimum length of a joining node's secret. The 25 digits of an ID hold 128 bits.
+/// The minimum length of a joining node's secret. This is the length of an object ID, whose 25 base-36 digits hold 128
+/// bits.
 const SECRET_BYTES_MIN: usize = 25;
 const SECRET_BYTES_MAX: usize = 128;
 
@@ -72,7 +73,8 @@ fn with_a_use_left(cluster: &Cluster) -> Cluster {
 }
 
 /// Derives the node ID from a joining node's secret, so that a retry after a lost response yields the same node.
-/// Returns `None` if there is no secret, or if the node has had a session (it renews as a member) or was removed.
+/// Returns `None` if there is no secret or the node was removed. Also returns `None` if the node has had a session,
+/// because it is then a member and must renew its certificate instead.
 pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<NodeId>, Status> {
     if secret.is_empty() {
         return Ok(None);

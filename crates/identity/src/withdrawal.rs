@@ -19,8 +19,8 @@ pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
 /// A use of a join token that an admission consumed.
 pub(crate) struct TokenUse {
     pub(crate) token_id: String,
-    /// The node's creation time. It differs if another manager admits the same node again later, which tells the two
-    /// admissions apart.
+    /// The node's creation time. It identifies this admission: if another manager admits the same node again later, the
+    /// node gets a different creation time.
     pub(crate) at: Timestamp,
 }
 

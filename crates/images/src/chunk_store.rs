@@ -46,7 +46,8 @@ impl ChunkStore {
         *next = Some(next.map_or(time, |next| next.min(time)));
     }
 
-    /// Returns whether maintenance is due, and clears the request. [`ChunkStore::expired`] schedules the next one.
+    /// Returns whether the scheduled maintenance check is due, and if so, clears it. [`ChunkStore::expired`] schedules
+    /// the next check.
     pub(crate) fn take_due_check(&self) -> bool {
         self.next_check.lock().take_if(|time| *time <= Instant::now()).is_some()
     }
@@ -62,7 +63,8 @@ impl ChunkStore {
         let mut leases = self.leases().await?;
         self.check_space(1).await?;
         self.disk.write_atomic(&self.dir.join(digest.hex()), data, 0o600).await.map_err(|e| self.failed("write", e))?;
-        // A background copy has no lease, and must not cancel that of a push which stored the chunk meanwhile.
+        // Never shorten an existing lease. Background replication stores chunks without a lease, and a concurrent push
+        // may have stored the same chunk with one.
         let end = Instant::now() + lease;
         leases.entry(digest.clone()).and_modify(|known| *known = end.max(*known)).or_insert(end);
         self.schedule_check(end);

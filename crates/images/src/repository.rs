@@ -22,8 +22,8 @@ use tokio::time::Instant;
 pub const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the chunks of an unfinished push are kept, so that the client can resume it.
 const UPLOAD_LEASE: Duration = Duration::from_secs(24 * 3600);
-/// How long the chunks of a complete image are kept without a record. This covers the wait for the other managers and
-/// the commit of the record.
+/// How long the chunks of a fully uploaded image are kept before the swarm has a record of the image. This leaves time
+/// to copy the image to the other managers and to commit the record.
 const COMMIT_LEASE: Duration = REPLICATION_TIMEOUT.saturating_add(Duration::from_secs(300));
 /// How often a manager checks whether it has images to copy or chunks to delete.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ impl Repository {
 
     // --- pushes ---
 
-    /// Returns the layers with these uncompressed digests that this manager has completely.
+    /// Looks up layers by their uncompressed digests. Returns only the layers for which this manager has every chunk.
     pub async fn known_layers(&self, diff_ids: &[Digest]) -> Result<Vec<Layer>, ImageError> {
         let (mut wanted, mut known) = (BTreeSet::from_iter(diff_ids), Vec::new());
         for (_, digest) in recorded(&self.store.local()) {
@@ -126,7 +126,8 @@ impl Repository {
         voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect()
     }
 
-    /// Returns an image of which `manager` has the only reachable copy. Returns `None` if it is the only manager.
+    /// Returns an image of which `manager` has the only reachable copy. Returns `None` if there is no such image, or if
+    /// the swarm has no other manager.
     pub async fn only_copy_on(&self, manager: &NodeId) -> Option<Digest> {
         let mut others = self.copies().await;
         let own = others.remove(manager).filter(|_| !others.is_empty())?;
@@ -197,7 +198,8 @@ impl Repository {
             return Ok(());
         }
         // Use a linearizable read, because the local state may still lack the record of an image that this manager has
-        // stored. Without a leader, nothing is deleted, so check again until no garbage remains.
+        // stored. That read fails without a leader, and then nothing is deleted. Schedule another check first, so that
+        // collection is retried until no garbage remains.
         self.chunks.schedule_check(started);
         let Ok(state) = self.store.current().await else { return Ok(()) };
         self.exclude_recorded(&mut garbage, state).await?;

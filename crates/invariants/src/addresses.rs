@@ -137,7 +137,8 @@ impl AddressReuseChecker {
                 self.0.remove(&gone.id);
             }
             let (before, now) = (object_addresses(delta.before.as_ref()), object_addresses(delta.after.as_ref()));
-            // A standalone container may request a specific address.
+            // Standalone containers are exempt from round-robin allocation, because they may request a specific
+            // address.
             let is_rotated = !matches!(delta.after, Some(Object::NetworkAttachment(_)));
             allocated.extend(now.iter().filter(|entry| is_rotated && !before.contains(entry)).copied());
             for (network, address) in before.into_iter().filter(|entry| !now.contains(entry)) {
@@ -193,7 +194,8 @@ pub(crate) fn waits_despite_free_address(snapshot: &Snapshot, task: &Task) -> bo
         && snapshot.networks().filter(|n| is_on(n)).all(|n| has_free_address(n))
 }
 
-/// Returns the assignable addresses of a subnet. For a range, it may omit the first and last address.
+/// Returns the assignable addresses of a subnet. If the subnet has an IP range, the result may omit the first and last
+/// address of that range.
 fn assignable(subnet: &Subnet) -> impl Iterator<Item = IpAddr> {
     let hosts = subnet.range.unwrap_or(subnet.subnet).hosts();
     hosts.filter(|a| *a != subnet.subnet.addr() && *a != subnet.gateway && !subnet.reserved.contains(a))

@@ -4,8 +4,9 @@ use crate::Violation;
 use model::{AUTOSCALE_LABEL, Service, ServiceSpec, UpdateState};
 use store::{Commit, Object};
 
-/// Checks that the replica count of an autoscaled service stays within its bounds, that updates and rollbacks keep the
-/// count, and that a scaling step disturbs no update.
+/// Checks that the replica count of an autoscaled service stays within its bounds, and that updates and rollbacks keep
+/// the count. A scaling step must not change the spec version, the update status or the rollback target, and must not
+/// scale down during an unfinished update.
 // Promise: S45
 pub(crate) fn check_commit(commit: &Commit, out: &mut Vec<Violation>) {
     for delta in &commit.deltas {

@@ -5,8 +5,9 @@ use model::{Availability, NodeState, Service, ServiceId, SlotKey, Task, TaskStat
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
 
-/// Checks that, while a deployment lasts, its stable spec stays the same and is the rollback target, that new stable
-/// tasks use it, and that a healthy stable task is stopped only by scaling down.
+/// Checks the rules that apply during a canary deployment. The stable spec (the spec from before the deployment) must
+/// not change, and must remain the rollback target. New stable tasks must use that spec. A healthy stable task may be
+/// stopped only when the service scales down or the task is evicted from its node.
 // Promise: S46
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let mut report = |message: String| out.push(Violation::new("S46", message));
@@ -30,7 +31,8 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
         if is_stopped {
             let is_surplus =
                 task.desired == TaskState::Remove && Some(slots.occupied.len() as u64) >= service.spec.replicas();
-            // An earlier update or rebalance may have left a second stable task in the slot.
+            // Stopping the task is allowed if another stable task still runs in its slot. An earlier update or
+            // rebalance may have left two there.
             if !is_surplus && !is_evicted(before, task) && !slots.running.contains(&slot) {
                 report(format!("stable task {id} was stopped before the promotion"));
             }

@@ -237,8 +237,8 @@ fn may_end(tasks: &[&Arc<Task>]) -> bool {
 /// last failure, the latest task by time, and the latest by log index. The last two differ after a clock was set back.
 const UPDATE_HISTORY_MAX: u64 = 5;
 
-/// S30: no slot keeps more finished tasks than the cluster's history limit, its restart policy or an update in progress
-/// needs. This holds after the reaper has run, not at every commit.
+/// S30: each slot keeps a bounded number of finished tasks. The bound is the cluster's history limit, or more if the
+/// restart policy or an update in progress needs more. This holds after the reaper has run, not at every commit.
 // Promise: S30
 pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
     let limit = snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);

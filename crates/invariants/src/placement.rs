@@ -37,8 +37,9 @@ pub fn check_drained(
 }
 
 /// S18: no task should run on a node that has been unsuitable for `bound`. A node is unsuitable if it fails the task's
-/// constraints, has a platform that the image does not support, or is not the node of a global task. A paused node
-/// keeps its tasks, and requirements that the service has since dropped are ignored.
+/// constraints or has a platform that the image does not support. For a global task, every node other than the one that
+/// the task was created for is also unsuitable. A paused node keeps its tasks, and requirements that the service has
+/// since dropped are ignored.
 // Promise: S18
 pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
     let late = tasks_on_unsuitable_nodes(snapshot).filter(|(_, node, _)| now.since(node.meta.updated_at) >= bound);
@@ -114,7 +115,8 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
         ("bytes of memory", |t| t.spec.reservations().memory_bytes, capacity.memory_bytes),
     ] {
         let held = slots.values().map(|s| s.held(placed, f)).fold(0, i64::saturating_add);
-        // A node may have shrunk below its reservations, but then no task with a reservation may be added.
+        // Existing reservations may exceed the capacity of a node whose capacity has decreased. That is a violation
+        // only if this commit adds a task that reserves the resource.
         if placed.iter().any(|t| f(t) > 0) && held > capacity {
             out.push(Violation::new(
                 "S19",

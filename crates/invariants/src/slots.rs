@@ -15,7 +15,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services_with_tasks() {
         for (slot, desired) in desired_tasks_by_slot(snapshot, service) {
             let versions: BTreeSet<u64> = desired.iter().map(|t| t.spec_version).collect();
-            // A removed service has no record of its moves, so assume that one was in progress.
+            // A rebalancing move allows two tasks in a slot. Moves are recorded in the service, so if the service was
+            // removed, assume that a move was in progress.
             let is_moved = || snapshot.service(service).is_none_or(|s| is_moved(s, &desired));
             if desired.len() > 2 || desired.len() == 2 && versions.len() < 2 && !is_moved() {
                 out.push(too_many(service, &slot, &desired));
@@ -48,8 +49,8 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     }
 }
 
-/// A commit may allow a task to start only if its predecessor has ended. If another task of the slot should also run,
-/// `check_state` and `check_commit` apply instead.
+/// A commit may allow a task to start only if its predecessor has ended. A slot in which two tasks are meant to run at
+/// the same time is checked by `check_state` and `check_commit` instead.
 // Promise: S17
 pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let starting = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {

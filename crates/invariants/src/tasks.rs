@@ -49,8 +49,8 @@ fn check_changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
     }
 }
 
-/// Returns true if only the data of secrets and configs changed, and each new version has a signal for the container.
-/// No other part of a task's spec may change.
+/// Returns true if the task's spec changed only in the data versions of its secrets and configs, and each new version
+/// specifies a signal to send to the container. This is the only change that is allowed in a task's spec.
 fn is_updated_in_place(before: &Task, after: &Task) -> bool {
     let old_payloads: Vec<_> = before.spec.payloads().collect();
     [before, after].iter().all(|t| t.spec.container().is_some())

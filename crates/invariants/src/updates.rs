@@ -26,7 +26,8 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
         }
     }
     for (id, slots) in started {
-        // The plan was made for the previous state of the service, and the commit checked that it was unchanged.
+        // The replacements were planned from the service as it was before the commit, so check them against that state.
+        // Skip a service whose spec version changed in the same commit.
         let Some(service) = before.service(&id).filter(|b| is_same_version(after.service(&id).map(AsRef::as_ref), b))
         else {
             continue;
@@ -65,7 +66,8 @@ fn is_same_version(after: Option<&Service>, before: &Service) -> bool {
     after.is_some_and(|a| a.spec_version == before.spec_version)
 }
 
-/// Returns true if the task replaces a healthy, well-placed task only because the old task is outdated.
+/// Returns true if `new` replaces a task only because that task is outdated: the old task is healthy and could
+/// otherwise stay on its node.
 fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     let Some(service) = before.service(&new.service_id).filter(|s| s.spec_version == new.spec_version) else {
         return false;
@@ -135,8 +137,8 @@ fn config(service: &Service, update: Option<&UpdateStatus>) -> UpdateConfig {
     configured.clone().unwrap_or_default()
 }
 
-/// Counts the slots that the update has started and whose new task has not run yet. A task that ran and failed is
-/// handled by restarts.
+/// Counts the slots in which the update has created a new task that has not run yet. A new task that ran and then
+/// failed does not count, because the restart policy handles it.
 fn slots_in_flight(after: &Snapshot, service: &Service) -> u64 {
     let mut new = BTreeSet::new();
     let mut old = BTreeSet::new();

@@ -86,7 +86,8 @@ impl VolumeChecker {
         }
     }
 
-    /// Drops the locations of a service whose replicas share one volume name, because it has no single location.
+    /// Forgets where a service's data is if its replicas all use the same volume name. The replicas can run on
+    /// different nodes, so the data has no single location.
     fn forget_shared(&mut self, service: &Service) {
         let has_slots = service.local_mounts(1).all(|mount| mount.per_slot) && service.spec.task.has_local_volumes();
         if !service.spec.mode.has_single_slot() && !has_slots {
@@ -136,7 +137,7 @@ impl VolumeChecker {
     fn on_started(&mut self, after: &Snapshot, task: &Task) {
         let node = task.node_id.as_ref().and_then(|id| after.node(id));
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
-        // Nothing is recorded while a manager of an earlier release is in the swarm.
+        // The swarm writes no volume records while any manager runs a release that cannot read them.
         let is_recorded =
             after.nodes().all(|n| n.supports_volumes() || n.manager.is_none() && n.spec.role == Role::Worker);
         for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {

@@ -59,8 +59,9 @@ fn early_address_reuse_is_a_violation() {
     assert!(fixture.put([task(10, 2, Running).into()]).is_empty());
     assert!(fixture.put([task(10, 2, Failed).into()]).is_empty());
     assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "immediate reuse");
-    // An address may be reused once most other addresses have been held. Another address counts if it was held before
-    // this address was freed, after this address was freed, or in the commit that reuses this address.
+    // An address may be reused once most other addresses have been held. Here, address 2 is reused after three others,
+    // all of which count: 3 was allocated before 2 was freed, 4 in the commit that frees 2, and 5 in the commit that
+    // reuses 2.
     let mut fixture = Fixture::new();
     fixture.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
     fixture.put([task(10, 2, Failed).into(), task(12, 4, Running).into()]);

@@ -483,7 +483,8 @@ fn history_is_bounded() {
     assert_eq!(check_history(&fixture.snapshot())[0].invariant, "S30");
 }
 
-/// Returns a move of the volume `rows` from node `n` to node `m` that holds its tasks.
+/// Returns an operation that moves the volume `rows` from node `n` to node `m`. It is in the `Stopping` phase, in which
+/// tasks that mount the volume must not start.
 fn holding_move(c: char) -> VolumeOperation {
     VolumeOperation {
         id: id(c),

@@ -34,7 +34,7 @@ pub struct DockerSwarm {
     pub inventories: BTreeMap<String, Inventory>,
 }
 
-/// The contents of one engine that the managers do not know.
+/// Information from one node's engine that the managers do not have, such as its volumes and local networks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {

@@ -31,7 +31,8 @@ impl Findings {
                     .into(),
             );
         }
-        // Docker's API reports neither the subnets nor the options of such a network.
+        // A network without a driver is one that Docker failed to allocate. It cannot be migrated, because Docker's API
+        // reports neither its subnets nor its options.
         for network in swarm.own_networks().filter(|network| network.driver.is_empty()) {
             findings.blockers.push(format!(
                 "network {}: Docker could not allocate it, usually because no subnet was free: remove it",

@@ -28,7 +28,8 @@ const DESIRED_STATE: u64 = 10;
 
 /// Sets every task that is starting or running back to `assigned`, and returns the number of those tasks.
 ///
-/// The stored desired state is set back too. A task then waits for the manager's assignment, which brings its secrets.
+/// The stored desired state is also set to `assigned`. The task then does not start until the manager sends its
+/// assignment, which includes the task's secrets.
 ///
 /// # Errors
 /// Fails if the file is not a task database, and leaves it unchanged.
@@ -68,7 +69,8 @@ fn tasks(file: &[u8]) -> Result<Vec<[Range<usize>; 2]>, ReadError> {
         return Err(INVALID);
     }
     let (mut pages, mut found) = (vec![int(meta, 32, 8)?.saturating_mul(page_size)], Vec::new());
-    // No byte of a valid file is visited twice, so this limit ends cycles.
+    // Limit the bytes visited, so that a corrupt file whose pages form a cycle cannot cause an endless loop. A valid
+    // file stays within the limit, because none of its bytes is visited twice.
     let mut budget = file.len();
     while let Some(page) = pages.pop() {
         let (mut data, mut status) = (None, None);
@@ -80,7 +82,8 @@ fn tasks(file: &[u8]) -> Result<Vec<[Range<usize>; 2]>, ReadError> {
                     let key = element.saturating_add(int(element, 4, 4)?);
                     let start = key.saturating_add(int(element, 8, 4)?);
                     if int(element, 0, 4)? == BUCKET_ELEMENT {
-                        // A small bucket has the root page 0, and its page follows its header.
+                        // A root page of 0 marks a small bucket that is stored inline, directly after the bucket
+                        // header.
                         let root = int(start, 0, 8)?;
                         pages.push(if root == 0 { start + HEADER_BYTES } else { root.saturating_mul(page_size) });
                         continue;

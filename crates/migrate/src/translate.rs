@@ -35,7 +35,8 @@ impl DockerSwarm {
         spec
     }
 
-    /// Returns the request that creates the new swarm, without addresses. Old swarms do not store their address pool.
+    /// Returns the request that creates the new swarm, with the node's own addresses left unset. Old Docker swarms do
+    /// not store their address pool, so Docker's default pool is used for them.
     pub fn init_request(&self) -> InitRequest {
         let (pools, size) = (&self.cluster.default_addr_pool, self.cluster.subnet_size);
         InitRequest {
@@ -47,8 +48,8 @@ impl DockerSwarm {
         }
     }
 
-    /// Removes the tasks of removed nodes, which Docker may list as running indefinitely. Those that have exited stay,
-    /// so that their slots do not run again.
+    /// Removes the tasks of removed nodes, which Docker may list as running indefinitely. Tasks that have exited are
+    /// kept, so that the new swarm does not start another task in their slots.
     pub fn remove_orphaned_tasks(&mut self) {
         let nodes: BTreeSet<&str> = self.nodes.iter().map(|node| node.id.as_str()).chain([""]).collect();
         let has_exited = |task: &Task| matches!(task.status.state.as_str(), "complete" | "failed");
@@ -60,7 +61,7 @@ impl DockerSwarm {
         u16::try_from(self.cluster.data_path_port).ok().filter(|port| *port != 0).unwrap_or(4789)
     }
 
-    /// Returns whether a task of the service may keep data on this node's disk. A removed node has none.
+    /// Returns whether a task of the service may keep data on this node's disk. Returns false for a removed node.
     pub fn has_data(&self, service: &Service, node: &str) -> bool {
         let inventory = self.inventories.get(node);
         let is_local = |mount: &Mount| inventory.is_none_or(|node| !node.shared_volumes.contains(&mount.source));
@@ -86,7 +87,8 @@ impl DockerSwarm {
     /// Returns the requests for the networks, secrets and configs, which must precede those for the services.
     pub fn dependency_requests(&self) -> Vec<ImportRequest> {
         let new = |id: &String| ImportRequest { id: id.clone(), ..ImportRequest::default() };
-        // A network without an IPv4 subnet gets one from the pool, which must not be that of a later network.
+        // Import the networks that have an IPv4 subnet first. The others are allocated a subnet from the pool, and
+        // could otherwise take the subnet of a network that has not been imported yet.
         let (fixed, rest): (Vec<&Network>, Vec<&Network>) =
             self.own_networks().partition(|network| network.ipam.config.iter().any(|c| c.subnet.contains('.')));
         let networks = fixed.into_iter().chain(rest);
@@ -145,8 +147,8 @@ impl DockerSwarm {
         spec
     }
 
-    /// Returns the tasks from which the new swarm continues, each with the state that it is imported in: `shutdown` if
-    /// its slot must run again, and otherwise the state in which it ended.
+    /// Returns the latest tasks of each slot, which are imported into the new swarm, each with its state for the
+    /// import. The state is `shutdown` if the slot needs a new task, and otherwise the state in which the task ended.
     pub fn last_tasks<'a>(&'a self, service: &'a Service) -> Vec<(&'a Task, &'a str)> {
         let mode = &service.spec.mode;
         let iteration = service.job_status.as_ref().map(|job| job.job_iteration.index);
@@ -168,8 +170,9 @@ impl DockerSwarm {
             let has_ended = !tasks.iter().copied().any(is_live);
             match tasks[0].status.state.as_str() {
                 "complete" if has_ended => last.push((tasks[0], "complete")),
-                // The restart policy counts the failed attempts. Omit attempts on other nodes, because the new swarm
-                // would infer that those nodes have the data.
+                // Import earlier failed tasks too, because the restart policy counts them. Omit those that ran on a
+                // different node than the latest task, because the new swarm would infer that their nodes have the
+                // service's volume data.
                 "failed" if has_ended => {
                     let attempts = tasks.iter().filter(|t| t.status.state == "failed" && t.node_id == tasks[0].node_id);
                     last.extend(attempts.map(|task| (*task, "failed")));
@@ -180,7 +183,8 @@ impl DockerSwarm {
         last
     }
 
-    /// Returns the nodes that have each local volume of a service without tasks, such as one that is scaled to zero.
+    /// Locates the data of a service that has no tasks, such as one that is scaled to zero. Returns each of its local
+    /// volumes with the IDs of the nodes that have that volume.
     pub(crate) fn idle_volumes<'a>(&'a self, service: &'a Service) -> Vec<(&'a str, Vec<&'a str>)> {
         let mode = &service.spec.mode;
         if mode.global.is_some() || mode.global_job.is_some() || !self.last_tasks(service).is_empty() {

@@ -53,6 +53,7 @@ pub struct DeliveryFailure {
     pub error: String,
     /// The time of the next attempt.
     pub retry_at: Timestamp,
-    /// The version of the webhook's settings and secret. Changing them ends the wait.
+    /// The version of the webhook's settings and secret at the time of the failure. If the version changes, delivery is
+    /// retried without waiting for `retry_at`.
     pub webhook_version: u64,
 }

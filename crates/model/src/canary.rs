@@ -4,8 +4,8 @@ use crate::{Service, ServiceSpec, Task, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// An update that has not been promoted yet. Only the canaries use the service's spec. Each of them shares its slot with
-/// a stable task.
+/// An update that has not been promoted to all tasks yet. Only the canary tasks use the service's new spec, and the
+/// stable tasks keep the earlier spec. Each canary shares its slot with a stable task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryDeployment {
     /// The spec of the stable tasks. Its replica count applies only after a rollback.

@@ -102,12 +102,12 @@ pub struct GossipRotation {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TunnelKeys {
-    /// The first (primary) key encrypts, and all keys decrypt. A new key stays behind the primary key while it is being
-    /// distributed.
+    /// The first (primary) key encrypts, and all keys decrypt. A new key is a secondary key until it has been
+    /// distributed to the nodes.
     pub keys: Vec<SharedKey>,
     /// When the primary key became primary.
     pub since: Timestamp,
-    /// When the newest key was staged behind the primary key.
+    /// When the newest key was added as a secondary key.
     pub staged_at: Timestamp,
     /// Whether a new key was requested. Cleared when the key is generated.
     pub asked: bool,
@@ -121,7 +121,8 @@ pub struct CertificateHistory {
     pub promoted_after: BTreeMap<NodeId, u64>,
     /// The Raft IDs of former members and their nodes, oldest first. An ID is never assigned to another node.
     pub retired_raft_ids: Vec<(u64, NodeId)>,
-    /// The time by which all certificates issued before the validity period was shortened have expired.
+    /// When the validity period is shortened, existing certificates keep their longer validity. This is the time by
+    /// which all of them have expired.
     pub longest_until: Timestamp,
 }
 

@@ -53,8 +53,9 @@ pub struct CronState {
     pub followed: String,
     /// The last observed [`crate::TaskSpec::force_update`]. Increasing it requests an immediate run.
     pub forced: u64,
-    /// The most recently started run and the earlier runs that were unfinished at that time, each with its required
-    /// number of completions (0 for a global job). An update affects only future runs. Empty before the first run.
+    /// The required number of completions of each open run (0 for a global job), by iteration. The open runs are the
+    /// most recently started run and the earlier runs that were unfinished when it started. The number is stored per
+    /// run, because a service update affects only future runs. Empty before the first run.
     pub open: BTreeMap<u64, u64>,
 }
 

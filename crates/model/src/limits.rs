@@ -42,9 +42,9 @@ pub const EXTERNAL_CA_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of nodes, including those that are down. It prevents a token holder from exhausting the managers'
 /// memory.
 pub const NODES_MAX: usize = 10_000;
-/// The maximum number of removed nodes that are recorded until their certificates expire. The earliest to expire are
-/// evicted first. An evicted node is still rejected, because the state is newer than its certificate and does not
-/// contain the node.
+/// The maximum number of removed nodes that are recorded until their certificates expire. Above the limit, the records
+/// that expire first are dropped. A node whose record was dropped is still rejected: managers treat a node as removed
+/// if their state is newer than its certificate and does not contain the node.
 pub const REMOVED_NODES_MAX: usize = 1_000;
 /// The maximum length of a service name, which is a DNS label.
 pub const SERVICE_NAME_CHARS_MAX: usize = 63;
@@ -113,8 +113,8 @@ pub const ROUTES_MAX: usize = 64;
 pub const DEPENDS_ON_MAX: usize = 64;
 /// The maximum number of finished runs of a scheduled job whose tasks are kept. Each run has one task per completion.
 pub const CRON_HISTORY_MAX: u32 = 100;
-/// The maximum total size of the separators in a template. Joining 100,000 empty values with a 500 KB separator would
-/// produce 50 GB.
+/// The maximum total size of the separators that a template's `join` calls insert. Without this limit, joining 100,000
+/// empty values with a 500 KB separator would produce 50 GB.
 pub const SEPARATOR_BYTES_MAX: usize = 64 << 10;
 /// Stop grace period when the spec has none (SwarmKit api/defaults).
 pub const STOP_GRACE_PERIOD_DEFAULT: Duration = Duration::from_secs(10);
@@ -130,8 +130,8 @@ pub const UPDATE_MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 pub const UPDATE_MONITOR_BEYOND_DELAY: Duration = Duration::from_secs(1);
 /// How long an update waits for its first tasks to be scheduled. Docker waits indefinitely.
 pub const UPDATE_SCHEDULING_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time after the stop grace period by which a container is assumed killed. It covers delivery to the node and the
-/// engine's work.
+/// How long after the end of its stop grace period a container is assumed to have been killed. This allows time for the
+/// stop request to reach the node, and for the engine to kill the container.
 pub const KILL_MARGIN: Duration = Duration::from_secs(5);
 /// How long a start-first task waits for other tasks to free capacity before the update falls back to stop-first. It
 /// equals the default stop grace period, after which stopping tasks are usually gone.

@@ -62,7 +62,8 @@ pub struct ServiceProgress {
     /// The latest change, if it is waiting for the service's dependencies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<PendingChange>,
-    /// The cause of the latest rollback, unless a user requested it. The update status loses it on completion.
+    /// The cause of the latest rollback, or `None` if a user requested the rollback. It is stored here because the
+    /// update status no longer shows the cause once the rollback completes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_reason: Option<String>,
     /// The canary deployment, until it is promoted or its canaries are stopped.

@@ -248,8 +248,9 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
-    /// Returns the address at which the node receives overlay traffic. A manager of the previous release drops the
-    /// reported address, so this falls back to the session address, which is usually the same.
+    /// Returns the address at which the node receives overlay traffic. Managers that run the previous release do not
+    /// store the address that the node reports. This then falls back to the address from which the node opened its
+    /// session, which is usually the same.
     pub fn data_path(&self) -> Option<IpAddr> {
         let reported = self.description.as_ref().and_then(|d| d.data_path);
         reported.or_else(|| self.status.addr.parse().ok())

@@ -23,7 +23,8 @@ pub struct PackedEndpoint(Arc<Fields>);
 
 #[derive(PartialEq, Eq)]
 struct Fields {
-    /// Each alias with a separator, then the name, then the task ID unless the name ends with it.
+    /// The concatenation of the aliases (each followed by [`SEPARATOR`]), the container's name and the task ID. The
+    /// task ID is omitted if the name already ends with it.
     text: Box<[u8]>,
     addresses: Addresses,
     group: Arc<EndpointGroup>,
@@ -60,7 +61,8 @@ pub struct EndpointGroup {
     name_ends_with_task: bool,
 }
 
-/// Shares equal values, and drops the unused ones whenever it has doubled in size.
+/// Deduplicates equal values, so that they share one allocation. Unused values are dropped whenever the set has doubled
+/// in size.
 struct Interner<T> {
     values: BTreeSet<Arc<T>>,
     prune_at: usize,

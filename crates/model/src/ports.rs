@@ -4,9 +4,9 @@ use crate::{PortConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl ServiceSpec {
-    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. If a port of the spec
-    /// explicitly requests a published number, the entry with that number is never paired with a port that leaves its
-    /// published number unspecified.
+    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. Ports that request a specific
+    /// published number take precedence: an entry with such a number is never paired with a port that lets the swarm
+    /// choose the number.
     pub fn match_mesh_ports<'a>(
         &'a self,
         allocated: &'a [PortConfig],

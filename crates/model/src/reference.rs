@@ -39,7 +39,7 @@ pub struct ConfigReference {
 pub struct DataSelection {
     /// The version. `None` until the control loops select one.
     pub version: Option<u64>,
-    /// The signal to send to the container when this version replaces another in its files, if any.
+    /// The signal, if any, to send to the container after its file is updated in place to this version.
     pub signal: Option<Signal>,
     /// The template driver, if the data is a template.
     pub templating: Option<Templating>,
@@ -303,7 +303,9 @@ impl ContainerSpec {
             }
             for mount in &self.mounts {
                 let target = mount.target.trim_end_matches('/');
-                // A mount at the protected path would hide the file, and a mount below it would have no mount point.
+                // Protect the path at which the file is mounted: the secrets directory for a file inside it, and
+                // otherwise the file's own path. Another mount at that path would hide the file, and a mount below it
+                // would have no mount point.
                 let protected = if is_below(path, SECRETS_DIR) { SECRETS_DIR } else { path };
                 if target == protected || is_below(target, protected) {
                     return Err(file.overlap_error(format!("the mount at '{}'", mount.target)));

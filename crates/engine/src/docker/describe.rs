@@ -63,8 +63,8 @@ pub(super) struct ContainerRoot {
 // === impl ContainerRoot ===
 
 impl ContainerRoot {
-    /// Returns the host's root, unless dockerd runs with `userns-remap`. In that case its data directory is named
-    /// `UID.GID` (moby daemon/daemon_unix.go, `setupDaemonRoot`).
+    /// Returns UID and GID 0, unless dockerd runs with `userns-remap`. In that case, the IDs are parsed from the name
+    /// of dockerd's data directory, which is `UID.GID` (moby daemon/daemon_unix.go, `setupDaemonRoot`).
     pub(super) fn from_info(info: &SystemInfo) -> ContainerRoot {
         let is_remapped = info.security_options.iter().flatten().any(|option| option == "name=userns");
         let dir = info.docker_root_dir.as_deref().filter(|_| is_remapped).unwrap_or_default();

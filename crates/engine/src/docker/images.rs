@@ -100,7 +100,8 @@ impl Images for DockerEngine {
         if containers.iter().any(|container| container.image_id.as_ref() == Some(&image.id)) {
             return Err(EngineError::Conflict(format!("a container uses the image {}", image.id)));
         }
-        // Tags go first, because the containerd store removes all tags of a repository together with its digest.
+        // Remove tags before digests. In the containerd image store, removing `repository@digest` also removes all of
+        // the image's tags in that repository.
         let (digests, tags): (Vec<_>, Vec<_>) = image.references.iter().partition(|name| name.contains('@'));
         let id = image.references.is_empty().then_some(&image.id);
         for name in tags.into_iter().chain(digests).chain(id) {

@@ -78,7 +78,8 @@ impl KernelFiles {
     }
 
     /// Returns the bytes that a cgroup has read and written. With LVM, RAID or encryption, the kernel lists the same
-    /// bytes for each layer, so a virtual device counts only if it shows more than all hardware devices together.
+    /// bytes for a virtual device and for the devices below it. To avoid counting them twice, this returns the sum over
+    /// the hardware devices or the highest count of any single device, whichever is larger.
     fn block_bytes(&mut self, dir: &str, name: &str, keys: [&str; 2]) -> [u64; 2] {
         let table = self.read(dir, name).unwrap_or_default().to_owned();
         keys.map(|key| {
@@ -106,8 +107,9 @@ impl KernelFiles {
         let ticks = sum([1, 2, 3, 6, 7, 8].into_iter().filter_map(|index| column(times, index)));
         let memory = self.read("/proc", "meminfo")?;
         let used_kib = field(memory, "MemTotal:")?.saturating_sub(field(memory, "MemAvailable:")?);
-        // If the host is itself a container, its uplink is a virtual device that is named like a physical one.
-        // With Azure's accelerated networking, one hardware device includes the traffic of another, whose master it is.
+        // If the host is itself a container, its uplink is a virtual device, so also accept names such as `eth0`. Skip
+        // a device whose master is a hardware device, as with Azure's accelerated networking, because the master's
+        // counters already include that traffic.
         let is_uplink = |name: &str| {
             (is_hardware("class/net", name) || name.strip_prefix("eth").is_some_and(|n| n.len() == 1))
                 && !is_hardware("class/net", &format!("{name}/master"))
@@ -125,16 +127,17 @@ impl KernelFiles {
     }
 }
 
-/// Subtracts the inactive file cache, unless it exceeds the usage because the kernel updates it later. The Docker CLI
-/// does the same.
+/// Returns the memory usage minus the inactive file cache. The kernel updates the cache counter with a delay, so the
+/// counter can exceed the usage. In that case nothing is subtracted, as in the Docker CLI.
 pub(super) fn working_set(usage: Option<u64>, inactive: Option<u64>) -> u64 {
     usage.map_or(0, |usage| usage - inactive.filter(|inactive| *inactive < usage).unwrap_or(0))
 }
 
 /// Finds a container's cgroup in `/proc/PID/cgroup`. `controller` is empty for cgroup v2.
 ///
-/// Both cgroup drivers put the container's ID in the name (`ID` or `docker-ID.scope`). Requiring it rules out a reused
-/// PID. The path is cut after that name, because a process such as systemd moves itself to a child cgroup.
+/// Both cgroup drivers put the container's ID in the cgroup's name (`ID` or `docker-ID.scope`). A path without the ID
+/// is rejected, because another process may have reused the PID. Path components after that name are dropped, because a
+/// process such as systemd moves itself to a child of the container's cgroup.
 fn cgroup_dir(groups: &str, controller: &str, id: &str) -> Option<String> {
     let mut entries = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, path) = entries.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;

@@ -167,8 +167,8 @@ fn timestamp(record: &[u8]) -> Option<(u64, usize)> {
 }
 
 impl DockerEngine {
-    /// Reads the details that precede the newest log line: URL-encoded `KEY=VALUE,…`, then a space. bollard cannot
-    /// request them.
+    /// Reads the attributes of the newest log line. With `details=1`, the engine prefixes each line with URL-encoded
+    /// `KEY=VALUE,…` pairs and a space. This is a raw request, because bollard does not support that parameter.
     pub(super) async fn read_log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let version = self.client().await?.client_version();
         let path = format!("/v{version}/containers/{}/logs?stdout=1&stderr=1&tail=1&details=1", path_segment(id)?);

@@ -257,7 +257,8 @@ impl DockerEngine {
         let options = query::CreateContainerOptionsBuilder::new().name(&container.name).build();
         let call = client.create_container(Some(options), body);
         let created = match self.call_with_timeout("create a container", CREATE_START_TIMEOUT, call).await {
-            // The engine reserves the name before the container becomes visible (moby daemon/create.go).
+            // If the name is taken but no container has it, an earlier create call is still running. The engine
+            // reserves the name before the container becomes visible (moby daemon/create.go).
             Err(EngineError::Conflict(message))
                 if is_name_taken(&message) && self.inspect(&container.name).await?.is_none() =>
             {
@@ -444,7 +445,8 @@ impl Engine for DockerEngine {
         let Some(now) = info.system_time.as_deref().and_then(observe::unix_seconds) else { return Ok(false) };
         let ends =
             self.call_with_timeout("list past events", READ_TIMEOUT, observe::exit_events(&client, id, &now)).await?;
-        // After a crash, the restarted engine stops the remaining containers and records `stop` events for them.
+        // A `stop` event means that the container did not exit on its own. This also covers an engine crash: the
+        // restarted engine stops the remaining containers and records `stop` events for them.
         if ends.iter().any(|action| action == "stop") {
             return Ok(false);
         }
@@ -474,8 +476,8 @@ impl Engine for DockerEngine {
 
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError> {
         let client = self.client().await?;
-        // bollard sends the request when the stream is first polled. Starting at the engine's current time avoids
-        // missing events until then.
+        // bollard does not send the request until the stream is first polled. Request all events since the engine's
+        // current time, so that events before the first poll are not missed.
         let info = self.call_with_timeout("report its time", READ_TIMEOUT, client.info()).await?;
         self.cache_root(&info);
         let since = info.system_time.as_deref().and_then(observe::unix_seconds);

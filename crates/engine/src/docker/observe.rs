@@ -82,9 +82,9 @@ pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
 
 /// Returns the health check result.
 ///
-/// The engine reports `unhealthy` for any container that it has stopped checking because it is paused or has exited,
-/// and keeps doing so until the first check after a pause (moby daemon/container/health.go, `CloseMonitorChannel`). The
-/// failing streak distinguishes this from a real failure.
+/// The engine stops checking a container that is paused or has exited, and reports it as `unhealthy`. An unpaused
+/// container keeps that status until its next check (moby daemon/container/health.go, `CloseMonitorChannel`). The
+/// status therefore counts as a real failure only if the number of consecutive failed checks has reached `retries`.
 fn health(probes: &Probes, retries: i64, is_paused: bool) -> Health {
     let failed = probes.failing_streak.is_none_or(|n| n >= retries);
     match probes.status {

@@ -73,8 +73,8 @@ impl BindMounts {
             return Err(io::Error::other("the container's process is in the host's mount namespace"));
         }
         #[allow(deprecated)]
-        // The non-deprecated `unshare_unsafe` is unsafe only because of file descriptor tables, which this call does
-        // not unshare.
+        // `unshare` is deprecated in favor of `unshare_unsafe`, because unsharing the file descriptor table is unsafe.
+        // This call does not unshare that table, so it is safe.
         rustix::thread::unshare(UnshareFlags::FS)?;
         rustix::thread::move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
         self.targets.iter().zip(new).try_for_each(|(target, new)| target.replace(&source_stat, &new))
@@ -90,8 +90,8 @@ impl MountTarget {
         if is_same_file(&target_stat, source_stat) {
             return Ok(());
         }
-        // The container may have replaced the path. Unmounting something else could remove a mount that masks part of
-        // the host.
+        // The container may have put something else at this path, so check the file type before unmounting. Otherwise,
+        // this could remove an unrelated mount that hides part of the host from the container.
         if FileType::from_raw_mode(target_stat.st_mode) != FileType::from_raw_mode(source_stat.st_mode) {
             return Err(io::Error::other(format!("the file type of {path} has changed")));
         }

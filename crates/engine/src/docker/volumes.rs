@@ -166,8 +166,8 @@ impl Volumes for DockerEngine {
     async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure> {
         let Some(volume) = self.inspect_volume(name).await? else { return Ok(Vec::new()) };
         let dir = host_dir(&volume);
-        // A bind mount of the data counts too. A bind mount of a parent directory does not, because monitoring agents
-        // commonly mount the whole host.
+        // A container that bind-mounts the volume's data directory also counts as a user of the volume. A container
+        // that mounts a parent directory does not count, because monitoring agents commonly mount the whole host.
         let is_of_volume = |mount: &&MountPoint| {
             let source = Path::new(mount.source.as_deref().unwrap_or_default());
             mount.name.as_deref() == Some(name.as_str()) || dir.as_ref().is_some_and(|dir| source.starts_with(dir))

@@ -23,7 +23,7 @@ pub(super) struct ImageTable {
     free_bytes: Option<u64>,
 }
 
-/// Returns the ID of the image that a reference is pulled as.
+/// Returns the ID that an image gets when it is pulled with this reference.
 fn id_of(reference: &str) -> String {
     format!("embedded-{}", image_key(reference))
 }

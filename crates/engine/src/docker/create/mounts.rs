@@ -36,8 +36,9 @@ pub(super) fn mounts(
     Ok((binds, mounts))
 }
 
-/// Converts a bind mount that creates its source path to the `Binds` syntax, in which every engine creates a missing
-/// source. Returns `None` if that syntax cannot express the mount; an old engine then requires the path to exist.
+/// Converts a bind mount with `bind_create_mountpoint` to the legacy `Binds` syntax. With that syntax, every engine
+/// version creates a missing source path. Returns `None` for other mounts, and for a mount that the syntax cannot
+/// express. An old engine then requires the source path to exist.
 fn legacy_bind(mount: &model::Mount) -> Option<String> {
     let (source, target) = (&mount.source, &mount.target);
     let is_expressible = source.starts_with('/') && ![source, target].iter().any(|path| path.contains(':'));

@@ -26,8 +26,9 @@ pub(super) fn volumes_dir(root: &Path, engine_id: &str) -> Result<PathBuf, Volum
         ))
     };
     fs::read_dir(&dir).map_err(|error| invisible(&error.to_string()))?;
-    // An engine in a container or a virtual machine can report the same path as an engine on this host. Docker 23 and
-    // later store their ID in this file. Earlier releases ignore the file, and their IDs contain colons.
+    // An engine in a container or a virtual machine can report the same path as an engine on this host. To detect that,
+    // compare the engine's ID with the `engine-id` file, which Docker 23 and later write. Earlier releases ignore the
+    // file, so skip the check for them. They can be recognized by the colons in their IDs.
     let stored_id = fs::read_to_string(root.join("engine-id")).ok().filter(|_| !engine_id.contains(':'));
     if stored_id.is_some_and(|id| id.trim() != engine_id) {
         return Err(invisible("the directory belongs to another engine"));
@@ -78,8 +79,8 @@ pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
     Ok(VolumeDirectory { id: format!("{}-{}.{:09}", metadata.ino(), created.0, created.1), is_empty })
 }
 
-/// Tests the atomic exchange beside `data`, so that an unsuitable file system is found before any task is stopped. Then
-/// makes `data` durable.
+/// Checks that the file system supports atomic exchange, by exchanging two temporary directories next to `data`. This
+/// detects an unsuitable file system before any task is stopped. Then syncs the parent directories of `data`.
 pub(super) fn prepare_exchange(data: &Path) -> Result<(), VolumeFailure> {
     let probe = data.with_file_name(PROBE_DIR);
     let (first, second) = (probe.join("first"), probe.join("second"));

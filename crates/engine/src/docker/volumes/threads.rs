@@ -102,7 +102,7 @@ pub(super) async fn transfer(
 }
 
 /// Runs a restic call that writes to a volume. If the call fails or is dropped, restic may still be writing, so `work`
-/// is held until it has been killed.
+/// is held until restic has been killed.
 pub(super) async fn restic_writing(
     work: &VolumeWork,
     call: impl Future<Output = Result<(), VolumeFailure>>,
