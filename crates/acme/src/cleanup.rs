@@ -7,21 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The longest time for which one pass delays the orders.
+/// The time limit for all removals of one cleanup pass. Certificate orders cannot start until the pass has ended.
 const PASS_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
-/// The age after which a record that cannot be removed is left in its zone, where it is harmless.
+/// If a record is older than this and its removal fails, cleanup gives up. The record stays in its DNS zone, where it
+/// is harmless.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The backoff of failed removals.
 #[derive(Default)]
 pub(crate) struct RecordCleanup {
-    /// The time of the next attempt, by the record's value.
+    /// When to retry the removal of each record, keyed by the record's TXT value.
     retry_at: BTreeMap<String, Instant>,
 }
 
 impl RecordCleanup {
-    /// Removes the unused records. Returns the delay until the next attempt if any remain.
+    /// Removes the challenge records that no open order needs. If any of them remain, returns the delay until the next
+    /// attempt.
     pub(crate) async fn run(&mut self, orders: &OrderDriver<'_>, now: Timestamp) -> Option<Duration> {
         let began = Instant::now();
         self.retry_at.retain(|_, at| *at > began);

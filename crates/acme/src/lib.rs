@@ -43,8 +43,8 @@ const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// A cache of parsed certificates, so that each is parsed only once.
 type CertificateCache = BTreeMap<PayloadId, Certificate>;
 
-/// Keeps certificates for all route hosts ordered and renewed, until dropped. Only the leader may run it, with a
-/// `store` that accepts proposals only in its term.
+/// Orders and renews the certificates of all route hosts until the future is dropped. Only the leader may call this,
+/// and `store` must accept proposals only during that leader's Raft term.
 pub async fn run(store: &dyn StoreClient, seams: &Env) {
     let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
     let (mut cleanup, mut settings) = (RecordCleanup::default(), settings_version(&store.local()));

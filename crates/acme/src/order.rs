@@ -77,7 +77,8 @@ pub(crate) enum OrderError {
     StoreWrite(#[from] ProposeError),
 }
 
-/// Formats a server error, preferring the host's subproblem over the order's.
+/// Formats a server error. Prefers the detail of the first subproblem, which is specific to the host, over the detail
+/// about the order as a whole.
 fn describe_problem(problem: &Problem) -> String {
     let of_host = problem.subproblems.first().and_then(|sub| sub.detail.as_ref());
     let detail = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
@@ -143,8 +144,9 @@ impl OrderDriver<'_> {
         let retry_after = RetryAfter::default();
         let mut result = self.order(host, false, &retry_after).await;
         let mut context = String::new();
-        // DNS-01 comes second, because the provider may not manage this host's zone, and because a record below the host
-        // hides the host from a wildcard address record (RFC 4592, 2.2.2).
+        // DNS-01 is only the fallback, for two reasons. The DNS provider may not manage this host's zone. Also, while a
+        // challenge record exists under the host's name, a wildcard address record no longer matches the host (RFC
+        // 4592, 2.2.2).
         if let Err(OrderError::Unreachable(reason)) = &result {
             context = format!("{reason}; DNS-01 also failed: ");
             result = self.order(host, true, &retry_after).await;
@@ -212,7 +214,8 @@ impl OrderDriver<'_> {
         account.is_ok()
     }
 
-    /// Makes one attempt. If `is_fallback` is set, a new order with a DNS-01 challenge replaces the open one.
+    /// Makes one attempt to obtain the host's certificate. If `is_fallback` is set, starts a new order with a DNS-01
+    /// challenge instead of resuming the open order.
     async fn order(&self, host: &str, is_fallback: bool, retry_after: &RetryAfter) -> Result<(), OrderError> {
         let policy = self.policy()?;
         let account = self.account(&policy, retry_after).await?;

@@ -27,7 +27,8 @@ pub(crate) fn is_busy(status: StatusCode) -> bool {
 // === impl RetryAfter ===
 
 impl RetryAfter {
-    /// Records a response's delay. Also rewrites the header as bounded seconds, because `instant-acme` panics on a huge value.
+    /// Records the delay in a response's `Retry-After` header. Also rewrites the header as a number of seconds, capped
+    /// at `MAX_RETRY_AFTER`, because `instant-acme` panics on a huge value.
     pub(crate) fn record<B>(&self, response: &mut Response<B>, unix_now: Duration) {
         let delay = parse(response.headers(), unix_now).map(|delay| delay.min(MAX_RETRY_AFTER));
         response.headers_mut().remove(RETRY_AFTER);

@@ -1,4 +1,4 @@
-//! Reads the certificates in Traefik's `acme.json`. No error quotes the file's keys.
+//! Reads the certificates in Traefik's `acme.json`. Error messages never include the file's private keys.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ca::WebCertificate;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 pub use control::certificates::IMPORTED;
 
-/// The length of the host name in a secret's name, which may have 64 characters.
+/// The maximum length of the host name within a secret's name. It keeps the whole name within the 64-character limit.
 const HOST_CHARS_MAX: usize = 38;
 
 /// A certificate from `acme.json`.
@@ -19,8 +19,8 @@ pub struct StoredCertificate {
 }
 
 impl StoredCertificate {
-    /// Returns the name for its secret. The name depends on the content, so an import can be repeated and never
-    /// overwrites a newer certificate.
+    /// Returns the name of the secret that stores this certificate. The name includes a hash of the certificate, so an
+    /// import can be repeated and never overwrites a newer certificate.
     pub fn secret_name(&self) -> String {
         let host = self.parsed.names.iter().take(1).flat_map(|name| name.chars()).take(HOST_CHARS_MAX);
         let host: String = host.map(|c| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' }).collect();

@@ -30,7 +30,7 @@ const URL: &str = "https://localhost";
 /// The certificate lifetime and the suggested renewal window, in days.
 const LIFETIME_DAYS: u32 = 90;
 const WINDOW: (u32, u32) = (40, 42);
-/// The day on which all earlier certificates become due for immediate renewal.
+/// From this day on, the server suggests immediate renewal of every certificate that it issued on an earlier day.
 const REVOKED: u32 = 50;
 
 /// A wall clock that follows tokio's paused clock.

@@ -32,7 +32,7 @@ pub(crate) struct AssignmentUpdate {
     pub(crate) follows: Option<Position>,
     pub(crate) put: Vec<Assignment>,
     pub(crate) remove: Vec<AssignmentId>,
-    /// Network changes. They are independent of `follows`: a network that is not named stays unchanged.
+    /// Network changes. They are incremental even if `follows` is `None`: a network that is not named stays unchanged.
     pub(crate) networks: NetworksDelta,
     /// Whether the next message continues this update.
     pub(crate) more: bool,
@@ -45,11 +45,11 @@ pub(crate) struct UpdateAssembler(Option<AssignmentUpdate>);
 /// The result of applying an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ApplyOutcome {
-    /// The update was applied. `changed` is whether the assignments changed, and not only the position.
+    /// The update was applied. `changed` is `true` if the assignments changed. A new position alone does not count.
     Applied { changed: bool },
     /// The update was rejected because it is older than the current set.
     Stale,
-    /// The update was rejected because it is based on a different position.
+    /// The incremental update was rejected because it is not based on the current set's position.
     Gap,
 }
 
@@ -68,9 +68,11 @@ impl From<Position> for proto::Position {
 }
 
 impl Position {
-    /// Returns whether a set at this position may replace one at `have`. Neither the term nor the index may decrease: a
-    /// manager that knows of a new leader but has not caught up has a higher term and a lower index, and its stale set
-    /// must not remove tasks.
+    /// Returns whether a set at this position may replace the set at position `have`. Neither the term nor the index
+    /// may decrease.
+    ///
+    /// A higher term alone is not enough. A manager that knows of a new leader but has not caught up with the log sends
+    /// a higher term with a lower index. That manager's set is stale and must not remove tasks.
     pub fn may_replace(self, have: Position) -> bool {
         self.term >= have.term && self.index >= have.index
     }

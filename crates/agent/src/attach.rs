@@ -108,7 +108,7 @@ pub struct RoutedService {
     pub labels: BTreeMap<String, String>,
     /// Its canaries.
     pub canary_tasks: BTreeSet<model::TaskId>,
-    /// The percentage of its requests that the canaries receive.
+    /// The percentage of the service's requests that the canaries receive.
     pub canary_percent: u8,
 }
 
@@ -413,8 +413,9 @@ async fn create_if_missing(
     })
 }
 
-/// Removes a network from the engine. Returns `false` if the engine reports it busy although it has no containers:
-/// engines up to 28 can miscount endpoints when containers exit concurrently (moby#42119), until they are restarted.
+/// Removes a network from the engine. Returns `false` if the engine reports the network as in use although it has no
+/// containers. Docker Engine 28 and earlier can miscount endpoints when containers exit concurrently (moby#42119), and
+/// the count stays wrong until the engine is restarted.
 async fn try_remove(engine: &dyn engine::Engine, id: &str) -> Result<bool, EngineError> {
     for _ in 1..MAX_REMOVE_ATTEMPTS {
         match engine.network_remove(id).await {
@@ -442,8 +443,8 @@ async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> 
     Ok(false)
 }
 
-/// Removes the engine networks that no task on this node needs. One that still has a container is left for the next
-/// sweep.
+/// Removes the engine networks that no task on this node needs. A network that still has a container is left for the
+/// next sweep.
 pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
     // On a shared engine, this agent cannot tell which networks the other nodes need, so it removes none here. The
     // networks are removed when the cluster is torn down.

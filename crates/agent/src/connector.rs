@@ -36,8 +36,8 @@ pub trait ManagerConnector: Send + Sync + 'static {
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
         None
     }
-    /// Opens a new connection to the channel's manager, which relays volume data between the returned stream and the
-    /// other node. Shutting down the stream must deliver everything that was written before.
+    /// Opens a new connection to the manager that the `DataChannel` names, which relays volume data between the
+    /// returned stream and the other node. Shutting down the stream must deliver everything that was written before.
     async fn connect_volume_data(&self, _channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {
         Err(VolumeFailure::permanent("this node cannot transfer volume data"))
     }

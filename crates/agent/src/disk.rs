@@ -17,8 +17,8 @@ fn reserve(disk: DiskSpace) -> u64 {
     (disk.total_bytes / 20).clamp(MIN_RESERVE_BYTES.min(disk.total_bytes / 5), MAX_RESERVE_BYTES)
 }
 
-/// Returns whether a disk is nearly full. It stays so until 1.5 times the reserve is free, so that a disk near the
-/// threshold does not cause a report to the managers with every measurement.
+/// Returns whether a disk is nearly full. Once it is, it counts as nearly full until 1.5 times the reserve is free.
+/// Without this hysteresis, a disk near the threshold could cause a report to the managers with every measurement.
 fn is_full(disk: DiskSpace, was_full: bool) -> bool {
     let reserve = reserve(disk);
     disk.free_bytes < if was_full { reserve + reserve / 2 } else { reserve }
@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn thresholds_suit_the_size_of_the_disk() {
-        // The sizes are in MiB. The results are: becomes full, stays full, is under pressure.
+        // Each case has the total and the free space in MiB, followed by three expected results: whether the disk
+        // becomes full, whether it stays full if it already was, and whether it is under pressure.
         for (total, free, expected) in [
             (40_000, 1_999, (true, true, true)),
             (40_000, 2_500, (false, true, true)),

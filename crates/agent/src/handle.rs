@@ -33,11 +33,11 @@ pub(crate) enum WorkerMessage {
     OrphanDone(String),
     /// The tasks that have files on this host.
     FilesListed(Vec<String>),
-    /// A task claims a plugin name before installing it. The worker replies once the claim is on disk.
+    /// A task claims a plugin name before installing the plugin. The worker replies once the claim is on disk.
     Claim(PluginClaim, oneshot::Sender<ClaimOutcome>),
     /// The plugin ID that a task found after trying to install it.
     PluginFound { name: String, task: TaskId, id: Option<String> },
-    /// An attempt to remove a plugin that no task needs finished.
+    /// An attempt to remove an unneeded plugin has finished.
     PluginRemovalDone { name: String, removed: bool },
 }
 

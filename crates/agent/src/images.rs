@@ -1,7 +1,8 @@
 //! Pulls images, records those that are new to the node, and removes them once the swarm no longer needs them.
 //!
-//! Every removal follows a manager's confirmation, so a node without a session, or with a manager of an earlier
-//! release, removes nothing. An image that is missing from the records is never removed, so losing them is safe.
+//! An image is removed only after a manager has confirmed that it is not needed. A node therefore removes nothing while
+//! it has no session, or while its manager runs a release without that check. Losing the records is safe, because an
+//! image without a record is never removed.
 
 mod pushed;
 mod records;
@@ -24,7 +25,7 @@ use tonic::transport::Channel;
 
 /// How often the records are compared with the node's tasks.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a manager is asked while nothing changes on the node.
+/// How often to ask a manager which images are still needed, as long as nothing changes on the node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Timeout for a manager's response.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,7 +106,8 @@ async fn pull_from_managers(context: &AgentContext, id: &Digest, name: &str) -> 
         }
     }
     if let Some(mut image) = engine.image(name).await? {
-        // If the image was built on this node, its other names belong to the user and protect it from cleanup.
+        // Record only the references that the swarm created. An image that was built on this node also has the user's
+        // references, and cleanup never removes an image that has an unrecorded reference.
         image.references.retain(|reference| reference.starts_with(PUSHED_IMAGE_PREFIX));
         let changed = images.records.lock().add(name, &image, None);
         if changed {
@@ -127,10 +129,10 @@ async fn pull_from_registry(context: &AgentContext, reference: &str, auth: Optio
         Err(error) if error.is_unavailable() => return Err(error),
         // The pull reports an invalid reference itself.
         Err(_) => None,
-        // The swarm did not pull the image that has this name. Do not record the result, so that cleanup never removes
-        // the image that has the name after the pull.
+        // The reference already names an image that the swarm did not pull. The pull may move the reference to another
+        // image. Do not record the result, so that cleanup never removes the image under this reference.
         Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
-        // Pulling a digest always yields the same image, so there is no need to list the others.
+        // Pulling a digest always yields the same image, so there is no need to list the engine's other images.
         Ok(Some(image)) if reference.contains('@') => Some([(image.id, image.references)].into()),
         Ok(_) => engine.images().await.ok(),
     };
@@ -197,7 +199,8 @@ async fn remove_due(context: &AgentContext, worker: &WorkerHandle, grace: Durati
         let is_low = disk::is_under_pressure(context).await;
         let next = images.records.lock().next_removal(grace, is_low, Instant::now());
         let Some(id) = next.filter(|_| Instant::now() < deadline) else { return };
-        // Waiting for the lock would hold up new pulls behind a slow one.
+        // Give up if a pull holds the lock. A waiting writer blocks new readers, so waiting here for one slow pull
+        // would delay all new pulls.
         let Ok(_removing) = images.engine_access.try_write() else { return };
         let is_gone = remove(context, worker, &id).await.unwrap_or_else(|error| {
             tracing::info!(image = id, "keeping an image that the swarm no longer needs: {error}");

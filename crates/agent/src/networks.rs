@@ -178,7 +178,8 @@ impl ReceivedNetworks {
         proto::KnownNetworks { known: known.collect() }
     }
 
-    /// Returns the state after applying `delta`, which reflects this log index, or `None` if `delta` is empty.
+    /// Returns the state after applying `delta`, or `None` if `delta` is empty. `index` is the Raft log index that
+    /// `delta` reflects.
     pub(crate) fn apply(&self, delta: NetworksDelta, index: u64) -> Option<ReceivedNetworks> {
         let port = delta.port.unwrap_or(self.desired.port);
         if delta.changes.is_empty() && delta.leave.is_empty() && port == self.desired.port {

@@ -271,7 +271,8 @@ async fn install_or_upgrade(
         Some(plugin) => upgrade(context, &plugin, name, &source).await?,
         None => {
             let installed = engine.plugin_install(name, &source).await;
-            // A call that timed out may still have succeeded, so keep the claim until that is known.
+            // A call that timed out may still have succeeded, so keep the claim on the plugin name until the outcome is
+            // known.
             if !installed.as_ref().is_err_and(EngineError::is_unavailable) {
                 // A rejected call installed nothing, so any plugin that exists now was installed manually.
                 let rejected = matches!(installed, Err(EngineError::Rejected(_) | EngineError::Conflict(_)));

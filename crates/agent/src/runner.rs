@@ -226,10 +226,10 @@ impl Runner {
         Arc::clone(&self.change_permits).acquire_owned().await.ok()
     }
 
-    /// Awaits a long-running engine call, and reports in the task's status if it is slow.
+    /// Awaits a long-running engine call. If the call is slow, reports that in the task's status.
     ///
-    /// Returns `None` if the task is stopped meanwhile, because a pull can take an hour. A call with a `permit` is
-    /// usually short, and is not canceled while it holds the permit.
+    /// If the task is stopped meanwhile, cancels the call and returns `None`, because a pull can take an hour. A call
+    /// with a `permit` is usually short, so it is not canceled until the permit is released after `PERMIT_HOLD_LIMIT`.
     async fn await_slow_call<T>(
         &mut self,
         directive: &TaskDirective,
@@ -425,7 +425,8 @@ pub(crate) fn is_out_of_sync(id: &TaskId, status: &TaskStatus, listed: &BTreeMap
     match status.state {
         TaskState::Starting => true,
         TaskState::Running => {
-            // If the engine lists no ports, the network driver may be publishing them.
+            // An empty port list is not a mismatch, because the engine does not list ports that the network driver
+            // publishes.
             let other_ports = |c: &ContainerSummary| {
                 !c.ports.is_empty() && BTreeSet::from_iter(&c.ports) != BTreeSet::from_iter(&status.ports)
             };

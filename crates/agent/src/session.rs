@@ -317,7 +317,7 @@ impl Session {
             // Wait only if the TLS information is unchanged. A change made before this loop subscribed must be sent
             // immediately.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
-                // If the engine has not described itself yet, retry soon.
+                // If the engine's information is still missing from the description, retry soon.
                 let wait =
                     tokio::time::sleep(if has_engine_info(&sent) { DESCRIBE_INTERVAL } else { DESCRIBE_TIMEOUT });
                 tokio::select! {

@@ -43,7 +43,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The error for a container that cannot start because no manager is reachable. The engine stores it with the
 /// container, and `restart_failed_containers` searches for it, so the text must not change.
 const NO_MANAGER: &str = "cannot allocate an address on the swarm network, because no manager responded";
-/// Matches the wording of [`NO_MANAGER`] and [`driver::NO_DAEMON`] in release 377fb0c, which an engine may still have.
+/// A substring of the messages that release 377fb0c used for [`NO_MANAGER`] and [`driver::NO_DAEMON`]. An engine may
+/// still have those messages stored with its containers.
 const OLD_WORDING: &str = " the addresses on its networks, and ";
 
 /// The node's standalone containers. They belong to the engine, whether or not the node is in a swarm.
@@ -213,7 +214,8 @@ impl AddressAllocator for StandaloneContainers {
             return Ok(address);
         }
         let fallback = || match address_request.address {
-            // The container requests a static address, so assume that it had this address before and grant it again.
+            // The container requests a static address. If no manager responds, assume that the container had this
+            // address before, and grant it again.
             Some(address) => {
                 self.desired().and_then(|desired| with_prefix(&desired, &address_request.network, address))
             }

@@ -252,7 +252,8 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
         ContainerPhase::Running if container.health == Health::Unhealthy => stop(input, true),
         // A user may have restarted the container: the task is the same, but the process and perhaps the ports are new.
         ContainerPhase::Running if running => report_new_process(input, "started", now),
-        // The PID shows the managers that the container can receive connections from the other replicas.
+        // Report the PID while the health check is still pending. A PID tells the managers that the container has
+        // started and can receive connections from the other replicas.
         ContainerPhase::Running if container.health == Health::Starting => report_new_process(input, "starting", now),
         ContainerPhase::Running if !input.pause.is_zero() => NextStep::Do(Action::Pause(input.pause)),
         ContainerPhase::Running => NextStep::SetStatus(new_status(input, TaskState::Running, "started", now)),
@@ -322,8 +323,8 @@ fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timest
     TaskStatus { state, at: now, message: message.to_owned(), running_at, container, ports, ..TaskStatus::default() }
 }
 
-/// Returns the container's host-mode ports. If the task also has ingress ports, the network driver publishes them and
-/// the engine lists none, so they are taken from the task.
+/// Returns the container's host-mode ports. If the task also has ingress ports, the network driver publishes the
+/// host-mode ports and the engine does not list them. In that case they are taken from the task.
 fn ports(task: &Task, container: &ContainerState) -> Vec<PortStatus> {
     if !container.ports.is_empty() || task.attachments.is_empty() {
         return container.ports.clone();

@@ -13,7 +13,8 @@ pub struct TrafficInbox(watch::Sender<TrafficSample>);
 // === impl TrafficInbox ===
 
 impl TrafficInbox {
-    /// Adds the traffic since the previous sample. If a request is waiting, the agent reports immediately.
+    /// Adds the traffic since the previous sample. If a request is waiting for a ready task, the agent reports
+    /// immediately.
     pub fn record(&self, sample: TrafficSample) {
         self.0.send_modify(|pending| {
             if pending.services.is_empty() || pending.interval_micros >= MAX_PENDING_MICROS {

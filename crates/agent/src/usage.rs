@@ -1,6 +1,7 @@
 //! Reports the usage of this node and its tasks, and its proxy's traffic, to the session's manager.
 //!
-//! Resources and traffic have separate loops, so that a slow engine never delays the report that wakes a service.
+//! Resources and traffic have separate loops, so that a slow engine never delays the traffic report that wakes a
+//! service that is scaled to zero.
 
 use crate::requests::RequestContext;
 use engine::{UsageReading, UsageTarget};
@@ -21,7 +22,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 /// The minimum time between two reports of traffic.
 const MIN_TRAFFIC_GAP: Duration = Duration::from_millis(20);
-/// How earlier releases deny a call that is not in their authorization table.
+/// The error message with which a manager of an earlier release denies a call that is not in its authorization table.
 const UNKNOWN_CALL_MESSAGE: &str = "permission denied: this RPC is not open to anybody";
 
 struct Reporter<'a> {
@@ -63,7 +64,8 @@ impl Reporter<'_> {
         loop {
             let schedule = self.schedule.lock().clone();
             let is_full_pass = host.is_new() || last_full_pass.elapsed() >= schedule.normal;
-            // An empty report of a full pass still tells the managers that this node would report traffic.
+            // A full pass samples the host and all running tasks. Send its report even if it is empty: the report tells
+            // the managers that this node is reporting, and would therefore also report traffic if it had any.
             let must_report = is_full_pass && host.attempts > 0;
             let samples = self.sample_tasks(&mut tasks, &schedule, is_full_pass).await;
             let mut report = UsageReport { tasks: samples, ..UsageReport::default() };
@@ -127,8 +129,10 @@ impl Reporter<'_> {
         }
     }
 
-    /// Sends a report once, because a retry could count requests twice. Never returns if the manager runs a release
-    /// without usage reports: upgrading that manager ends the session.
+    /// Sends a report without retrying, because a retry could count requests twice.
+    ///
+    /// If the manager runs a release without usage reports, this never returns, which stops reporting for the session.
+    /// Upgrading that manager ends the session, and reporting resumes in the next one.
     async fn send(&self, report: &UsageReport) {
         // Plain data always encodes.
         let request = proto::ReportRequest { report: rmp_serde::to_vec_named(report).unwrap_or_default().into() };
@@ -161,7 +165,7 @@ fn is_unsupported(status: &tonic::Status) -> bool {
 // === impl RateMeter ===
 
 impl RateMeter {
-    /// Returns whether the two readings for the first sample are still to be taken.
+    /// Returns whether fewer than two readings have been attempted. It takes two readings to compute the first rate.
     fn is_new(&self) -> bool {
         self.attempts < 2
     }

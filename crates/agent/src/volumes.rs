@@ -138,7 +138,8 @@ async fn execute(
             let sent = watchdog.run(engine.volume_send(&volume, pass, &mut connection.stream, work)).await;
             connection.close().await;
             let bytes = sent?;
-            // A container that started meanwhile would go on writing to the copy that is about to become stale.
+            // Check for writers again. A container that started during the transfer would keep writing to this node's
+            // copy, which is about to become stale.
             if pass == CopyPass::Final {
                 check_no_writers(engine, &volume).await?;
             }

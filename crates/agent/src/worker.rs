@@ -92,7 +92,8 @@ impl Worker {
 
     /// Processes messages until the agent stops.
     pub(crate) async fn run(mut self) {
-        // Saved statuses may not have been reported. `Orphaned` is skipped, because the managers set it.
+        // Queue the saved statuses, because the agent may have stopped before it reported them. Skip `Orphaned`,
+        // because the managers set that state themselves.
         let ours = |t: &Task| t.status.state > TaskState::Assigned && t.status.state != TaskState::Orphaned;
         for task in self.set.tasks().filter(|t| ours(t)) {
             self.handle.outbox.push(task.id.clone(), task.status.clone());

@@ -149,8 +149,9 @@ async fn recreated_container_is_stopped_if_old_is_renamed() {
     fixture.manager().assign(1, vec![web.clone()]);
     fixture.until_state(1, TaskState::Running).await;
     fixture.stop().await;
-    // The embedded engine cannot rename, so a copy with another name acts as the old container. Only the managers'
-    // status links it to the task.
+    // The embedded engine cannot rename containers. A copy with another name therefore stands in for the renamed old
+    // container, and the original stands in for its replacement. Only the container ID in the manager's task status
+    // links the copy to the task.
     let renamed = NewContainer { name: "kept".into(), ..fixture.engine.created(&web.name()).unwrap() };
     let id = fixture.engine.create(&renamed).await.unwrap();
     fixture.engine.start(&id).await.unwrap();

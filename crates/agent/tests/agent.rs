@@ -325,7 +325,7 @@ async fn gap_in_updates_requests_the_complete_set() {
     };
     fixture.manager().send(good);
     fixture.until_state(2, TaskState::Running).await;
-    // The manager has all four tasks, but the incremental update skips one.
+    // Create a gap: the manager has all four tasks, but the agent never receives the update that adds task 3.
     {
         let mut state = fixture.manager().state.lock();
         state.position = Position { term: 1, index: 4 };

@@ -101,7 +101,7 @@ async fn job_task_runs_to_completion() {
     fixture.until_state(2, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(1)).message, "finished");
     assert_eq!(fixture.manager().status(&task_id(2)).err, "task: non-zero exit (4)");
-    // Neither is restarted, and the third task keeps running.
+    // Neither the completed task nor the failed task is restarted, and the third task keeps running.
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(fixture.engine.starts().len(), 3);
     assert_eq!(fixture.manager().status(&task_id(3)).state, TaskState::Running);

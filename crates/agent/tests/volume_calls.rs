@@ -54,7 +54,7 @@ async fn run_standalone(node: &Fixture) -> String {
     id
 }
 
-/// Starts a request, as part of an operation if it has a version.
+/// Starts a request. If `version` is set, the request is part of a volume operation with that version.
 async fn start(node: &Fixture, version: Option<u64>, request: VolumeRequest) -> ExecCall {
     let fence = version.map(|version| OperationFence { operation: testing::id(1), version });
     node.manager().call(What::Volume(rmp_serde::to_vec_named(&VolumeCall { fence, request }).unwrap())).await
@@ -203,7 +203,9 @@ async fn stage_checks_space_and_names() {
     node.engine.set_free_bytes(1 << 30);
     assert_fails(call(&node, stage_request(1 << 30)).await, "not enough disk space");
     assert!(node.engine.volume_names().is_empty());
-    // The margin is 64 MiB and 5 %, so 100 bytes fit only once they are staged.
+    // Staging needs space for the data that is still to be copied, plus a margin of 64 MiB and 5% of the volume's size.
+    // Only the margin is free here, so a request for 100 bytes fails until the staging volume already holds those
+    // bytes.
     stage(&node).await;
     node.engine.set_free_bytes((64 << 20) + 5);
     assert_fails(call(&node, stage_request(100)).await, "not enough disk space");

@@ -1,4 +1,5 @@
-//! The message formats. Names and errors come from users, registries and nodes, so they never become markup.
+//! The message formats. Names and errors come from users, registries and nodes, so they must never be interpreted as
+//! markup.
 
 use control::alerts::{AlertKind, WebhookFormat, severity};
 use model::{Alert, Timestamp};
@@ -28,7 +29,7 @@ pub(crate) fn render(format: WebhookFormat, swarm: &str, group: &str, alerts: &[
     let counts: Vec<_> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, state)| format!("{n} {state}")).collect();
     let title = format!("Alerts of {swarm}: {}", counts.join(", "));
     let body = match format {
-        // A code block is the only way to turn off markup that Slack, Mattermost and Discord share.
+        // Use a code block to disable markup. No other method works in all of Slack, Mattermost and Discord.
         WebhookFormat::Slack => json!({
             "text": format!("{title}\n```\n{}\n```", lines(&changed, escape_chat, CHAT_BYTES_MAX)),
             "unfurl_links": false,
@@ -53,7 +54,8 @@ pub(crate) fn render(format: WebhookFormat, swarm: &str, group: &str, alerts: &[
     Message { headers: vec![("content-type", "application/json".to_owned())], body: body.to_string() }
 }
 
-/// Returns a line for each alert that fits into `bytes_max`, and a line that counts the others.
+/// Formats one line per alert, up to a total of `bytes_max` bytes. If some alerts do not fit, a final line says how
+/// many were omitted.
 fn lines(alerts: &[&Alert], escape: fn(&str) -> String, bytes_max: usize) -> String {
     let (mut lines, mut bytes) = (Vec::new(), 0);
     for alert in alerts {
@@ -73,8 +75,8 @@ fn lines(alerts: &[&Alert], escape: fn(&str) -> String, bytes_max: usize) -> Str
     lines.join("\n")
 }
 
-/// Keeps text from ending the code block, and from forming a mention or a link. Slack's entities are not used for angle
-/// brackets, because Mattermost shows them literally in a code block.
+/// Escapes text so that it cannot end the code block, or form a mention or a link. Angle brackets are replaced with
+/// look-alike characters instead of Slack's `&lt;` and `&gt;`, which Mattermost shows literally in a code block.
 fn escape_chat(text: &str) -> String {
     text.replace('`', "'")
         .replace('<', "\u{2039}")

@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum interval between two evaluations.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum ratio of the interval to the duration of an evaluation, which limits the load in a large swarm.
+/// The interval between evaluations is this many times the duration of the last evaluation, clamped between
+/// `PASS_INTERVAL` and `PASS_INTERVAL_MAX`. This limits the load in a large swarm.
 const IDLE_RATIO: u32 = 50;
 /// The maximum interval between two evaluations.
 const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
@@ -22,11 +23,12 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a manager checks for a quorum.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout of that check. The store's own timeout grows with the load on the host, which would delay the alert.
+/// The timeout of the quorum check. The check does not rely on the store's own timeout, which grows with the load on
+/// the host and would delay the alert.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Evaluates and delivers alerts until dropped. Only the leader may run it, with a `store` that accepts proposals only
-/// in its term.
+/// Evaluates and delivers alerts until the future is dropped. Only the leader may call this, and `store` must accept
+/// proposals only during that leader's Raft term.
 pub async fn run(store: &dyn StoreClient, clock: &dyn Clock, managers: impl Fn() -> RaftGroup, sender: &impl Sender) {
     let mut tracker = AlertTracker::default();
     let mut interval = PASS_INTERVAL;
@@ -48,7 +50,8 @@ pub async fn run(store: &dyn StoreClient, clock: &dyn Clock, managers: impl Fn()
 async fn deliver(store: &dyn StoreClient, clock: &dyn Clock, sender: &impl Sender) -> Option<AlertState> {
     let snapshot = store.local();
     let (state, webhook) = (&snapshot.cluster()?.alerts, AlertSettings::of(&snapshot).webhook(&snapshot)?);
-    // A leader that is cut off must not send a message that its successor also sends.
+    // Confirm the state with a linearizable read. Otherwise a leader that is cut off from the other managers could send
+    // a message that its successor also sends.
     if !is_delivery_due(state, &webhook, now(clock)) || store.current().await.ok()?.cluster()?.alerts != *state {
         return None;
     }
@@ -75,7 +78,8 @@ async fn save(store: &dyn StoreClient, clock: &dyn Clock, state: AlertState) {
 /// Reports when the manager `own_id` loses and regains contact with a quorum, until dropped. Nothing can be stored
 /// without a quorum, so each manager keeps this alert in memory and sends it independently.
 pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &NodeId, sender: &impl Sender) {
-    // The alert that the webhook has received, and the time since which the quorum's state contradicts it.
+    // `reported` is the firing alert that the webhook has received, if any. `changed_at` is when the quorum was lost or
+    // regained, if that change has not been reported yet.
     let (mut reported, mut changed_at): (Option<Alert>, Option<Timestamp>) = (None, None);
     let mut failures = 0_u32;
     loop {

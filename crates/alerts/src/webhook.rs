@@ -11,8 +11,8 @@ use seams::Env;
 
 /// Sends messages to a webhook.
 pub trait Sender: Sync {
-    /// Sends one message about the alerts that are not delivered yet. Receivers that track incidents do so for each
-    /// `group`, so `alerts` must contain all alerts of that group.
+    /// Sends one message about the alerts that have not been delivered yet. Some receivers track one incident per
+    /// `group`, so `alerts` must contain all alerts of that group, including those that were already delivered.
     fn send(
         &self,
         webhook: &Webhook,

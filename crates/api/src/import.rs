@@ -134,7 +134,8 @@ impl Rehearsal {
         check_body_size(&serde_json::to_vec(&sent).map_err(Failure::bad_request)?)?;
         if let Some(service) = &mut sent.service {
             service.volumes.clear();
-            // Keep each node ID in another field, so that the transaction is not smaller than the real one.
+            // The rehearsal has no nodes, so `node_id` must be cleared. Move the ID to an unrelated field instead of
+            // dropping it, so that the size checks see a transaction that is at least as large as the real one.
             service.tasks.iter_mut().for_each(|task| task.non_local_volumes.push(std::mem::take(&mut task.node_id)));
         }
         self.apply(&build(&self.store.snapshot(), sent, self.now)?)

@@ -317,7 +317,8 @@ async fn service_references_round_trip() {
     world.post(&format!("/services/web/update?version={version}"), &whole["Spec"]).await.ok(200);
 }
 
-/// Of two rollbacks based on the same version, the second must fail, because it would restore the bad data.
+/// If two rollback requests name the same service version, the second must fail. Otherwise it would undo the first
+/// rollback and restore the bad secret data.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_data_rollbacks_conflict() {

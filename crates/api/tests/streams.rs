@@ -244,7 +244,7 @@ async fn follow_resumes_after_each_tasks_last_line() {
         (request.options.tail, request.options.since_unix_ns)
     };
     assert_eq!((of(&one, false), of(&one, true)), ((Some(1), 999_999_999), (None, 4_000_000_000)));
-    // This task's line was outside the tail, and is not sent later either.
+    // The second task's only line was too old for `tail=1`. Following resumes after that line, so it is never sent.
     assert_eq!(of(&two, true), (None, 2_000_000_000));
     // The task whose node did not respond is requested again with the original `tail` and `since`.
     assert_eq!(of(&unreachable, true), (Some(1), 999_999_999));

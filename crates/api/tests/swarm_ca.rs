@@ -159,7 +159,8 @@ async fn shorter_expiry_accounts_for_issued_certificates() {
     let short = update(&world, |ca| ca["NodeCertExpiry"] = json!(1_000_000_000)).await.ok(400);
     assert!(short.message().contains("minimum certificate expiry time is: 1h0m0s"), "{}", short.message());
 
-    // A node that is removed now may still hold a certificate with the longer validity.
+    // A node that is removed now may hold a certificate that was issued before the expiry was shortened. Its revocation
+    // must therefore last for the old, longer validity period.
     world.add_node(2, Role::Worker).await;
     world.delete(&format!("/nodes/{}?force=1", node_id(2))).await.ok(200);
     let after = self::cluster(&world).await;

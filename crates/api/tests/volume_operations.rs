@@ -39,8 +39,8 @@ fn copy(n: usize, services: &[&str]) -> VolumeCopy {
     VolumeCopy { node: node_id(n), hostname: format!("host{n}"), engine_id: String::new(), since: NOW, services }
 }
 
-/// Returns a swarm of three nodes. The service `db` runs on host1 with the volume `rows`, which has a stale copy on the
-/// removed host9 and replaced data on host3.
+/// Returns a swarm of three nodes. The service `db` runs on host1 with the volume `rows`. The volume has a stale copy
+/// on host9, a node that was removed. On host3, older data of the volume is kept under the name `rows.old`.
 async fn swarm() -> World {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;

@@ -17,7 +17,8 @@ const PER_POWER_BITS: u32 = PER_POWER.trailing_zeros();
 /// time slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    /// Counts by bucket. It ends with the bucket of the largest value, so equal contents are equal vectors.
+    /// The count of each bucket. The vector ends at the bucket of the largest recorded value, so histograms with the
+    /// same values have equal vectors.
     counts: Vec<u64>,
     /// The largest recorded value.
     max: u64,
@@ -84,7 +85,8 @@ impl<T> Histogram<T> {
                 return Range::of_bucket(bucket).last.min(self.max);
             }
         }
-        // Nothing was recorded, or the rank was rounded up beyond the total (which is more than 2^53 then).
+        // Either nothing was recorded, or floating-point rounding made the rank exceed the total. Such rounding happens
+        // only if the total is above 2^53.
         self.max
     }
 

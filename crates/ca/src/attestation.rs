@@ -167,9 +167,9 @@ impl IssuanceClaim {
     /// Returns the log index of the state from which the certificate was issued, or `None` if the attestation is
     /// invalid, or is required but missing.
     ///
-    /// If `key` is `None`, every claim is accepted. Either the cluster never had an external CA, or this manager has
-    /// not yet applied the change that created the key, in which case the certificate is newer than the manager's
-    /// state.
+    /// If `key` is `None`, every claim is accepted. The key is missing either because the cluster never had an external
+    /// CA, or because this manager has not yet applied the change that created the key. In the second case, the
+    /// certificate is newer than the manager's state.
     pub fn verified_index(&self, key: Option<&AttestationKey>) -> Option<u64> {
         let is_valid = match (key, &self.attestation) {
             (None, _) => true,

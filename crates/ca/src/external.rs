@@ -301,8 +301,8 @@ impl SigningRequest<'_> {
             return Err(unusable("its node, role or swarm differs from the request"));
         }
         let dns = dns_names(&cert).map_err(|e| unusable(e.to_string()))?;
-        // Count all names, including IP addresses: the CSR comes from the joining node, and the CA may copy names from
-        // it.
+        // Count all subject alternative names, including IP addresses, to detect any that were not requested. The
+        // joining node controls the CSR, and the CA may copy names from the CSR into the certificate.
         let all = alt_names(&cert).map_err(|e| unusable(e.to_string()))?.len();
         if all != self.names.len() || !self.names.iter().all(|name| dns.contains(&name.as_str())) {
             return Err(unusable(format!(

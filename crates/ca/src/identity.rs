@@ -137,7 +137,8 @@ impl Identity {
         &self.issuance
     }
 
-    /// Returns the validity period from the time of issue, as requested from the CA.
+    /// Returns the time from the certificate's issue to its expiry. This is the validity that was requested from the
+    /// CA, which does not include the backdating.
     pub fn expiry(&self) -> Duration {
         self.not_after.saturating_sub(self.issued_at())
     }
@@ -153,8 +154,9 @@ impl Identity {
         }
     }
 
-    /// Estimates the time of issue by undoing the backdating. An external CA may backdate less than the built-in one,
-    /// so the estimate is never later than the middle of the validity period.
+    /// Estimates the time of issue by adding `BACKDATE` to the start of the validity period. An external CA may
+    /// backdate less than the built-in CA, which makes the estimate too late. It is therefore capped at the middle of
+    /// the validity period.
     fn issued_at(&self) -> Duration {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add(BACKDATE.min(lifetime / 2))

@@ -254,8 +254,8 @@ pub(crate) fn server_verifier(roots_pem: &str) -> Result<Arc<WebPkiServerVerifie
 
 /// Returns the time at which members verify a chain: now, or the latest `notBefore` if that is in the future.
 ///
-/// A future `notBefore` means that the issuer's clock was ahead, which must not lock the node out until then. The
-/// expiry still applies, and the node renews its certificate as soon as it can.
+/// A future `notBefore` means that the issuer's clock was ahead. The node must not be locked out of the cluster until
+/// that time arrives. The expiry still applies, and the node renews its certificate as soon as it can.
 fn verification_time<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
     let begins = chain.into_iter().filter_map(|cert| parse(cert).ok().map(|cert| validity(&cert).0));
     UnixTime::since_unix_epoch(Duration::from_secs(begins.map(|t| t.as_secs()).fold(now.as_secs(), u64::max)))

@@ -100,7 +100,7 @@ pub fn admit(presented: &str, cluster: &Cluster, now: Timestamp) -> Result<JoinG
     });
     let (id, token) = match (permanent, custom) {
         (None, None) => return Err(TokenRejection::Unknown),
-        // Tokens are never equal, but if they were, the permanent one would win.
+        // A user-created token never equals a permanent token, but if both matched, the permanent token would win.
         (Some(role), _) => return Ok(JoinGrant { role, token_id: None, labels: BTreeMap::new() }),
         (None, Some(custom)) => custom,
     };

@@ -24,7 +24,8 @@ pub(super) enum RecordData {
 }
 
 impl DnsResponse {
-    /// Parses a response, or returns `None` if it is malformed. Skips other record types and unusual names.
+    /// Parses a response, or returns `None` if it is malformed. Skips records of a type that `RecordData` cannot
+    /// represent, and records with a name that `normalize` rejects.
     pub fn parse(message: &[u8]) -> Option<DnsResponse> {
         let records = Packet::parse(message).ok()?.answers.into_iter().filter_map(|record| {
             let data = match record.rdata {
@@ -41,7 +42,8 @@ impl DnsResponse {
         Some(DnsResponse(records.collect()))
     }
 
-    /// Lists the names that the CNAME and NS records point to. They need no escaping in URLs, XML or messages.
+    /// Lists the names that the CNAME and NS records point to. The names contain only letters, digits, dots, hyphens
+    /// and underscores, so they need no escaping in URLs, XML or messages.
     pub fn targets(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|(_, data)| match data {
             RecordData::Cname(name) | RecordData::NameServer(name) => Some(name.as_str()),
@@ -83,7 +85,7 @@ pub(super) fn with_length(data: &[u8]) -> Vec<u8> {
     [&fields(&[data.len() as u16])[..], data].concat()
 }
 
-/// Encodes a query that permits recursion. Authoritative servers ignore that flag.
+/// Encodes a query with the "recursion desired" flag set. Authoritative servers ignore that flag.
 pub(super) fn query(id: u16, name: &str, kind: TYPE) -> Result<Vec<u8>, String> {
     Ok([fields(&[id, 0x0100, 1, 0, 0, 0]), encode_name(name)?, fields(&[kind.into(), CLASS_IN])].concat())
 }

@@ -1,7 +1,7 @@
 //! DNS-01 challenges (RFC 8555, 8.4): finding the record's zone, changing the record, and waiting for its propagation.
 //!
 //! A domain and its wildcard use the same record name, and so may other ACME clients. Every provider therefore adds or
-//! removes a single value and keeps the others. Both changes can be repeated.
+//! removes a single value and keeps the others. Both operations are idempotent.
 
 mod cloudflare;
 mod http_hook;
@@ -27,11 +27,13 @@ use tokio::sync::Mutex;
 
 /// The interval between checks of a change's progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The delay after the name servers have a record. The ACME server may reach other anycast instances of them.
+/// An extra delay after all name servers have returned the record. With anycast, the ACME server may reach other
+/// instances of those name servers, which may not have the record yet.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// The maximum length of a provider's message in an error.
 const MESSAGE_CHARS_MAX: usize = 300;
-/// The advice for a zone that the provider does not know. Resolvers with an internal view often report the wrong zone.
+/// The advice in the error for a zone that the provider does not know. The zone is found through DNS resolvers, and a
+/// resolver that serves an internal view of the domain often reports the wrong zone.
 const ZONE_REMEDY: &str = "if that is not your public zone, set --acme-dns-resolvers to public resolvers";
 
 /// A change to one value of a TXT record.
@@ -66,7 +68,7 @@ impl DnsSolver {
     }
 
     /// Adds a record and waits until the zone's name servers have it. Holds `lock` during the change, because some
-    /// providers can only replace all values of a name.
+    /// providers can only replace all values of a name at once, so concurrent changes could overwrite each other.
     pub(crate) async fn publish(&self, record: &ChallengeRecord, lock: &Mutex<()>) -> Result<(), String> {
         let failed = |reason: String| format!("failed to create the TXT record {}: {reason}", record.name);
         let guard = lock.lock().await;

@@ -41,8 +41,9 @@ impl Resolver {
     /// Follows the CNAME records that start at `start`.
     pub(super) async fn canonical_name(&self, start: &str) -> Result<String, String> {
         let Some(mut name) = self.cname(start).await? else { return Ok(start.to_owned()) };
-        // If a sibling has the same target, the CNAME is a wildcard record for web traffic and not a delegation. The TXT
-        // record takes precedence over it.
+        // Look up a made-up name in the same domain. If it has the same target, the CNAME is a wildcard record for web
+        // traffic and does not delegate the challenge. In that case use `start` itself, because a TXT record with that
+        // exact name takes precedence over the wildcard.
         if self.cname(&format!("_not{start}")).await?.as_ref() == Some(&name) {
             return Ok(start.to_owned());
         }
@@ -68,8 +69,8 @@ impl Resolver {
         Ok(zone.to_owned())
     }
 
-    /// Waits until all name servers of the zone have the record. A server that never responds causes a wait for the
-    /// whole `limit` but no error, because a firewall may block this host and not the ACME server.
+    /// Waits until all name servers of the zone have the record. If a server never responds, this waits for the whole
+    /// `limit` but does not fail, because a firewall may block this host while the ACME server can still get through.
     pub(super) async fn wait_for(&self, record: &ChallengeRecord, limit: Duration) -> Result<(), String> {
         let deadline = Instant::now() + limit;
         let servers = self.lookup(&record.zone, TYPE::NS).await?;

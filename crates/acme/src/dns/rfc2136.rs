@@ -22,7 +22,7 @@ const TYPE_TSIG: u16 = 250;
 const BAD_SIGNATURE: u16 = 16;
 const BAD_KEY: u16 = 17;
 const BAD_TIME: u16 = 18;
-/// The permitted difference between the clocks, in seconds.
+/// The permitted difference between the clocks of this host and the DNS server, in seconds.
 const FUDGE: u16 = 300;
 const ADDRESSES_MAX: usize = 4;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,8 +69,10 @@ pub(super) async fn apply(
     Err(rejection.or(unreachable).unwrap_or_else(unresolved))
 }
 
-/// Checks that a response reports success and has a valid signature (RFC 8945, 5.4). Errors need no signature, because
-/// a server cannot sign the rejection of a key. The signature covers the request's, so an old response never matches.
+/// Checks that a response reports success and has a valid signature (RFC 8945, 5.4).
+///
+/// An error response needs no signature, because a server that rejects the key cannot sign with it. The signed data of
+/// a response includes the request's signature, so a replayed response to an earlier request fails the check.
 pub(super) fn check_response(config: &Rfc2136Config, request: &[u8], response: &[u8]) -> Result<(), String> {
     let signed = SignedMessage::parse(response);
     let tsig_error = signed.as_ref().and_then(|signed| field_at(signed.error_and_other, 0));

@@ -8,10 +8,11 @@ use model::ChallengeRecord;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The retries of a throttled request. An AWS account may send only five requests per second.
+/// The maximum number of retries for a throttled request. An AWS account may send only five requests per second.
 const RETRIES_MAX: u32 = 4;
 
-/// Rewrites the record set with or without the value. Returns the ID of the change, if one was needed.
+/// Adds or removes the record's value by rewriting the whole TXT record set. Returns Route 53's ID for the change, or
+/// `None` if no change was needed.
 pub(super) async fn apply(
     solver: &DnsSolver,
     config: &Route53Config,
@@ -54,7 +55,8 @@ async fn hosted_zone(solver: &DnsSolver, config: &Route53Config, zone: &str) -> 
 
 /// Builds the request body for a change, given the list of record sets. Returns `None` if nothing needs to change.
 fn change_batch(list: &str, change: Change, record: &ChallengeRecord, ttl: u32) -> Option<String> {
-    // The list starts at the requested name, so it contains another record set if that name has none.
+    // Route 53 lists record sets starting at the requested name. If that name has no TXT record set, the response
+    // contains the next record set in the zone, which must be ignored.
     let set = Some(element(list, "ResourceRecordSet"));
     let set = set.filter(|set| has_name(set, &record.name) && element(set, "Type") == "TXT").unwrap_or_default();
     let (own, mut values) = (format!("\"{}\"", record.value), elements(set, "Value"));

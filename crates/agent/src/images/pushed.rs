@@ -22,7 +22,8 @@ pub(super) async fn load(
     let manifest = downloader.manifest(id).await.map_err(download_failed)?;
     let reusable = reusable_layers(engine, &manifest, name).await?;
     match load_archive(engine, &mut downloader, &manifest, name, reusable).await {
-        // The omitted layers may have been pruned, or the containerd store may have them with another compression.
+        // Retry with all layers. The layers that were to be reused may have been pruned meanwhile, or the engine's
+        // containerd image store may hold them with a different compression.
         Err(error) if reusable > 0 && !error.is_unavailable() => {
             tracing::info!(
                 image = name,
@@ -44,7 +45,7 @@ async fn load_archive(
     let (sender, receiver) = futures::channel::mpsc::channel(READ_AHEAD_CHUNKS);
     let download = images::write_archive(downloader, manifest, name, omitted_layers, sender).map_err(download_failed);
     futures::future::try_join(download, engine.image_load(name, receiver)).await?;
-    // The containerd store reports success even if the image lacks layers.
+    // Verify the result, because the containerd image store reports a successful load even if layers are missing.
     match engine.image_layers(name).await? {
         Some(_) => Ok(()),
         None => Err(EngineError::Failed(format!(
@@ -61,7 +62,8 @@ async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -
     // Earlier versions of the same image are the most likely to share layers, so they come first.
     candidates.sort_by_key(|other| other.split(':').next() != name.split(':').next());
     candidates.truncate(MAX_CANDIDATES);
-    // The classic store has the image under this ID if it was built on this node.
+    // If the image was built on this node, Docker's classic image store already has it, with the digest of its config
+    // as the image ID.
     candidates.push(manifest.config.to_string());
     let mut most = 0;
     for candidate in candidates {

@@ -18,10 +18,11 @@ pub(super) struct Records(BTreeMap<String, Record>);
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 struct Record {
-    /// The references that the swarm's pulls gave to the image. Any other reference is a user's.
+    /// The references that the swarm's pulls gave to the image. Any other reference was added by a user.
     references: BTreeSet<String>,
-    /// The tags that the image was last pulled for, normalized by `image_key`. The engine drops the tag of a
-    /// `name:tag@digest` reference, but a stack's record can name the image by that tag alone.
+    /// The tags whose latest pull returned this image, normalized by `image_key`. They are tracked separately because
+    /// the engine does not store the tag when it pulls `name:tag@digest`, while a stack's record can refer to the image
+    /// as just `name:tag`.
     tags: BTreeSet<String>,
     /// When a manager first confirmed that nothing needs the image. The grace period starts again after a restart.
     #[serde(skip)]
@@ -78,7 +79,8 @@ impl Records {
         self.0.get_mut(id).into_iter().for_each(|record| record.unused_since = None);
     }
 
-    /// Marks the images that have one of the `needed` keys as used, and returns the keys of all others.
+    /// Marks the images that have one of the `needed` keys as used, and returns the keys of all other images. An
+    /// image's keys are its ID, and its references and tags as normalized by `image_key`.
     pub(super) fn mark_used(&mut self, needed: &BTreeSet<String>) -> BTreeSet<String> {
         let mut others = BTreeSet::new();
         for (id, record) in &mut self.0 {
@@ -91,7 +93,8 @@ impl Records {
         others
     }
 
-    /// Starts the grace period of the images whose keys are all `unused`, and cancels that of all others.
+    /// Starts the grace period of each image whose keys are all in `unused`, unless it has already started. Cancels the
+    /// grace period of every other image.
     pub(super) fn mark_unused(&mut self, unused: &BTreeSet<String>, now: Instant) {
         for (id, record) in &mut self.0 {
             let is_unused = record.keys(id).all(|key| unused.contains(&key));

@@ -40,7 +40,8 @@ impl TaskPayloads {
     }
 }
 
-/// Returns the note stored with the files, which lists their versions. It reveals nothing about their content.
+/// Returns the version note: a text that is stored with the task's files and lists the version of each secret and
+/// config. It reveals nothing about the files' content.
 fn version_note(task: &Task) -> String {
     task.spec.payloads().map(|p| format!("{p}\n")).collect()
 }
@@ -53,8 +54,8 @@ fn signals(before: &str, task: &Task) -> BTreeSet<Signal> {
     changed.filter_map(|f| f.selection.signal.clone()).collect()
 }
 
-/// Builds the task's files, or returns `None` while a payload is still pending. `in_place` means that the existing
-/// files are current.
+/// Builds the task's files, or returns `None` while a payload is still pending. `in_place` means that the files on the
+/// host are already current. A file whose payload is missing is then returned without data.
 fn host_files(
     directive: &TaskDirective,
     in_place: bool,

@@ -29,7 +29,8 @@ impl Runner {
         self.context.networks.endpoints(&directive.task, &known).map(Some)
     }
 
-    /// Connects the container to the networks after the first. Returns `false` if the directive changed meanwhile.
+    /// Connects the container to all its networks except the first, which it was created with. Returns `false` if the
+    /// directive changed meanwhile.
     pub(super) async fn connect(&mut self, directive: &TaskDirective, container: &str) -> Result<bool, EngineError> {
         let is_predefined = |request: &&NetworkRequest| !matches!(request.network, NetworkTarget::Swarm(_));
         let endpoint_count =
@@ -38,7 +39,8 @@ impl Runner {
             return Ok(true);
         }
         let Some(known) = self.wait_for_networks(&directive.task).await else { return Ok(false) };
-        // The daemon may have restarted since the container was created.
+        // If the daemon has restarted since the container was created, the agent no longer knows the engine's names for
+        // the networks. `ensure_network` looks them up again.
         for network in known.iter().filter(|network| !self.context.networks.is_known(network)) {
             attach::ensure_network(&self.context, network).await?;
         }

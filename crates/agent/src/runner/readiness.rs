@@ -36,9 +36,9 @@ pub(crate) struct Readiness {
 #[derive(Debug, Clone, Copy)]
 struct Drain {
     since: Instant,
-    /// The minimum time for which it keeps running.
+    /// The minimum time for which the container keeps running.
     delay: Duration,
-    /// Its count of accepted connections, and when that last changed.
+    /// The number of connections that the container has accepted, and when that number last changed.
     accepted: Option<(u64, Instant)>,
 }
 

@@ -53,7 +53,8 @@ impl Runner {
 
     async fn start_container(&mut self, directive: &TaskDirective, id: &str) -> Result<(), EngineError> {
         self.attempts.is_unstarted = true;
-        // The files are lost in a reboot, and the engine would reject the missing mounts.
+        // Write the secret and config files again. A reboot deletes them, and the engine would refuse to start a
+        // container whose mount sources are missing.
         if self.write_files(directive).await?.is_none() {
             self.wait().await;
             return Ok(());

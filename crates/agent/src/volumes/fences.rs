@@ -31,7 +31,7 @@ struct LatestRequest {
 
 impl Fences {
     /// Cancels the operation's previous request, waits until its work has ended, and runs `request`. `volume` and
-    /// `done_bytes` are for progress queries.
+    /// `done_bytes` are stored so that `progress` can report them.
     pub(super) async fn run<T, F: Future<Output = Result<T, VolumeFailure>>>(
         &self,
         fence: OperationFence,

@@ -43,7 +43,8 @@ impl Fixture {
         (*state >> 33) % limit
     }
 
-    /// Runs a new leader. It does not stop between a delivery and its record, the one case that repeats a message.
+    /// Runs the notifier as a new leader for `seconds`, and then until the store has recorded the latest delivery.
+    /// Stopping between a delivery and that write is the only case in which a message is sent twice.
     async fn lead_for(&self, seconds: u64) {
         let term = async {
             sleep(Duration::from_secs(seconds)).await;
@@ -96,7 +97,7 @@ impl StoreClient for Fixture {
 
     async fn current(&self) -> Result<Snapshot, ReadError> {
         if !self.has_quorum.load(Relaxed) {
-            // An overloaded manager takes long to report that there is no leader.
+            // Simulate an overloaded manager, which takes a long time to report that there is no leader.
             sleep(Duration::from_secs(600)).await;
         }
         self.has_quorum.load(Relaxed).then(|| self.local()).ok_or(ReadError::NoLeader { waited: Duration::ZERO })

@@ -50,7 +50,7 @@ pub(crate) fn check_backup_secret(state: &Snapshot, secret: &Dependency, data: &
     check_state_key(&settings, credentials)
 }
 
-/// Checks that the key for backups of the swarm's state is valid, and that it is present if they are scheduled.
+/// Validates the key that encrypts backups of the swarm's state. The key is required if such backups are scheduled.
 fn check_state_key(settings: &SwarmBackup, credentials: Credentials) -> Result<(), Failure> {
     let secret = &settings.secret;
     match credentials.state_key {
@@ -84,7 +84,8 @@ fn new_setting(
     policy.or_else(|| backup_labels.iter().find(|label| is_new(before, labels, label)).map(ToString::to_string))
 }
 
-/// Rejects a new setting while a current or future manager runs a release that would ignore it as the leader.
+/// Rejects a new setting if a manager, or a node that is being promoted to manager, runs an older release. That node
+/// would ignore the setting if it became the leader.
 pub(super) fn check_managers(state: &Snapshot, feature: &str, setting: Option<String>) -> Result<(), Failure> {
     let Some(setting) = setting else { return Ok(()) };
     let mut managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);

@@ -107,7 +107,8 @@ fn task_spec(task: docker_api::TaskSpec, auth: Option<RegistryAuth>) -> Result<T
     Ok(TaskSpec { runtime, resources, restart, placement, log_driver, networks: Vec::new(), force_update })
 }
 
-/// Converts the task's runtime. Only the spec that matches `runtime_name` may be present, and it is required.
+/// Converts the task's runtime. `runtime_name` selects either the container spec or the plugin spec. The selected spec
+/// must be present, and the other must be absent.
 fn runtime(
     runtime_name: &str,
     container_spec: Option<docker_api::ContainerSpec>,

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The sizes that nodes have reported, in bytes, by node and by the name in its engine.
+/// The sizes that nodes have reported, in bytes, keyed by the node and the volume's name in that node's engine.
 pub(crate) type CopySizes = BTreeMap<(NodeId, VolumeName), u64>;
 
 /// Converts a volume record, with at most `recent_max` finished operations.

@@ -75,7 +75,8 @@ impl Api {
         engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
-    /// Returns the swarm networks that this node knows: all on a manager, and only those in use on a worker.
+    /// Returns the swarm networks that this node knows. A manager knows all of them, and a worker knows only those that
+    /// its containers use or can join.
     pub(crate) fn known_networks(&self) -> Vec<Arc<Network>> {
         match self.store() {
             Ok(store) => store.local().networks().cloned().collect(),

@@ -49,7 +49,8 @@ async fn translate_network_filter(api: &Api, filters: &mut Filters) {
     let (known, backing_ids) = (api.known_networks(), api.backing_network_ids().await);
     filters.remove(NETWORK_FILTER);
     for name in named {
-        // A short name could accidentally match an ID prefix.
+        // Accept an ID prefix only if it is at least as long as an abbreviated ID. Otherwise a short network name could
+        // accidentally match the start of another network's ID.
         let network =
             attachable::find(&known, &name).filter(|n| n.spec.name.as_str() == name || name.len() >= SHORT_ID_LEN);
         let is_match = |id: &str| network.as_ref().is_some_and(|network| network.id.as_str() == id);
@@ -78,8 +79,9 @@ fn is_task(filters: &Filters) -> Result<bool, Failure> {
     }
 }
 
-/// Builds the URI for the engine. Task containers are selected by label. Other containers are filtered and limited
-/// afterward, so the engine must return all of them.
+/// Builds the URI for the engine, without the `is-task` filter. If `tasks` is set, a label filter selects the task
+/// containers. Otherwise the caller removes the task containers from the response and then applies `limit`, so the
+/// engine must not apply it first.
 fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<Uri, Failure> {
     filters.remove(IS_TASK_FILTER);
     if tasks {
@@ -87,7 +89,7 @@ fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<U
     }
     let filters = filters.to_json();
     if limited {
-        // In Docker, `limit` also includes stopped containers.
+        // In Docker, `limit` implies that stopped containers are listed. Set `all` to get them without `limit`.
         with_query(sent, &["limit"], &[("all", "1"), ("filters", filters.as_str())])
     } else {
         with_query(sent, &[], &[("filters", filters.as_str())])

@@ -90,8 +90,9 @@ impl Api {
         info
     }
 
-    /// Returns the engine information, and refreshes it first if the engine's API version has changed. Connection
-    /// errors may not reveal an engine upgrade, because no connection is refused with systemd socket activation.
+    /// Returns the engine information, and refreshes it first if the engine's API version has changed. This pings the
+    /// engine, because an upgrade does not always cause a connection error: with systemd socket activation, the socket
+    /// accepts connections even while the engine restarts.
     pub(crate) async fn fresh_engine_info(&self) -> Option<EngineApiInfo> {
         let info = self.engine_info().await?;
         let headers = tokio::time::timeout(QUERY_TIMEOUT, self.ping_engine()).await.ok().flatten().unwrap_or_default();

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// The time between the samples of a stream.
 const STREAM_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between the two samples of a single response. The Docker CLI waits only 2 s for it.
+/// The time between the two samples of a non-streaming response. The Docker CLI waits only 2 s for the response.
 const SINGLE_INTERVAL: Duration = Duration::from_millis(500);
 
 struct RemoteContainer {

@@ -21,8 +21,8 @@ use tokio::time::Instant;
 const MAX_NODES: usize = 100;
 /// The maximum `tail`, because the manager holds that many entries.
 const MAX_TAIL: u64 = 10_000;
-/// The maximum number of pages read from a node per pass. It covers a full log, and ends the pass if the log grows
-/// faster than it is read.
+/// The maximum number of pages read from a node per pass. This is enough for a full log. The limit ensures that a pass
+/// ends even if the log grows faster than it is read.
 const MAX_PAGES: usize = 32;
 /// The number of lines buffered for a slow client.
 const BACKLOG: usize = 256;
@@ -87,7 +87,8 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
             return;
         }
         if merger.query.tail.take().is_some() {
-            // The tail has been sent, so a node that responds for the first time adds only newer entries.
+            // The tail has been sent. If a node first responds in a later pass, read only the entries that it has
+            // logged since the request started.
             merger.query.since = since.max(Some(started));
         }
         loop {
@@ -194,7 +195,8 @@ impl LogMerger {
     }
 
     async fn read(&self, node: NodeId, cursor: Option<AccessLogCursor>) -> (NodeId, PageResult) {
-        // A cursor is already past `since`, and is exact even if the node's clock is behind.
+        // Apply `since` only until there is a cursor. The cursor already points past `since` and, unlike a time filter,
+        // skips no entries if the node's clock is behind.
         let since = self.query.since.filter(|_| cursor.is_none());
         let page = (self.read_page)(node.clone(), AccessLogQuery { cursor, since, ..self.query.clone() });
         let page = tokio::time::timeout(PAGE_TIMEOUT, page).await;
@@ -250,7 +252,8 @@ mod tests {
     use super::*;
     use model::testing;
 
-    /// Returns a page with one of three entries. Log 1 has the seconds 1, 3 and 5, and log 2 has 2, 4 and 6.
+    /// Returns the next page of a fake log with three entries, one per page. The entries of log 1 have the timestamps
+    /// 1, 3 and 5 s, and those of log 2 have 2, 4 and 6 s.
     fn page(log_id: u64, query: &AccessLogQuery) -> AccessLogPage {
         let sequence = query.cursor.map_or(0, |cursor| cursor.next);
         let second = log_id + sequence * 2;

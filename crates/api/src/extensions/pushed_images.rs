@@ -38,7 +38,8 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     Ok(json(&images.collect::<Vec<_>>()))
 }
 
-/// `POST /swarmlite/images/known-layers`. As the first request of a push, it fails if the swarm cannot accept one.
+/// `POST /swarmlite/images/known-layers`. This is the first request of a push, so it also checks that the swarm
+/// supports pushed images.
 pub(crate) async fn known_layers(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let diff_ids = digests(&mut request).await?;
     image::check_supported(&api.read(&request).await?).map_err(rejected)?;

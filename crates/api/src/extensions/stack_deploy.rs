@@ -25,8 +25,8 @@ pub type ApiConnector = Box<dyn Fn() -> BoxStream + Send + Sync>;
 /// Deploys the named stack. It runs on the blocking pool.
 pub type StackDeployer = fn(&str, StackDeployRequest, ApiConnector) -> StackDeployResponse;
 
-/// The process's deployer, and the single permit to run it. The permit is not one of those for computations, because
-/// the deployer's requests need these.
+/// The process's deployer, and a semaphore that allows one deployment at a time. It is separate from the semaphore that
+/// limits dry runs and other computations, because the deployer's own API requests need permits from that semaphore.
 static DEPLOYER: OnceLock<(StackDeployer, Arc<Semaphore>)> = OnceLock::new();
 
 /// Installs the deployer for all APIs of this process. Later calls have no effect.
@@ -34,7 +34,8 @@ pub fn install_stack_deployer(deployer: StackDeployer) {
     DEPLOYER.get_or_init(|| (deployer, Arc::new(Semaphore::new(1))));
 }
 
-/// Rejects unknown fields, because a request with a misspelled `Plan` would deploy the stack.
+/// Parses the request and rejects unknown fields. If a misspelled `Plan` field were ignored, a request for a dry run
+/// would deploy the stack.
 fn parse_request(body: Map<String, Value>) -> Result<StackDeployRequest, Failure> {
     if let Some(key) = body.keys().find(|key| !FIELDS.iter().any(|field| field.eq_ignore_ascii_case(key))) {
         return Err(Failure::bad_request(format!("unknown field `{key:.64}`: expected {}", FIELDS.join(", "))));

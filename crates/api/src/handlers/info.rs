@@ -35,7 +35,8 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
     if !matches!(engine_state, None | Some("" | "inactive")) {
         swarm.warnings.push(format!("WARNING: {}", docker_api::errors::ENGINE_IN_SWARM_MODE));
     }
-    // Docker reports warnings in both places, and older clients read only the top-level list.
+    // Docker reports warnings both in the `Swarm` block and in the top-level `Warnings` list. Older clients read only
+    // the top-level list.
     if !swarm.warnings.is_empty() {
         let mut warnings = info.remove("Warnings").unwrap_or_default().as_array().cloned().unwrap_or_default();
         warnings.extend(swarm.warnings.iter().cloned().map(Value::from));

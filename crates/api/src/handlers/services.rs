@@ -91,7 +91,8 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
         convert::insert_defaults(&mut service.spec);
     }
     if !knows_networks {
-        // The client sends this spec back when it updates the service.
+        // Move the networks to the field that an old client knows, because the client sends this spec back when it
+        // updates the service.
         service.spec.networks = std::mem::take(&mut service.spec.task_template.networks);
     }
     Ok(json(&service))
@@ -157,8 +158,8 @@ pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapsho
     Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state).filter(has_no_pushed_images))
 }
 
-/// A swarm with pushed images must validate services against the current state, because a stale state could resolve an
-/// image name to an older push or leave it to a registry.
+/// Returns whether the swarm has no pushed images. If it has any, services must be validated against the current state.
+/// A stale state could resolve an image name to an older push, or miss the push and treat the name as a registry image.
 fn has_no_pushed_images(state: &Snapshot) -> bool {
     state.images().len() == 0
 }

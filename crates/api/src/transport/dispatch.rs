@@ -72,7 +72,8 @@ fn admit(
 
 /// Runs the route's handler. `name` is the value of the route's first path parameter.
 async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name: String) -> Result<Reply, Failure> {
-    // A handler that ignored `plan` would apply a change that the client only wanted to preview.
+    // Reject `plan` on a route without dry runs. Its handler would ignore the parameter and apply a change that the
+    // client only wanted to preview.
     let may_write = matches!(route.handler, Handler::Write(_)) || !matches!(request.method, Method::GET | Method::HEAD);
     if may_write && !route.plannable && request.query.is_on("plan") {
         return Err(dry_run::not_plannable());

@@ -264,7 +264,8 @@ impl AsyncRead for GoCompatStream {
                 ReadPhase::Body(_) if ready!(this.poll_more(cx))? => {}
                 ReadPhase::Body(_) => return Poll::Ready(Ok(())),
                 ReadPhase::NextTurn | ReadPhase::Discarded => match this.exchange.turn(cx) {
-                    // Until the response is flushed, hyper would treat the client's half-close as a disconnect.
+                    // Do not read until the response is flushed. If hyper saw the client's half-close before then, it
+                    // would treat it as a disconnect.
                     Turn::Client if this.unflushed => {
                         this.reader_awaits_flush = true;
                         return Poll::Pending;

@@ -93,8 +93,8 @@ impl ApiVersion {
         Some(ApiVersion(number(major)?, number(minor)?))
     }
 
-    /// Parses the version in a client's path as Docker compares it: a missing component is 0. Also returns whether
-    /// there is a nonzero further component, as in `1.41.2`.
+    /// Parses the API version in a request path. As in Docker, a missing component counts as 0. Also returns whether a
+    /// nonzero component follows the minor version, as in `1.41.2`.
     fn parse_lenient(text: &str) -> (ApiVersion, bool) {
         // The text contains only digits, so parsing can fail only by overflow.
         let number = |s: &str| if s.is_empty() { 0 } else { s.parse().unwrap_or(u32::MAX) };

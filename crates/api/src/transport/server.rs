@@ -97,7 +97,7 @@ impl Api {
     }
 
     /// Serves the connections that `authenticator` admits, with the access level that it grants, until `tasks` is
-    /// stopped. They have a separate limit, so that network clients cannot block the local socket.
+    /// stopped. These connections have a separate limit, so that network clients cannot block the local socket.
     pub async fn serve_authenticated(
         &self,
         listener: Box<dyn Listener>,
@@ -112,7 +112,7 @@ impl Api {
                 () = tasks.stopped() => return,
                 accepted = accept_with_retry("an API connection", || listener.accept()) => accepted,
             };
-            // Close a connection that exceeds a limit before it consumes resources.
+            // If the connection exceeds a limit, close it now, before it consumes resources.
             let (Some(connection_slot), Some(waiting)) =
                 (slots.try_acquire(remote.ip()), waiting.try_acquire(remote.ip()))
             else {

@@ -49,8 +49,8 @@ async fn describe(
     Ok(shown)
 }
 
-/// `GET /swarmlite/volumes/{id}/backups`: needs no record of the volume, so that a new swarm can list the backups of a
-/// lost one.
+/// `GET /swarmlite/volumes/{id}/backups`: works even if the swarm has no record of the volume, so that a new swarm can
+/// list the backups that a lost swarm made.
 pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
     let volume = lookup::volume_name(&state, name)?;

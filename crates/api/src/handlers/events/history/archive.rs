@@ -1,7 +1,8 @@
 //! The text of the event history, compressed in blocks.
 //!
-//! Events are very similar to each other, and old ones are rarely read. Separate allocations would also outlive their
-//! neighbors by hours, and keep the allocator from reusing or releasing those pages.
+//! Compression suits events, because they are very similar to each other and old events are rarely read. Blocks also
+//! reduce heap fragmentation. A separate allocation for each event would live hours longer than the allocations around
+//! it, and would keep the allocator from reusing or releasing its memory page.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -18,12 +19,13 @@ pub(super) struct LineArchive {
     blocks: VecDeque<(Box<[u8]>, usize)>,
     /// The lines after the last block.
     recent: Vec<Bytes>,
-    /// The number and the lines of the block that was read last.
+    /// The block that was read last: its block number and its decompressed lines.
     cached: Option<(u64, Vec<Bytes>)>,
 }
 
 impl LineArchive {
-    /// Appends a line, which must end with its only line feed. At least the last `keep` lines stay available.
+    /// Appends a line, which must end with a line feed and contain no other. At least the last `keep` lines stay
+    /// available.
     pub(super) fn push(&mut self, line: Bytes, keep: usize) {
         if self.recent.len() == BLOCK_LINES {
             let text: Vec<u8> = self.recent.concat();
