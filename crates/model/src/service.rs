@@ -26,8 +26,9 @@ pub struct Service {
     pub spec_version: u64,
     /// The spec before the last change, used for rollback.
     pub previous_spec: Option<ServiceSpec>,
-    /// The status of the last update. `None` if there was none or the last change needed none (scaling). A spec change
-    /// must reset it, and a status for another `spec_version` is treated as `None`.
+    /// The status of the last update. `None` if the service was never updated, or if its last change, such as scaling,
+    /// did not need an update. A spec change must reset this field. A status that refers to another `spec_version` is
+    /// treated as `None`.
     pub update_status: Option<UpdateStatus>,
     /// Other orchestration state.
     pub progress: ServiceProgress,
@@ -160,8 +161,8 @@ pub struct ResourceRequirements {
     pub reservations: Option<crate::Resources>,
     /// Reserved generic resources.
     pub generic: Vec<GenericRequest>,
-    /// Generic resources requested by name. The scheduler assigns only amounts, so such a task stays pending
-    /// indefinitely.
+    /// Generic resources requested by name. The scheduler supports only requests for an amount, so a task that requests
+    /// a resource by name stays pending indefinitely.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub named: Vec<crate::GenericResource>,
     /// The swap limit in bytes. -1 is unlimited, and `None` is unset.
@@ -439,7 +440,8 @@ impl UpdateState {
 // === impl Service ===
 
 impl Service {
-    /// Returns true if its tasks must be on the ingress network: for a published port, a route, or a `forwardauth` middleware.
+    /// Returns true if the service's tasks must be on the ingress network, because the service has a published port or
+    /// a route, or because a `forwardauth` middleware refers to it.
     pub fn needs_ingress(&self) -> bool {
         self.spec.is_exposed_via_ingress() || self.progress.is_authenticator
     }
@@ -449,8 +451,8 @@ impl Service {
         self.update_status.as_ref().filter(|u| u.spec_version == self.spec_version)
     }
 
-    /// Returns the required completions of a replicated job's run. A scheduled job uses the number that applied when
-    /// the run started.
+    /// Returns the number of completions that a run of a replicated job requires. For a scheduled job, this is the
+    /// number that was configured when the run started.
     pub fn completions_of(&self, run: u64) -> u64 {
         let at_start = self.progress.cron.as_ref().and_then(|c| c.open.get(&run));
         at_start.copied().unwrap_or_else(|| self.spec.mode.completions())

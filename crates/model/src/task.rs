@@ -56,7 +56,8 @@ pub struct Task {
     pub required_volumes: Vec<crate::VolumeName>,
     /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
     pub desired: TaskState,
-    /// For a replacement that waits for its restart delay: when its desired state becomes `Running`.
+    /// The time at which the desired state becomes `Running`, if this is a replacement task that waits for its restart
+    /// delay.
     pub run_after: Option<Timestamp>,
     /// The number of consecutive short-lived failed tasks in this slot before this one. The restart backoff grows with
     /// it. Immutable.

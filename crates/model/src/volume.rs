@@ -41,7 +41,8 @@ pub struct Volume {
     pub backup: BackupStatus,
 }
 
-/// A stale copy under another name: the data that a node had in the volume before a move or a restore to that node.
+/// The data that a volume held on a node before a move or a restore replaced it. The node keeps this data under another
+/// volume name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedCopy {
     /// The node, which may have been removed since.
@@ -145,8 +146,8 @@ impl VolumeCopy {
 // === impl LocalMount ===
 
 impl LocalMount {
-    /// Returns true if only one slot uses the volume when the service has this mode. Such a slot is pinned to the
-    /// volume's node.
+    /// Returns true if only one slot uses the volume, given the service's `mode`. That slot is pinned to the volume's
+    /// node.
     pub fn is_pinned_in(&self, mode: &Mode) -> bool {
         mode.has_single_slot() || self.per_slot && !mode.is_global()
     }

@@ -135,8 +135,9 @@ pub struct OperationVolume {
 pub struct StagingVolume {
     /// The name in the target's engine.
     pub name: VolumeName,
-    /// Identifies the directory with the staged data, wherever it is. A node uses it to detect that the exchange has
-    /// already happened, which makes activation idempotent and stops a delayed request from overwriting other data.
+    /// Identifies the directory with the staged data, both before and after the exchange. A node uses the ID to detect
+    /// that the exchange has already happened. This makes activation idempotent, and stops a delayed request from
+    /// overwriting other data.
     pub directory_id: String,
 }
 

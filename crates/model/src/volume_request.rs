@@ -170,7 +170,8 @@ pub enum CopyPass {
 /// The kind of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupPass {
-    /// Uploads most of the data while the tasks run, which shortens the following stop. It is never restored.
+    /// A backup that is never restored. It uploads most of the data while the tasks run, so that they are stopped for a
+    /// shorter time during the `Stopped` backup that follows.
     Preliminary,
     /// A restorable backup that is taken while the tasks run.
     Live,

@@ -36,7 +36,8 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::Instant;
 use vip_cache::VipRuleCache;
 
-/// How often the kernel's state is read again without a change, because other processes modify it too.
+/// How often the kernel's state is read again, even if the desired state has not changed. This detects changes that
+/// other processes have made.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after a failed reconciliation.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -222,7 +223,8 @@ impl DataPath {
     }
 
     /// Handles a driver request. On return, the state is on disk, and a joining container is attached and has its VIP
-    /// rules. Other effects may follow later, so that the engine can always stop a container.
+    /// rules. The request's other effects may be applied later, so that a failure to apply them never prevents the
+    /// engine from stopping a container.
     pub async fn handle(self: &Arc<Self>, request: DriverRequest) -> DriverResponse {
         if let DriverRequest::RequestAddress(pool, address_request) = request {
             return self.request_address(pool, address_request).await;
@@ -278,8 +280,8 @@ impl DataPath {
         if let (Some(true), driver::RequestedAddress::Specific(address)) =
             (network.map(|network| network.ingress), address_request)
         {
-            // Use a host prefix: containers on the ingress network have no on-link neighbors, and route everything
-            // through the host.
+            // Grant the address as a single-address subnet, because containers on the ingress network have no on-link
+            // neighbors and route everything through the host.
             return handle_request(
                 DriverState::default(),
                 DriverRequest::RequestAddress(IpNet::from(address).into(), address_request),
@@ -352,7 +354,8 @@ impl DataPath {
             (self.state.borrow().address_conflicts(endpoint, sandbox), self.desired.borrow().clone());
         let Some(desired) = desired else { return Ok(()) };
         for (network, address, other) in shared {
-            // A stopping container may already have lost its address to a new task.
+            // Count a conflict only if the address belongs to a ready container. The managers may already have
+            // reassigned the address of a stopping container to the joining task.
             if desired.is_ready_local_address(&network, address) && self.fabric.sandbox_exists(&other).await {
                 return Err(DriverError::AddressInUse(address));
             }
@@ -436,14 +439,16 @@ impl DataPath {
         if let Some(desired) = desired {
             let (segments, ingress) = self.desired_kernel_state(&mut known, &state, &desired).await?;
             let (steps, changes) = (plan_steps(&segments, &known.overlays), plan_changes(&ingress, &known.ingress));
-            // On a large network, the observed state can reuse this memory.
+            // Free the computed state now, so that the observed state can reuse the memory. This matters on large
+            // networks.
             drop((segments, ingress));
             networks.servers.stop_affected(&steps).await;
             result = self.apply_steps(&mut known, &steps).await;
             result = result.and(self.change_ingress(&mut known, &changes).await);
             let ids = network_ids(&desired, &state);
-            // Connecting to a VIP before its rule exists costs a one-second retransmission, so new names wait for the
-            // rules. A joining container needs its names immediately.
+            // Defer a DNS update that adds VIPs until their rules are installed. A client that connected earlier would
+            // wait one second for a retransmission. During a join, update DNS immediately, because the joining
+            // container needs the names.
             if joins.is_none() && self.dns.has_new_vips(&desired) {
                 networks.pending_dns = Some(desired);
             } else {

@@ -90,8 +90,9 @@ pub enum RoutingPolicy {
     /// Routes packets from the gateway address to the containers. With `arp_filter`, the kernel answers a container's
     /// ARP request for its gateway only if this route exists.
     Gateway,
-    /// Uses the containers' table as the last resort. With `rp_filter`, the kernel drops packets from a container to
-    /// which it has no route, as on a host without a default route.
+    /// Uses the containers' routing table if no other table has a route. With `rp_filter`, the kernel drops a
+    /// container's packets unless it has a route back to the container. A host without a default route needs this rule
+    /// to find one.
     Fallback,
 }
 

@@ -44,7 +44,8 @@ pub(crate) struct EncryptedTunnels {
     /// The tunnel of each network, or the error from creating it.
     tunnels: Mutex<BTreeMap<Vni, Result<Arc<EncryptedTunnel>, String>>>,
     sockets: Mutex<BTreeMap<SocketAddr, Weak<SharedSocket>>>,
-    /// The replay state of removed tunnels, oldest first. A tunnel is recreated whenever a container returns to its network.
+    /// The replay state of removed tunnels, oldest first. A tunnel is recreated when a container joins its network
+    /// again, and needs this state to keep rejecting replayed datagrams.
     removed: Mutex<VecDeque<(Vni, SessionHistory)>>,
 }
 

@@ -238,7 +238,7 @@ fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_net
 // Promise: network-many-ports
 #[test]
 fn rules_for_many_ports_have_linear_cost() {
-    // The kernel needs quadratic time for anonymous maps.
+    // The script must have few anonymous maps, because the kernel's load time is quadratic in their number.
     for (services, ports, tasks, maps) in [(1, 10_000, 1, 2), (1, 10_000, 200, 2), (2000, 2, 2, 0)] {
         let script = mesh_rules(&with_many_ports(services, ports, tasks), []).full_script();
         assert_eq!(script.as_str().matches(" map { ").count(), maps, "{services} x {ports} x {tasks}");

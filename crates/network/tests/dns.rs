@@ -368,8 +368,9 @@ fn standalone_container_has_names() {
     );
 }
 
-/// Builds three networks whose order differs by ID, by name and in the spec. The client is a task of the stack `ours`
-/// on `proxy`, `default` and `audit`, in that order. Also returns the client's networks with its address on each.
+/// Builds three networks and a client, which is a task of the stack `ours`. The client's spec lists the networks as
+/// `proxy`, `default` and `audit`, which is neither their order by ID nor by name. Returns the desired state, and each
+/// network with the client's address on it.
 fn two_stacks() -> (DesiredNetworks, [(NetworkId, &'static str); 3]) {
     let mut desired = no_networks();
     let client = [(3, "proxy", "10.3.0.11"), (1, "default", "10.1.0.11"), (2, "audit", "10.2.0.11")];

@@ -118,7 +118,8 @@ fn kernel_reports_uplink_mtu() {
             assert_eq!(fabric.uplink(ip(data_path), peer.map(ip)).await, Ok(uplink), "{data_path} to {peer:?}");
         }
 
-        // The address is on no usable interface, as behind NAT or after an address change, so the routes decide.
+        // If the data path address is on no usable interface, as behind NAT or after an address change, the uplink
+        // comes from the routing table.
         lab::ip("route add default via 198.51.100.3");
         let uplink = Uplink { local: ip("198.51.100.1"), mtu: 1400 };
         for peer in [None, Some("192.0.2.2"), Some("203.0.113.2")] {

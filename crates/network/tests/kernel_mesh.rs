@@ -420,8 +420,9 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
             );
         }
     }
-    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice, because a node checks its
-    // rules one extra time after any external change, and that check may restore the rules that the first run removed.
+    // Simulate reloads of a firewall with a default-drop policy. After any external change, a node checks its rules one
+    // extra time. That extra check may happen to repair the first `iptables -F`, so a second one is needed to test that
+    // the node detects the flush.
     fixture.nodes.iter().for_each(TestNode::run);
     for reload in ["nft flush ruleset", "iptables -F", "iptables -F"] {
         for host in NODES.map(|node| fixture.lab.host(node)) {
@@ -479,8 +480,8 @@ fn kernel_interface_sysctls_are_restored() {
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "after a resync");
 
     fixture.nodes.iter().for_each(TestNode::run);
-    // Repeat three times: the nodes' startup checks may repair the first two rounds, so only the third is sure to test
-    // the watcher.
+    // Change the setting three times. The nodes' startup checks may revert the first two changes, so only the third is
+    // sure to test the sysctl watcher.
     for _ in 0..3 {
         disturb(&fixture);
         let since = Instant::now();
@@ -499,7 +500,8 @@ fn kernel_mesh_works_without_default_route() {
     let fixture = MeshFixture::new("mw");
     for node in NODES {
         let host = fixture.lab.host(node);
-        // The nodes have no other route to the containers, and reverse path filtering requires one.
+        // Remove the host's own routes that cover the containers' addresses. Reverse path filtering requires a route to
+        // the containers, so the mesh must provide one.
         ip(&format!("-n {host} route add 10.1.0.16/28 dev eth0"));
         ip(&format!("-n {host} route del 10.1.0.0/24 dev eth0"));
         ip(&format!("-n {host} route del default"));

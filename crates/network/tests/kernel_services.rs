@@ -79,7 +79,8 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert_eq!(at, three);
     check_echo(&mut itself).unwrap();
 
-    // Simulate a connection that starts during a rule update.
+    // Flush the first NAT chain, to simulate a connection that misses it during a rule update. The chain's `_again`
+    // copy must translate the connection.
     ip(&format!("netns exec {} nft flush chain ip swarmlite balance", lab.host(three)));
     assert_eq!(lab.connect(three, "10.1.0.2:80").unwrap().1, three);
 }
@@ -164,7 +165,7 @@ async fn kernel_udp_flow_moves_to_ready_backend() {
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let socket = lab.udp_socket(three, "10.1.0.2:80");
     assert_eq!(udp_responder(&socket).unwrap(), one);
-    // The same socket must move away from the stopping container.
+    // Datagrams from the existing socket must switch from the stopping container to the new one.
     put_container(&mut desired, &front, (1, 1), "dns.1", one, false);
     put_container(&mut desired, &front, (1, 2), "dns.2", two, true);
     assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 1);

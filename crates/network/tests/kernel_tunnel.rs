@@ -253,7 +253,8 @@ fn kernel_encrypted_network_rejects_plaintext() {
             node.attach_container(&mut lab, index).unwrap();
         }
         let [(sender, container), (receiver, at)] = NODES;
-        // A bridge port starts forwarding shortly after it is up, and datagrams are not retransmitted.
+        // Use a TCP transfer to wait until the bridge ports forward traffic, which takes a moment after they are up.
+        // The datagrams below would not be retransmitted if they were lost.
         transfer(&lab, (container, at), at, 1);
         let inbox = lab.inside(at, || UdpSocket::bind("0.0.0.0:80").unwrap());
         inbox.set_read_timeout(Some(Duration::from_secs(20))).unwrap();

@@ -176,8 +176,9 @@ pub async fn run_with_socket(
         None => tracing::info!("stopping: transferring leadership; containers keep running"),
         Some(reason) => tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running"),
     }
-    // The API closes before the manager, so that new requests wait in systemd's socket for the next daemon. If they
-    // failed instead, Traefik would drop the routes of the services that it could not read.
+    // The API closes before the manager stops, so that new requests queue on systemd's socket until the next daemon
+    // starts. If the requests failed instead, a Traefik instance that polls the API would drop the routes of the
+    // services that it could not read.
     api_tasks.shutdown(API_DRAIN_TIMEOUT).await;
     node.shutdown().await;
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {

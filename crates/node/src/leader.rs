@@ -42,7 +42,8 @@ pub(crate) struct LeaderParts {
     pub(crate) unresponsive: watch::Receiver<BTreeSet<NodeId>>,
     /// The metadata that nodes publish through gossip.
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
-    /// The runtime of the control loops. A pass over 100,000 tasks takes as long as Raft's heartbeat interval.
+    /// The dedicated runtime of the control loops. It keeps them from delaying Raft, because a pass over 100,000 tasks
+    /// takes as long as Raft's heartbeat interval.
     pub(crate) control: DedicatedRuntime,
     /// The measured load of the swarm.
     pub(crate) load: control::load::SharedLoad,

@@ -419,9 +419,11 @@ impl OtherManagers<ExecCalls> for ManagerClient {
 
 // --- derived watches ---
 
-/// Returns a counter that increases whenever the identity or the attestation key changes, which means that existing
-/// channels must be replaced. The key matters because a starting manager connects to others before it has read the key
-/// from its log, and so cannot verify their attestations yet.
+/// Returns a counter that increases whenever the identity or the attestation key changes. Existing channels must then
+/// be replaced.
+///
+/// A starting manager connects to other managers before it has read the attestation key from its log. It cannot verify
+/// their attestations on those connections, so it must reconnect once it has the key.
 fn channel_generations(
     mut identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     mut attestation_key: watch::Receiver<Option<model::AttestationKey>>,

@@ -126,7 +126,8 @@ impl Node {
                 unfinished_join: Mutex::default(),
             }),
         };
-        // Only a warning: a member must keep running its tasks after an upgrade or a restart.
+        // An engine in swarm mode is not an error here, because a member must keep running its tasks after an upgrade
+        // or a restart.
         if join::engine_is_in_swarm_mode(node.context()).await {
             tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
         }
@@ -343,8 +344,8 @@ impl Node {
         let secret = self.join_secret(&options.join_token);
         let plan = join::plan_join(&self.inner.config, &self.inner.context, &options, secret).await?;
         self.set_state(State::Pending(plan.advertise_addr.ip().to_string()));
-        // Only this step waits for other nodes. The rest must not be canceled halfway, because its tasks would keep
-        // holding the ports.
+        // The timeout covers only the admission request, which waits for other nodes. Starting the member must not be
+        // canceled halfway, because the background tasks that it has spawned would keep holding the ports.
         let admitted = tokio::time::timeout(JOIN_TIMEOUT, join::request_admission(&self.inner.context, &plan)).await;
         let timed_out = |_| Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_TIMEOUT:?}")));
         let admitted = match admitted.unwrap_or_else(timed_out) {

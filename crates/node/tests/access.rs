@@ -50,7 +50,8 @@ async fn join(host: &Host, manager: &Host, token: &str) -> Result<(), SwarmError
 async fn join_token_enforces_limits_and_sets_labels() {
     let mut hosts = support::cluster(1, 0).await;
     let manager = hosts.remove(0);
-    // Waits for the leader's first write, because any write of the cluster object prunes expired tokens.
+    // Wait until the leader has stored its first tunnel key. Any write of the cluster object prunes expired tokens, so
+    // that write could otherwise remove the expired token that this test creates.
     let has_key = async || state(&manager).await.cluster()?.tunnel_keys.keys.first().map(drop);
     support::until("the leader to have made its first key", has_key).await;
     let (mut one, mut two) = (Host::start(240, 2).await, Host::start(240, 3).await);

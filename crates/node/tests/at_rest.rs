@@ -326,8 +326,8 @@ async fn managers_follow_autolock_even_after_downtime() {
     }
 }
 
-/// The daemon crashed after saving the worker certificate but before removing the log. The log would retain all
-/// secrets, and a later promotion would resume from it.
+/// Simulates a crash during a demotion, after the worker certificate is saved but before the Raft log is removed. The
+/// next start must remove the log, because it contains all secrets and a later promotion would resume from it.
 // Promise: rest-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_start_completes_an_interrupted_demotion() {

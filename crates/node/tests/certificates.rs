@@ -111,7 +111,8 @@ async fn renewal_drops_no_session_or_task() {
     let sessions: Vec<String> = hosts.iter().map(Host::session_id).collect();
     let old: Vec<Arc<Identity>> = hosts.iter().map(Host::identity).collect();
 
-    // Moves past the latest renewal time but not past expiry. A change to the cluster makes the nodes check.
+    // Advance the clock until all certificates are due for renewal but have not expired. Then change the cluster
+    // object, which makes the nodes check their certificates.
     clock.set_offset(50 * HOUR / 60);
     change(&hosts[0], |cluster| {
         let mut cluster = cluster.clone();
@@ -423,8 +424,8 @@ async fn promotion_retries_until_the_port_is_free() {
         tokio::net::TcpListener::bind((hosts[1].ip.as_str(), 2377)).await.expect("a worker leaves the port alone");
     set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
     until("it to have the certificate", async || (hosts[1].identity().role == Role::Manager).then_some(())).await;
-    // The same task starts the manager and renews the certificate, so the next renewal proves that the start was
-    // attempted.
+    // Trigger another renewal. One background task both starts the manager and renews the certificate, so a completed
+    // renewal proves that the node has tried to start the manager.
     let before = hosts[1].identity().cert_chain_pem.clone();
     change(&hosts[0], |cluster| {
         let mut cluster = cluster.clone();
@@ -504,8 +505,8 @@ async fn attack_08_removed_certificate_is_denied() {
         hosts[0].store().propose(tx).await.ok()
     })
     .await;
-    // The test does not add the node to the list of removed nodes. It is enough that the state is newer than the
-    // certificates and does not contain their node.
+    // The test does not add the node to the list of removed nodes. The manager must still reject both certificates,
+    // because its state is newer than they are and does not contain their node.
     for (what, identity) in [("worker", worker), ("manager", manager)] {
         let channels = channels(&hosts[0], identity);
         let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);

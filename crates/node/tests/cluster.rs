@@ -27,7 +27,8 @@ async fn service_survives_a_leader_restart() {
     // Only the daemon stops; its containers keep running.
     hosts[gone].halt().await;
     let other = (gone + 1) % 3;
-    // The node returns before it is marked down, as in an upgrade. A write in between needs a new leader.
+    // Create a service while the old leader is stopped, which requires a new leader. The old leader then returns before
+    // it is marked down, as in an upgrade.
     let second = create(&hosts[other], "second", 2).await;
     hosts[gone].boot().await;
     until_running(&hosts[other], &second, 2).await;

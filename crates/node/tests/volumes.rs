@@ -11,7 +11,8 @@ use seams::Clock as _;
 use std::sync::Arc;
 use store::Transaction;
 
-/// The moves visit every node, so the leader is the sender, the receiver, and only the relay, at least once each.
+/// The volume moves through every node, so the leader takes each role at least once: sender, receiver, and relay
+/// between two other nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_and_its_task_move_between_nodes() {
     let mut hosts = cluster(2, 1).await;

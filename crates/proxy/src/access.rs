@@ -36,7 +36,8 @@ impl Forwarder {
             return Some(text_response(StatusCode::FORBIDDEN, text));
         }
         if client.with_tls {
-            // The handshake may have been for another host, or may have preceded a change of the options.
+            // Check the route's TLS options for each request. The connection's handshake may have been for another
+            // host, or the options may have changed since.
             let text = "this connection does not meet the TLS options of the route";
             let has_version = !route.tls.options.requires_tls13 || tls_options.requires_tls13 || client.is_offloaded;
             let is_met = has_version && route.tls.options.is_met_by(tls_options);

@@ -26,7 +26,7 @@ pub struct AccessLogEntry {
     pub method: String,
     /// The requested host or TLS server name.
     pub host: String,
-    /// The path without the query, which may contain credentials. Empty for TCP.
+    /// The request's path. The query is omitted because it may contain credentials. Empty for TCP.
     pub path: String,
     /// The response status. 499 if the client disconnected first, and 0 for a TCP connection that reached a task.
     pub status: u16,
@@ -53,7 +53,8 @@ pub struct AccessLogCursor {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AccessLogQuery {
-    /// Continues after an earlier page. The cursor of another proxy process selects the start of the log.
+    /// Continues after an earlier page. If the cursor is from another proxy process, reading begins at the start of the
+    /// log.
     pub cursor: Option<AccessLogCursor>,
     /// Skips entries before this time since the Unix epoch.
     pub since: Option<Duration>,
@@ -73,7 +74,8 @@ pub struct AccessLogPage {
     pub cursor: AccessLogCursor,
     /// Whether more matching entries are available now.
     pub has_more: bool,
-    /// The number of entries, of any service, that were evicted after the query's cursor.
+    /// The number of entries after the query's cursor that were evicted before they could be read. It includes the
+    /// entries of all services.
     pub missed: u64,
 }
 

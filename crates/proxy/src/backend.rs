@@ -29,8 +29,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout for connecting to a backend. After it, the proxy tries another one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an idle connection stays reusable. Many servers close theirs after 2 s or 5 s, and a request that races
-/// with the close is lost. Under load, requests follow each other faster than this.
+/// How long an idle connection stays reusable. The timeout is short because many servers close idle connections after 2
+/// s or 5 s, and a request that races with the close is lost. Under load, connections are reused before it expires.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the rest of an upload may take after the response has ended. Without this limit, a backend that stops
 /// reading would block the connection. It would also block a client that reads the response only after sending the
@@ -81,7 +81,7 @@ struct IdleConnection {
     connection: Http1Connection,
 }
 
-/// The requests that may use a connection after the current one.
+/// Which clients may reuse a connection after the current request.
 enum ConnectionReuse {
     AnyClient,
     /// The connection is authenticated as this client.

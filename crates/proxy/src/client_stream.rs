@@ -75,7 +75,7 @@ impl StreamControl {
         let reason = status.canonical_reason().unwrap_or_default();
         queue.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
         for (name, value) in &headers {
-            // hyper does not expose the original case of these names.
+            // Write the name in title case, because hyper does not expose its original case.
             let mut previous = b'-';
             for byte in name.as_str().bytes() {
                 queue.push(if previous == b'-' { byte.to_ascii_uppercase() } else { byte });
@@ -155,9 +155,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         self.stream.is_write_vectored()
     }
 
-    /// Also writes the queued interim responses. hyper flushes after each poll of the handler, and only once its own
-    /// buffer is empty. While a handler runs, a flush therefore falls between two messages, where it is safe to insert
-    /// one.
+    /// Writes the queued interim responses, and flushes the stream.
+    ///
+    /// hyper calls this after each poll of the request handler, but only when its own write buffer is empty. While a
+    /// handler runs, the call therefore comes between two HTTP messages, where it is safe to insert an interim
+    /// response.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_write_interim(cx))?;
         let queued = std::mem::take(&mut *self.control.interim.lock());

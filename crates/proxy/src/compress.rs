@@ -15,7 +15,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Limits the memory of encoders, which slow clients keep alive. Further responses are sent uncompressed.
+/// Limits the number of encoders, and thus their memory use, because slow clients keep encoders alive. At the limit,
+/// further responses are sent uncompressed.
 static ENCODERS: Semaphore = Semaphore::const_new(256);
 const GZIP_LEVEL: u32 = 4;
 const ZSTD_LEVEL: i32 = 1;
@@ -23,8 +24,8 @@ const ZSTD_LEVEL: i32 = 1;
 const ZSTD_WINDOW_LOG: u32 = 17;
 /// The input that one poll compresses before it yields to the thread's other connections.
 const MAX_BYTES_PER_POLL: usize = 64 << 10;
-/// The prefixes of media types that are already compressed. Encoding them again saves nothing, and removes the length
-/// and the ranges that media players and download managers need.
+/// The prefixes of media types that are already compressed. Compressing them again would save nothing, and would remove
+/// `Content-Length` and the support for range requests, which media players and download managers need.
 const COMPRESSED_TYPES: [&str; 11] = [
     "audio/",
     "video/",

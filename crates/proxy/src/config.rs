@@ -92,7 +92,8 @@ pub struct TaskDetails {
 }
 
 impl UsersFile {
-    /// Returns the newest data of the secrets that the services' labels announce, by secret ID.
+    /// Returns the newest data of each secret that serves as a users file, by secret ID. Internal labels on the first
+    /// service list these secrets for all services.
     pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
         let ids: BTreeSet<String> = services.iter().take(1).flat_map(|s| routes::users_file_ids(&s.labels)).collect();
         let mut newest = BTreeMap::new();

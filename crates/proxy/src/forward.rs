@@ -64,7 +64,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) client: Client,
     /// The TLS server name (SNI).
     pub(crate) server_name: Option<&'a str>,
-    /// The options that the TLS handshake met. Without a handshake, they are the defaults.
+    /// The TLS options that the connection's handshake satisfied, or the defaults if the connection does not use TLS.
     pub(crate) tls_options: &'a TlsOptions,
     /// The connection's share of the connection limit.
     pub(crate) slot: &'a Arc<ConnectionSlot>,
@@ -143,7 +143,8 @@ impl Forwarder {
             Ok(target) => target,
             Err(error) => return text_response(StatusCode::BAD_REQUEST, error.as_str()).map(Into::into),
         };
-        // A proxy in front may use one server name for all hosts (RFC 9110, 7.4).
+        // Skip the server name check for a trusted proxy, which may use one TLS server name for all hosts (RFC 9110,
+        // 7.4).
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
         if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
             // 421 makes the client open a new connection for that host (RFC 9110, 15.5.20).
@@ -309,7 +310,8 @@ impl Forwarder {
                 response
             }
             Err(error) => {
-                // A client must not be able to make a task look faulty, which could roll back an update.
+                // If the client aborted or stalled its upload, do not count the error against the task. Otherwise, a
+                // client could make the task look faulty, which could roll back an update.
                 if progress.is_some_and(|progress| progress.is_abandoned()) {
                     record.fail_attempt(false);
                 }
@@ -364,7 +366,8 @@ impl Forwarder {
                 });
             };
             if pool.can_sleep {
-                // The route's timeout is for a running task, and may be shorter than its start.
+                // The service scales to zero, and starting a task may take longer than the route's timeout. That
+                // timeout is meant for a running task, so exclude this wait from it.
                 request.body().restart_timeout(retry_at);
             }
             let _changed = timeout_at(retry_at, snapshot.changed()).await;

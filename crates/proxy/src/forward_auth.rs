@@ -61,7 +61,7 @@ impl Forwarder {
         }
         let (head, body) = response.into_parts();
         for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {
-            // Remove the client's value, which the task would trust as the auth service's.
+            // Remove any value that the client sent, because the task would assume that it came from the auth service.
             remove_with_aliases(request.headers_mut(), &[name.as_str()]);
             for value in head.headers.get_all(&name) {
                 request.headers_mut().append(name.clone(), value.clone());

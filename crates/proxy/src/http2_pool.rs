@@ -18,7 +18,8 @@ use tokio::time::sleep;
 /// The maximum number of concurrent requests on one connection. Many servers allow no more, and would make the next
 /// request wait.
 pub(crate) const MAX_STREAMS: u32 = 100;
-/// Unread bytes of one body that the proxy buffers, in either direction.
+/// The flow control window of a stream: the maximum number of unread bytes that the proxy buffers for one request or
+/// response body.
 pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
 /// Interval between two checks for idle connections. A connection that is idle in two consecutive checks is closed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +61,8 @@ struct PooledConnection {
     was_idle: bool,
 }
 
-/// The right to send one request on a connection. Holding it until the response ends keeps the stream counted.
+/// A permit to send one request on a connection. Hold it until the response ends, so that the request counts toward the
+/// connection's stream limit.
 pub(crate) struct Http2Lease {
     pub(crate) sender: SendRequest<Upload>,
     /// The task's limit of concurrent streams.

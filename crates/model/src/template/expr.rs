@@ -34,8 +34,8 @@ pub(super) struct ExprParser {
 
 /// The maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 8;
-/// The maximum number of commands in a pipeline. Each is nested in the next, so evaluating or dropping them recurses
-/// this deep.
+/// The maximum number of commands in a pipeline. It bounds the recursion depth when an expression is evaluated or
+/// dropped, because each command is nested in the next.
 const PIPELINE_MAX: usize = 16;
 
 // === impl ExprValue ===
@@ -228,7 +228,7 @@ fn printf(format: &str, arguments: &[Expr]) -> Option<Expr> {
                 parts.push(arguments.next()?.clone());
                 text.to_owned()
             }
-            // `%%` splits into an empty piece, and the piece after it is literal text.
+            // Splitting at `%` turns the escape `%%` into an empty piece. The piece after it is literal text.
             None if piece.is_empty() => format!("%{}", pieces.next()?),
             None => return None,
         };

@@ -43,7 +43,7 @@ pub(crate) fn protocol_number(protocol: Protocol) -> u8 {
 /// Deletes the matching flows, and returns their number.
 pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let table = NetlinkSocket::open(netlink::NETFILTER)?;
-    // A dump makes the kernel scan the table of the whole host, so skip it if possible.
+    // A dump makes the kernel scan the table of the whole host, so skip the dump if this namespace has no entries.
     if table.request_u32(GET_COUNT)? == 0 {
         return Ok(0);
     }
@@ -59,8 +59,8 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
         // A client that has received no reply can keep its socket: it retransmits its SYN, which then goes to another
         // backend.
         if flow.protocol == protocol_number(Protocol::Tcp) && flow.has_reply {
-            // Destroying the socket fails a blocked read immediately. If the kernel cannot do that, the client gets a
-            // reset on its next packet. The socket may also be closed already.
+            // Destroy the client's socket, so that a blocked read fails immediately. Errors are ignored: the socket may
+            // already be closed, and if the kernel cannot destroy it, the client gets a reset on its next packet.
             let _ = sockets.request(DESTROY_SOCKET, &flow.sock_diag_request());
         }
         let family = if flow.destination.is_ipv4() { 2 } else { 10 };

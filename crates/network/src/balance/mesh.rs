@@ -30,7 +30,8 @@ const BY_CONTAINER: u32 = 0x20_0000;
 /// A dummy destination for routing replies when the client's address belongs to this node. The kernel would otherwise
 /// deliver those replies locally.
 const REPLY_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
-/// The addresses of systemd-resolved. Nodes that share a host use other addresses in 127.0.0.0/8.
+/// The addresses of systemd-resolved. A published port 53 must not capture local queries to them. The rest of
+/// `127.0.0.0/8` is not exempt, because nodes that share a host use addresses in that range.
 const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
 /// The mark of packets that enter the tunnel. It stays on the encapsulated packet, and no routing rule matches it.
 pub(super) const TUNNELED: u32 = 0x5500_0000;
@@ -56,12 +57,13 @@ pub struct Mesh {
     /// All containers on the ingress network, and whether each is ready.
     containers: Arc<BTreeMap<Ipv4Addr, bool>>,
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
-    /// node. That is the case if the client is the container itself or the node that hosts the container. For the
-    /// hosting node, only its mesh address is listed here. Only the hosting node knows its other addresses, so it
-    /// masquerades connections from those addresses itself.
+    /// node. That is the case if the client is the container itself or the node that hosts the container.
+    ///
+    /// The set contains only the hosting node's mesh address, because this node does not know its other addresses. The
+    /// hosting node itself masquerades connections from those other addresses.
     masqueraded: Arc<BTreeSet<(Ipv4Addr, Ipv4Addr)>>,
-    /// The subnets of other swarm networks. Clients from them need masquerading, because a container would reply
-    /// through that network.
+    /// The subnets of the other swarm networks. A client in one of these subnets needs masquerading. Otherwise, the
+    /// container would reply through the client's network instead of through the mesh.
     networks: BTreeSet<Ipv4Net>,
     /// The other nodes' marks, by MAC address.
     peers: BTreeMap<[u8; 6], u32>,
@@ -211,8 +213,8 @@ impl Rules for Mesh {
         let by = set_mark_bit(BY_CONTAINER);
         let to_port = "fib daddr type local meta l4proto . th dport vmap @ports";
         let to_bound_port = "fib daddr type local ip daddr . meta l4proto . th dport vmap @bound_ports";
-        // DNAT runs before the kernel rejects external packets for loopback addresses, so ports bound to such an
-        // address are excluded here.
+        // Packets from outside must not reach a port that is bound to a loopback address. The kernel rejects external
+        // packets for loopback addresses only after DNAT has run, so the rule itself has to exclude them.
         let from_outside = format!("{to_port}\n  ip daddr != 127.0.0.0/8 {to_bound_port}");
         let from_outside = nat_chains("from_outside", "prerouting", -105, &from_outside);
         let from_here = format!("ip daddr {SYSTEMD_RESOLVED} th dport 53 accept\n  {to_port}\n  {to_bound_port}");

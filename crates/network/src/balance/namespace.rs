@@ -126,8 +126,9 @@ impl Namespace {
         found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
-    /// Makes conntrack accept out-of-window packets. Otherwise they keep the container's source address instead of the
-    /// VIP, and the client's kernel resets the connection. Before Linux 6.1, a late duplicate is enough to cause this.
+    /// Makes conntrack accept out-of-window packets. By default, conntrack does not translate such a packet, so it
+    /// arrives with the backend's source address instead of the VIP, and the client's kernel resets the connection.
+    /// Before Linux 6.1, a late duplicate packet is enough to cause this.
     #[allow(clippy::disallowed_methods)] // writes a sysctl of the namespace that this thread has entered
     pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
         let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;

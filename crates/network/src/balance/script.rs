@@ -29,9 +29,10 @@ pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
 
 /// Returns a NAT chain and a copy, `NAME_again`, with the next priority.
 ///
-/// Rule updates are atomic, but a packet that traverses the chain during one may see the old rule without its map, or
-/// neither the old table nor the new one. Its connection would be refused. The copy gives such a packet a second chance
-/// under the new rules; packets that are already translated skip it.
+/// Rule updates are atomic, but a packet that traverses the chain during an update may miss its translation: it may see
+/// the old rule without its map, or neither the old table nor the new one. The connection would then be refused. The
+/// copy of the chain evaluates such a packet again under the new rules. Packets that are already translated skip the
+/// copy.
 pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     let chain = |name: &str, priority| {
         format!(" chain {name} {{\n  type nat hook {hook} priority {priority}; policy accept;\n  {rules}\n }}\n")

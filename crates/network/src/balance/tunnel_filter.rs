@@ -35,7 +35,8 @@ pub fn tunnel_filter(
     if networks.is_empty() {
         return TunnelFilter::default();
     }
-    // `collect` would buffer and sort one address for every container.
+    // Use `extend` to save memory. The iterator may yield an address for every container, and `collect` would buffer
+    // and sort all of them before it removes the duplicates.
     let mut nodes = BTreeSet::new();
     nodes.extend(desired.peer_addresses());
     TunnelFilter { local: Some((local, desired.port)), networks, nodes }
@@ -53,8 +54,8 @@ impl TunnelFilter {
     fn match_rules(&self, port: u16) -> String {
         let networks: Vec<String> = self.networks.iter().map(|vni| format!("{:#x}", vni.0)).collect();
         let ours = format!("udp dport {port} @th,96,24 {{ {} }}", networks.join(", "));
-        // A packet with a socket owner comes from a local process and not from the kernel's tunnel, unless it carries
-        // the tunnel's mark.
+        // The second rule drops VXLAN packets from local processes, which it recognizes by their socket owner. Packets
+        // with the `TUNNELED` mark are exempt: they come from the kernel's tunnel, even if they have a socket owner.
         format!(
             "add rule inet swarmlite_tunnels arriving {ours} jump judge
 add rule inet swarmlite_tunnels leaving meta skuid >= 0 meta mark != {TUNNELED:#x} {ours} drop

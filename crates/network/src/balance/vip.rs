@@ -257,9 +257,9 @@ fn chain_name(address: IpAddr) -> String {
 impl Backends {
     fn of(address: IpAddr, endpoints: &[&PackedEndpoint]) -> Backends {
         let (mut ready, mut others) = (Vec::new(), Vec::new());
-        // The replicas of a clustered application often become healthy only after they reach each other, so starting
-        // tasks receive connections while none is healthy. A container that does not run yet is excluded, because the
-        // client would wait one second to retransmit its lost SYN.
+        // While no task is healthy, tasks that await their health check receive the connections, because the replicas
+        // of a clustered application often become healthy only after they reach each other. A container that is not
+        // running yet is excluded: the client's SYN would be lost, and retransmitted only after one second.
         let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
         for endpoint in endpoints {
             let is_target = if has_ready { endpoint.is_ready } else { endpoint.awaits_health_check };

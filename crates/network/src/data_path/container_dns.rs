@@ -1,8 +1,8 @@
 //! DNS servers inside containers, which respond in place of the engine's embedded resolver.
 //!
-//! A query that goes through the engine takes extra hops, and newer engines forward it from outside the container,
-//! which hides the client. The engine is queried only where it knows more: for standalone containers, and for
-//! containers with custom DNS servers.
+//! A query that goes through the engine takes extra hops. Newer engines also forward it from outside the container,
+//! which hides the client's address. These servers therefore forward unknown names to the engine only for clients for
+//! which it can resolve more names: standalone containers, and containers with custom DNS servers.
 
 use crate::DesiredNetworks;
 use crate::balance::DnsRedirect;

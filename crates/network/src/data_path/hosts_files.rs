@@ -25,7 +25,8 @@ const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct HostsFiles(Mutex<BTreeMap<String, Option<(PathBuf, Ipv4Addr)>>>);
 
 impl HostsFiles {
-    /// Repairs the line of an endpoint that has joined, once. `containers` is the engine's directory of containers.
+    /// Repairs the hosts file line of an endpoint that has joined. Further calls for the same endpoint do nothing.
+    /// `containers` is the engine's directory of containers.
     pub(super) async fn repair(&self, containers: PathBuf, state: &DriverState, id: &str) {
         let joined = state.endpoints.get(id).filter(|endpoint| endpoint.sandbox.is_some());
         let Some(address) = joined.and_then(|endpoint| Some(endpoint.ingress_container()?.address)) else { return };
@@ -67,8 +68,9 @@ fn unmap(containers: &Path, address: Ipv4Addr) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Replaces the last line that starts with `prefix` by a function of its remainder. Returns whether there was such a line.
-/// The file is bind-mounted into the container, so it is rewritten in place.
+/// Finds the last line that starts with `prefix`, and replaces it with `replace(rest)`, where `rest` is the text after
+/// the prefix. Returns whether there was such a line. The file is bind-mounted into the container, so it is rewritten
+/// in place.
 fn edit(path: &Path, prefix: &str, replace: impl Fn(&str) -> String) -> io::Result<bool> {
     let file: File = match OpenOptions::new().read(true).write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

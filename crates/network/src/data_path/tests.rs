@@ -137,7 +137,7 @@ async fn endpoint_without_veth_is_pruned() {
     restarted.reconcile().await.unwrap();
     let mut state = restarted.state();
     assert_eq!((state.borrow().attached(vni()).count(), state.borrow().endpoints.len()), (0, 1));
-    // The engine does not repeat a missed `DeleteEndpoint`.
+    // The engine does not repeat a missed `DeleteEndpoint`, so the data path must remove the endpoint itself.
     fixture.tasks.spawn("data path", async move { restarted.run().await });
     state.wait_for(|state| state.endpoints.is_empty()).await.unwrap();
 }
@@ -406,7 +406,8 @@ async fn address_comes_from_the_pools_network() {
     let data_path = fixture.open().await;
     let requested = watch::Sender::new(None);
     data_path.set_allocator(Arc::new(RecordingAllocator(requested.clone())));
-    // Removed networks linger in the engine, and on the node while it stops their containers.
+    // Create three networks with the same subnet. This can happen because a removed network lingers in the engine, and
+    // on the node until its containers have stopped.
     for (engines, number) in [("a", 2), ("b", 1), ("c", 3)] {
         let known = DriverNetwork::from(&network(number, "front", SUBNET));
         data_path.handle(DriverRequest::CreateNetwork(engines.into(), known)).await.unwrap();

@@ -23,7 +23,7 @@ impl DataPath {
                 "no interface of this host has it any more: bring the interface up, restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`",
             ));
         }
-        // Nodes that share a host use varying loopback addresses, which are never lost.
+        // Do not record a loopback address. It is never lost, and it varies among the nodes that share a host.
         if uplink.local == data_path && !was_own && !data_path.is_loopback() {
             self.record_own_address(data_path).await;
         }

@@ -46,8 +46,9 @@ impl DnsState {
         *current = Some(desired);
     }
 
-    /// Returns true if `desired` adds a VIP. Returns false before the first update, because running containers may
-    /// already need the names.
+    /// Returns true if `desired` adds a VIP, so that the caller can defer the update until the VIP's rules exist.
+    /// Returns false before the first update, which must not be deferred because running containers may already need
+    /// the names.
     pub(crate) fn has_new_vips(&self, desired: &DesiredNetworks) -> bool {
         let Some(current) = self.desired.lock().clone() else { return false };
         differences(Some(&current.services), &desired.services).iter().any(|service| {

@@ -33,8 +33,9 @@ struct Zone {
     containers: ContainerIndex,
 }
 
-/// Containers by the hash of a name or address, which saves a copy of each name. Stored entries are always `Some`;
-/// `None` sorts before them and starts a range search.
+/// An index of containers by the hash of a name or address. Using the hash avoids storing a copy of each name.
+///
+/// Stored entries are always `Some`. `None` sorts before them, so `(hash, None)` is the lower bound of a range search.
 #[derive(Debug, Default)]
 struct ContainerIndex(BTreeSet<(u64, Option<TaskEntry>)>);
 
@@ -184,7 +185,7 @@ impl Zones {
                 self.zones.iter().filter(|(id, zone)| *id != network && zone.has(client)).map(|(_, zone)| zone),
             );
             if client.is_standalone {
-                // A standalone container has no spec that orders its networks.
+                // A standalone container has no spec that orders its networks, so sort them by name.
                 zones.sort_by_key(|zone| zone.network.spec.name.as_str());
             } else {
                 // Managers of earlier releases send no order. The stable sort then keeps the queried network first.
@@ -257,7 +258,8 @@ impl Zone {
         }
     }
 
-    /// Returns the container with this address. A reused address does not belong to the one that is stopping.
+    /// Returns the container with this address. If the address of a stopping container has been reused, returns the new
+    /// container.
     fn container_at(&self, address: IpAddr) -> Option<&PackedEndpoint> {
         let found = self.containers.candidates(hash(address)).filter(|c| c.addresses().contains(&address));
         found.max_by_key(|c| (c.is_ready, c.is_starting, c.is_yet_to_start))
@@ -278,7 +280,8 @@ impl Zone {
     }
 
     fn has(&self, container: &PackedEndpoint) -> bool {
-        // A standalone container has a different task ID on each network.
+        // A standalone container has a different task ID on each network, so match it by its `service` field alone,
+        // which is derived from the container's ID.
         let is_match =
             |service: &Service| container.is_standalone || service.endpoints.contains(container.task_bytes());
         self.services.get(&container.service).is_some_and(is_match)
@@ -410,7 +413,8 @@ fn names_of(record: &ServiceRecord) -> impl Iterator<Item = String> {
     std::iter::once(record.name.as_str()).chain(record.aliases.iter().map(String::as_str)).map(lower)
 }
 
-/// Returns a container's keys in the index. The ingress network has no names.
+/// Returns a container's keys in the index: the hashes of its names and addresses. On the ingress network, only
+/// addresses are indexed.
 fn container_keys(network: &Network, record: &PackedEndpoint) -> Vec<u64> {
     let names = record.names().filter(|_| !network.spec.ingress).map(|name| hash(lower(name)));
     names.chain(record.addresses().iter().map(hash)).collect()

@@ -16,8 +16,8 @@ const CONNECTED: u8 = 1;
 /// The JSON response for the engine, or an error.
 pub type DriverResponse = Result<Value, DriverError>;
 
-/// An attachment that must be made before the engine gets its response. Veth pairs are created only on request, so
-/// reconciliation cannot derive them from the state.
+/// An attachment that must be made before the engine gets its response. It is returned separately from the state
+/// because reconciliation never creates veth pairs: they are created only when the engine requests them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Join {
     /// Attaches a container to a network's bridge.

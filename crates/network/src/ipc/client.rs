@@ -24,7 +24,8 @@ const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the service manager gets to restart the data path before the daemon starts it.
 const SUPERVISOR_GRACE_PERIOD: Duration = Duration::from_millis(500);
-/// The delay between two starts. A new process exits if the previous one is still running.
+/// The delay between two attempts to start the data path. An attempt may have to be repeated, because a new process
+/// exits if the previous one is still running.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 /// The interval between connection attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -164,7 +165,8 @@ pub async fn retire(socket: &Path) -> io::Result<bool> {
     };
     let update = DesiredUpdate::without_endpoints(&empty_state(), &empty_state());
     frames::write(&mut stream, &FromDaemon::Update(Box::new(update))).await?;
-    // Close only the sending side. If the data path failed to write its status, it would discard the unread update.
+    // Close only the sending side. After a full close, the data path would fail to write its status, and would drop the
+    // connection without reading the update.
     tokio::io::AsyncWriteExt::shutdown(&mut stream).await?;
     let since = Instant::now();
     while socket.exists() && since.elapsed() < RETIRE_TIMEOUT {
@@ -260,7 +262,7 @@ struct UpdateSender {
     replies: mpsc::Receiver<(u64, Result<IpNet, String>)>,
     /// Whether updates are withheld until the daemon has synced with a manager.
     waits_for_sync: bool,
-    /// Whether the data path is to be replaced instead of receiving the next update.
+    /// Whether to ask the data path to exit, so that it can be replaced, instead of sending it the next update.
     replaces: bool,
     /// The maximum number of endpoints in one message.
     max_endpoints: usize,

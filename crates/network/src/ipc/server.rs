@@ -202,7 +202,8 @@ impl AddressAllocator for DaemonSessions {
             return no_daemon();
         }
         let mut primary = self.primary.subscribe();
-        // Count from the disconnect, so that consecutive requests do not each wait the full timeout.
+        // If no daemon is connected, measure the timeout from the last disconnect, so that consecutive requests do not
+        // each wait the full timeout.
         let last_disconnect = self.last_disconnect.lock().filter(|_| primary.borrow().is_none());
         let until = last_disconnect.unwrap_or_else(Instant::now) + ALLOCATION_TIMEOUT;
         loop {
@@ -218,8 +219,8 @@ impl AddressAllocator for DaemonSessions {
     }
 }
 
-/// Merges the states of nodes that share one data path. A node with a loopback address can reach only its own host, so
-/// all containers are local.
+/// Merges the desired states of nodes that share one data path. Such nodes have loopback addresses and can reach only
+/// their own host, so the merged state treats all containers as local.
 fn merge_shared_host<'a>(
     first: &Arc<DesiredNetworks>,
     others: impl Iterator<Item = &'a Arc<DesiredNetworks>>,

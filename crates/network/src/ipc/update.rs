@@ -85,8 +85,11 @@ impl DesiredUpdate {
         }
     }
 
-    /// Replaces the endpoints that `current` already has with references to those. A restarted daemon resends every
-    /// endpoint while the DNS zones keep the unchanged ones, so the process would otherwise hold two copies for good.
+    /// Replaces each endpoint in this update with a shared reference to the identical endpoint in `current`, if there
+    /// is one.
+    ///
+    /// A restarted daemon resends every endpoint, but the DNS zones keep their references to the unchanged ones.
+    /// Without sharing, the process would permanently hold two copies of those endpoints.
     pub(super) fn share_endpoints(&mut self, current: &DesiredNetworks) {
         for ((network, task), endpoint) in &mut self.endpoints.put {
             if let Some(known) = current.endpoints.get(network, task)

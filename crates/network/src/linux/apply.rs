@@ -23,13 +23,15 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum number of attempts to create a VXLAN device. The kernel removes the old device shortly after its
-/// namespace, and rejects a replacement until then.
+/// The maximum number of attempts to create a VXLAN device. After a namespace is removed, the kernel takes a moment to
+/// remove its VXLAN device, and rejects a replacement until then.
 const MAX_TUNNEL_ATTEMPTS: u32 = 40;
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The range of a VXLAN device's UDP source ports, without its end. By default, almost every connection in the tunnel
-/// gets another port, and both hosts then run their NAT rules and add a conntrack entry for each direction. 128 ports
-/// still spread the traffic over receive queues and equal-cost paths.
+/// The range of a VXLAN device's UDP source ports. The upper bound is exclusive.
+///
+/// With the default range, almost every connection in the tunnel gets a different source port. For each new port, both
+/// hosts run their NAT rules and add a conntrack entry for each direction. A range of 128 ports limits that cost, and
+/// still spreads the traffic over receive queues and equal-cost paths.
 pub(super) const SOURCE_PORTS: (u16, u16) = (49_152, 49_280);
 
 /// A network's namespace, open for changes.

@@ -44,7 +44,8 @@ pub(super) async fn read_state() -> FirewallState {
     if found == FirewallState::Open && is_in_zone().await == Some(false) { FirewallState::Incomplete } else { found }
 }
 
-/// Returns true if `iptables-legacy` rules block published ports. The kernel sends no notifications for those tables.
+/// Returns true if `iptables-legacy` rules block published ports. The caller must poll this, because the kernel sends
+/// no change notifications for the legacy tables.
 #[allow(clippy::disallowed_methods)] // a kernel file
 pub(super) async fn is_closed_by_legacy_rules() -> bool {
     let names = || std::fs::read_to_string(LEGACY_TABLES);

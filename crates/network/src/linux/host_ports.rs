@@ -5,14 +5,15 @@ use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Returns true if a socket listens on the port at one of these addresses or at the wildcard address, which makes a
-/// test bind fail.
+/// Returns true if a socket listens on the port at one of these addresses or at the wildcard address. The check tries
+/// to bind each address, which fails in either case.
 pub(super) fn is_taken(protocol: model::Protocol, port: u16, mut addresses: impl Iterator<Item = Ipv4Addr>) -> bool {
     let is_udp = protocol == model::Protocol::Udp;
     let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
     let bind = |at: Ipv4Addr| {
         let socket = Socket::new(Domain::IPV4, kind, Some(i32::from(protocol_number(protocol)).into()))?;
-        // Ignore connections in `TIME_WAIT`. For UDP, the option would let two sockets share the port.
+        // Set `SO_REUSEADDR`, so that connections in `TIME_WAIT` do not make the bind fail. Leave it off for UDP, where
+        // it would let two sockets share the port.
         socket.set_reuse_address(!is_udp)?;
         socket.bind(&SocketAddr::from((at, port)).into())
     };

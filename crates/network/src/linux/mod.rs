@@ -198,7 +198,7 @@ impl Fabric for LinuxFabric {
 
     async fn read_ingress(&self) -> Result<Ingress, FabricError> {
         let failed = |error| FabricError::new("read the state of the ingress network", error);
-        // The sysctls have fixed values, so they are simply set again.
+        // The sysctls have fixed values, so set them again instead of including them in the observed state.
         sysctl::set_all().await;
         ingress::read_state(&self.host_netlink().await?).await.map_err(failed)
     }
@@ -223,7 +223,8 @@ impl Fabric for LinuxFabric {
         let v4 = |(_, address): (u32, IpNet)| if let IpAddr::V4(v4) = address.addr() { Some(v4) } else { None };
         let v4: Vec<_> = addresses.into_iter().filter_map(v4).collect();
         let is_taken = move |(protocol, port, host_ip): &PortBinding| {
-            // The rules shadow other programs on IPv4 only, and only on the addresses that the port is bound to.
+            // Check only the addresses at which the port's rules would take traffic away from another program: the IPv4
+            // addresses that the port is bound to.
             let is_covered = |at: &Ipv4Addr| host_ip.is_none_or(|ip| ip == *at || ip == Ipv4Addr::UNSPECIFIED);
             host_ports::is_taken(*protocol, *port, v4.iter().copied().filter(is_covered))
         };
@@ -234,8 +235,8 @@ impl Fabric for LinuxFabric {
     async fn wait_for_external_change(&self) {
         let _settings = AbortOnDrop(self.tasks.spawn("interface sysctl watcher", sysctl::maintain()));
         let published = Arc::clone(&self.published);
-        // Use a separate task. The caller stops polling this future while it updates the rules, and would deadlock on a
-        // lock that the future holds or is queued for.
+        // Run the watcher in a separate task, because the caller stops polling this future while it updates the rules.
+        // If this future held the lock on the rules at that point, or were queued for it, the update would deadlock.
         let mut watch = AbortOnDrop(self.tasks.spawn("host rule watcher", async move {
             let changes = ChangeListener::nftables();
             let mut check_at = Instant::now() + WATCH_INTERVAL;

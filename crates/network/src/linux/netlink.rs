@@ -34,9 +34,11 @@ const DATAGRAM_BYTES: usize = 64 << 10;
 
 /// A netlink socket and the sequence number of its last request. It keeps its namespace alive until it is dropped.
 ///
-/// Requests read the socket directly. The connection task of `rtnetlink` would queue all parsed messages of a dump,
-/// which take tens of megabytes on a large network. Open a socket for each operation: after a canceled dump, the kernel
-/// rejects further dumps on that socket with `EBUSY`.
+/// Requests read the socket directly instead of using the connection task of `rtnetlink`. That task would queue all
+/// parsed messages of a dump, which take tens of megabytes on a large network.
+///
+/// Open a new socket for each operation: after a canceled dump, the kernel rejects further dumps on that socket with
+/// `EBUSY`.
 pub(super) struct Netlink(Mutex<(TokioSocket, u32)>);
 
 /// The relevant fields of a neighbor or FDB entry.
@@ -98,7 +100,8 @@ impl Netlink {
         Ok(found)
     }
 
-    /// Returns whether the response is consistent. An interrupted dump may omit entries that existed throughout.
+    /// Sends a request and passes the messages of the response to `receive`. Returns `false` if a concurrent change
+    /// interrupted the dump. The response may then omit even entries that did not change.
     ///
     /// `flags` must include `NLM_F_ACK` or `NLM_F_DUMP`, so that the kernel marks the end of the response. Waiting for
     /// any other message could take forever, because the codec skips those that it cannot parse.

@@ -29,9 +29,11 @@ fn path(kind: &str, link: &str, setting: &str) -> String {
     format!("/proc/sys/net/{kind}/{link}/{setting}")
 }
 
-/// Returns the value to write. Client packets arrive through the tunnel although the route to the client uses another
-/// interface, so strict reverse path filtering must be off. The kernel uses the higher of the interface's value and
-/// `all`, so 2 (loose) overrides a global 1 (strict).
+/// Returns the value to write for a setting: `value`, unless `rp_filter` needs an override.
+///
+/// Strict reverse path filtering must be off, because a client's packets arrive through the tunnel while the route to
+/// the client uses another interface. The kernel uses the higher of the interface's value and the global value (`all`).
+/// If the global value is 1 (strict), the interface therefore gets 2 (loose).
 fn value(setting: &str, value: &'static str) -> &'static str {
     let is_strict = || std::fs::read_to_string(path("ipv4/conf", "all", setting)).is_ok_and(|all| all.trim() == "1");
     if setting == "rp_filter" && is_strict() { "2" } else { value }

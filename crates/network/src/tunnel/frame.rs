@@ -221,7 +221,8 @@ impl<S: PartialEq> Reassembler<S> {
             }
         }
         self.frame.extend(segment.data);
-        // Older kernels do not accept UDP segmentation offload from a TAP device.
+        // Only TCP segments are merged. UDP segments are delivered one by one, because older kernels do not accept UDP
+        // segmentation offload from a TAP device.
         if segment.is_last || !matches!(segment.offload.segmentation, Segmentation::Tcp(_)) {
             self.finish(segment.is_last, deliver);
         }

@@ -194,8 +194,9 @@ impl Decryptor {
         self.keys = keys;
     }
 
-    /// Decrypts a datagram in place. The replay state changes only if the datagram is authentic and `is_sender_valid` accepts it, so
-    /// a copy from another address cannot displace the original.
+    /// Decrypts a datagram in place. The replay state changes only if the datagram is authentic and `is_sender_valid`
+    /// accepts it. Otherwise, a copy sent from another address could arrive first, and the original would be rejected
+    /// as a replay.
     pub(super) fn decrypt<'a>(
         &mut self,
         header: &PacketHeader,

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 /// The maximum size of a batch.
 pub(super) const MAX_BATCH_BYTES: usize = 65_507;
-/// The maximum number of datagrams in a batch on older kernels.
+/// The maximum number of datagrams in a batch. Older kernels accept no more.
 pub(super) const MAX_BATCH_DATAGRAMS: usize = 64;
-/// The socket buffer size. For receiving, it overrides the kernel's limit.
+/// The size of the socket's buffers. The receive buffer gets this size even if it exceeds the kernel's limit.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// The socket for encrypted datagrams.

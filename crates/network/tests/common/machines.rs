@@ -108,7 +108,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         self.machines.clear();
         let names = fs::read_dir("/run/netns").into_iter().flatten().flatten().map(|entry| entry.file_name());
-        // Other tests in this process have namespaces with a similar prefix.
+        // Include the hyphen, so that the prefix does not match the similarly named namespaces of other tests.
         let own = format!("{}-", self.name);
         for name in names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with(&own)) {
             let _ = ip(&format!("netns del {name}"));
@@ -135,8 +135,8 @@ impl Machine {
         let init = command.stdin(Stdio::null()).spawn().unwrap();
         let first = until("the host's init process starts", || child_of(init.id()));
         let root = PathBuf::from(format!("/proc/{first}/root"));
-        // Wait for the marker directory `own`. Until the mounts exist, `root` shows the real host's `/run/docker`,
-        // which may also contain `plugins`.
+        // Wait for the marker directory `own` rather than for `plugins`. Until the script has made its mounts, `root`
+        // shows the real host's `/run/docker`, which may already contain `plugins`.
         until("the host's directories exist", || fs::metadata(root.join("run/docker/own")).map_err(|e| e.to_string()));
         let socket = UnixListener::bind(root.join("run/docker/plugins/swarmlite.sock")).unwrap();
         let cgroup = namespace.to_owned();

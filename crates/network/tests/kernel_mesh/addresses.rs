@@ -156,8 +156,8 @@ fn kernel_ten_thousand_ports_open_and_close() {
     let mut original = Vec::new();
     fixture.edit_ports(|ports| {
         original.clone_from(ports);
-        // The TCP target ports differ from the published ports. The UDP ones equal them, and stay below the tunnel's
-        // port 4789.
+        // Each TCP port has a target port with a different number. Each UDP port has a target port with the same
+        // number, and stays below the tunnel's port 4789.
         let tcp =
             (0..6000).map(|n| PortConfig { published_port: 10_000 + n, target_port: 1 + n, ..original[0].clone() });
         let udp = (1..=4000).map(|n| PortConfig { published_port: n, target_port: n, ..original[1].clone() });

@@ -195,7 +195,8 @@ fn set_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(),
     let Some(gid) = gid else { return Ok(()) };
     match (std::os::unix::fs::chown(socket, None, Some(gid)), named) {
         (Ok(()), _) => Ok(()),
-        // Not fatal, because no group was configured: the default group happens to exist, but the daemon is not root.
+        // The user did not configure a group, so the failure is not fatal. It occurs if the default group exists but
+        // the daemon does not run as root.
         (Err(error), None) => {
             tracing::warn!(%error, group = DEFAULT_GROUP, "failed to change the group of the API socket");
             Ok(())

@@ -123,8 +123,8 @@ impl DashboardBackend for BrowserSession {
         self.tasks.spawn_graceful("dashboard API pipe", async move {
             tokio::select! {
                 biased;
-                // Revoking the login ends everything in progress. Closing this pipe also ends followed logs and shells,
-                // whose connection the API has already handed off.
+                // Revoking the login closes this pipe, which ends all requests in progress. That includes log streams
+                // and shells, even though the API has already handed off their connection.
                 () = wait_for_revocation(&node, login) => {}
                 _ended = tokio::io::copy_bidirectional(&mut outside, &mut inside) => {}
             }

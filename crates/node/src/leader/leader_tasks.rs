@@ -24,9 +24,11 @@ const ATTESTATION_LOG_INTERVAL: Duration = Duration::from_secs(600);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The poll interval for the keys that nodes share.
 const KEYS_INTERVAL: Duration = Duration::from_secs(5);
-/// The poll interval of the autopilot. It acts on managers that have been down for minutes, so it needs no wake-up.
+/// The poll interval of the autopilot. Polling is fast enough, because the autopilot acts only on managers that have
+/// been down for minutes.
 const AUTOPILOT_INTERVAL: Duration = Duration::from_secs(2);
-/// The poll interval for the ingress network. An upgraded manager changes the state, which wakes the task earlier.
+/// The poll interval of the task that creates the ingress network. Upgrading a manager changes the state, which wakes
+/// the task earlier.
 const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The poll interval for attachments of removed nodes. A removal wakes the task earlier.

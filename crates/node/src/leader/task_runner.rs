@@ -121,7 +121,7 @@ impl<'a> TaskRunner<'a> {
 
     /// Runs one pass. Returns the delay until the next one if nothing changes.
     async fn run_pass(&mut self) -> Duration {
-        // Changes that are already in the state need no further pass.
+        // Discard the queued events. This pass reads a state that includes them, so they need not trigger another pass.
         while let Some(Event::Commit(_) | Event::Resync) = self.changes.try_next() {}
         let (task, LeaderContext { store, env, managers, load, .. }) = (self.task, self.context);
         let gossip = self.gossip.borrow_and_update().clone();
@@ -227,7 +227,7 @@ mod tests {
         let (_gossip, gossip) = watch::channel(Arc::default());
         let (env, load) = (&seams::real::env(), Default::default());
         let context = LeaderContext { store: &store, env, load, gossip, managers: &RaftGroup::default };
-        // Returns the times of the proposals, in milliseconds since the count was requested.
+        // Makes the task count up to `count`, and returns the time of each proposal in milliseconds since the call.
         let attempts = async |count: u16| {
             let began = Instant::now();
             request_count(&store.store, count).await;

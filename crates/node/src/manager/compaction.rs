@@ -9,7 +9,8 @@ use tokio::sync::watch;
 
 /// Triggers snapshots and purges when they are due, until the manager stops. Every manager compacts its own log.
 pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store: Arc<RaftStore>) {
-    // The applied index at the last snapshot request. The snapshot takes a while to appear.
+    // The applied index at the last snapshot request. It prevents repeated requests while the snapshot is being
+    // created.
     let mut requested = 0;
     // The index of the last purge request.
     let mut purged = 0;

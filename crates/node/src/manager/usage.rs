@@ -1,5 +1,5 @@
-//! Receives usage reports, adds them to this manager's [`SharedLoad`], and passes them on to the other managers.
-//! A manager that starts copies the history from them.
+//! Receives usage reports, adds them to this manager's [`SharedLoad`], and passes them on to the other managers. At
+//! startup, a manager copies the usage history from the other managers.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,14 +28,16 @@ const FULL_BATCH_BYTES: usize = 512 << 10;
 const ENTRY_OVERHEAD_BYTES: usize = 40;
 /// The number of reports that can wait for the recorder. Further calls wait.
 const QUEUE_CAPACITY: usize = 64;
-/// The minimum time between two reads of the change stream, so that each commit of a burst does not wake the thread.
+/// The minimum time between two reads of the change stream. It keeps a burst of commits from waking the thread once per
+/// commit.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(20);
-/// How long reports are collected before they are forwarded, unless a request waits for a task.
+/// How long reports are collected before they are forwarded. The delay is skipped if a report shows that a proxied
+/// request is waiting for a task.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
-/// The minimum time between two batches. With the timeout, it bounds the batches in flight.
+/// The minimum time between two batches. Together with `FORWARD_TIMEOUT`, it limits the number of batches in flight.
 const MIN_BATCH_GAP: Duration = Duration::from_millis(20);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit for copying the history of one subject.
+/// The time limit for copying the history of one subject, such as a node, a service or a route.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of attempts to copy the history, and the delay between them.
 const HISTORY_ATTEMPTS: u32 = 3;
@@ -48,7 +50,8 @@ pub(crate) struct UsageParts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) views: watch::Receiver<RaftView>,
     pub(crate) channels: Channels,
-    /// Runs all updates of the load, so that Raft waits neither for a pass over all tasks nor for the lock.
+    /// The runtime for all updates of `load`. An update may scan all tasks or wait for the lock on `load`, and must not
+    /// delay Raft.
     pub(crate) runtime: DedicatedRuntime,
 }
 
@@ -182,14 +185,16 @@ impl Recorder {
                             commit.deltas.iter().for_each(|d| load.observe(d.before.as_ref(), d.after.as_ref()));
                         });
                         next_read = restoring.is_terminated().then(|| Instant::now() + COMMIT_INTERVAL);
-                        // Yielding would cost a system call for each commit.
+                        // Yield only when tokio's cooperative budget runs out. `yield_now` would cost a system call for
+                        // each commit.
                         tokio::task::coop::consume_budget().await;
                         continue;
                     }
                     Event::Resync => {}
                     Event::Closed => return,
                 },
-                // After the commits, so that a copied restart is not observed again.
+                // Pending commits take priority over copying the history. Otherwise, a task restart could be counted
+                // twice: first from the copied history, and then from its commit.
                 () = &mut restoring => {}
                 Some(received) = queue.recv() => self.record(received),
             }
@@ -200,7 +205,8 @@ impl Recorder {
 
     /// Copies the history from all other managers, because some of them may have restarted too.
     async fn restore_history(&self) {
-        // Until the store has caught up, it lacks managers and the objects that the history describes.
+        // Wait for the store to catch up. Until then, it may not contain all managers, or the objects that the history
+        // describes.
         while self.store.current().await.is_err() {
             sleep(HISTORY_RETRY_DELAY).await;
         }
@@ -240,7 +246,8 @@ impl Recorder {
             Ok(report) => report,
             Err(error) => return tracing::debug!(node = %node.id, "ignoring an invalid usage report: {error}"),
         };
-        // Traffic can scale or roll back any service, so only the nodes that serve routes may report it.
+        // Traffic reports can trigger the scaling or rollback of any service, so they are accepted only from nodes that
+        // serve routes.
         if !snapshot.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node)) {
             report.traffic = TrafficSample::default();
         }
@@ -275,7 +282,8 @@ impl Peers {
     }
 }
 
-/// Sends each batch to every other manager once. An unreachable manager delays no other, and gets a gap in its history.
+/// Sends each batch to every other manager, without retries. An unreachable manager misses the batch, which leaves a
+/// gap in its history, but does not delay delivery to the others.
 async fn forward(batch: watch::Sender<Batch>, peers: Peers, tasks: Tasks) {
     let mut pending = batch.subscribe();
     while pending.wait_for(|batch| !batch.reports.is_empty()).await.is_ok() {

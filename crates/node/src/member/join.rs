@@ -58,7 +58,8 @@ pub(crate) struct JoinGrant {
     pub(crate) unlock_key: Option<UnlockKey>,
 }
 
-/// A join for which a manager has created a node that has not had a session yet.
+/// A join that is only partly complete: a manager has created the node object, but this node has not opened a session
+/// yet.
 pub(crate) struct UnfinishedJoin {
     pub(crate) node_id: NodeId,
     pub(crate) admitted_by: SocketAddr,

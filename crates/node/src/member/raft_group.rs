@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 /// The timeout for a request to join or leave the Raft group. It exceeds the 15 s that the leader may spend on one.
 const JOIN_GROUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a leaving manager waits for a leader. With long timeouts, an election takes several seconds.
+/// How long a leaving manager waits for a leader. An election takes several seconds if the swarm is configured with
+/// long Raft timeouts.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a manager confirms that it is still in the group.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);

@@ -156,7 +156,8 @@ mod tests {
     use std::sync::atomic::Ordering;
     use store::Store;
 
-    /// Once the new group is on disk, a failure to write the rest cannot be rolled back.
+    /// Once the new Raft group is on disk, the operation cannot be rolled back. If a later write fails, the next start
+    /// must complete the operation.
     // Promise: force-new-crash
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn partial_force_new_completes_after_restart() {

@@ -18,8 +18,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use store::{Snapshot, Store, Transaction};
 
-/// How far ahead the new cluster's gossip key IDs start. The old cluster may have kept running after this copy of its
-/// state was made, and a node must never consider the new keys older than its own.
+/// The number of gossip key IDs that the new cluster skips. The old cluster may have kept running and rotating its keys
+/// after this copy of its state was made. The new IDs must be higher, so that no node considers the new keys older than
+/// its own.
 const KEY_IDS_AHEAD: u32 = 1 << 16;
 
 /// The status messages of nodes that have no session yet: a worker from a backup, and a manager of the old cluster.

@@ -8,9 +8,10 @@ use store::{Snapshot, Transaction};
 
 /// Adds the changes that end the unfinished operations to `tx`.
 ///
-/// A backup can be of any age, so after a restore no operation sends another request. After `--force-new-cluster`,
-/// staging volumes are still removed, and an operation in the `Activating` phase runs to completion, because it may
-/// have replaced the data of only some of its volumes.
+/// After a restore, all operations end without any further request to a node, because the backup can be of any age.
+///
+/// After `--force-new-cluster`, operations still remove their staging volumes. An operation in the `Activating` phase
+/// runs to completion, because it may have replaced the data of only some of its volumes.
 pub(super) fn end_unfinished(state: &Snapshot, is_restored: bool, now: Timestamp, tx: &mut Transaction) {
     for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
         if is_restored && operation.kind == OperationKind::StateBackup {

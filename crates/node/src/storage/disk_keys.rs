@@ -150,8 +150,8 @@ impl DiskKeys {
     /// Unlocks the key file after a demotion. The removed Raft log may stay recoverable on disk for a while, so the
     /// keys that encrypted it are retired while the file is still locked, and are never stored in plaintext.
     pub(crate) async fn unlock_worker(&self, now: Duration, tasks: &Tasks) -> Result<(), RetireError> {
-        // The key file holds a limited number of keys. Retiring first makes room for the new one, however often this is
-        // retried.
+        // The key file holds a limited number of keys, and each retry of this function may add one. Retire the older
+        // keys first, so that there is always room for the new key.
         self.retire_older(false, None, tasks).await?;
         self.store.rotate(now).await?;
         self.retire_older(false, None, tasks).await?;
@@ -190,7 +190,8 @@ impl DiskKeys {
                 }
             }
         } else if self.logs.open.lock().strong_count() > 0 {
-            // The open log may have entries under an older key. A log opened from now on has none.
+            // Keep the older keys, because the open log may have entries that are encrypted with them. A log that is
+            // opened after this check has no such entries.
             return Err(RetireError::RoleChanging);
         }
         self.store.retire_older(keep).await?;

@@ -138,8 +138,9 @@ impl RaftStore {
         Ok(index)
     }
 
-    /// Asks the current leader for the index that a linearizable read must have applied. It waits for a slow response
-    /// unless the leader changes, because a retry would take just as long.
+    /// Asks the current leader for the read index: the log index that this manager must apply before it serves a
+    /// linearizable read. A slow request is not retried unless the leader changes, because a retry would take just as
+    /// long.
     async fn read_index(
         raft: Raft<TokioRuntime>,
         mut views: watch::Receiver<RaftView>,
@@ -301,14 +302,14 @@ pub(crate) fn cluster_client(channels: &Channels, member: &Member) -> Option<Clu
     Some(rpc::cluster_client(channels.manager_node(&member.addr, &node).ok()?))
 }
 
-/// Maintains connections to the other managers. One of them will be the next leader, and a handshake is slow on hosts
-/// that are short of CPU.
+/// Maintains connections to the other managers, so that the connection to the next leader is already open after an
+/// election. A handshake is slow on hosts that are short of CPU.
 pub(crate) async fn stay_connected(channels: Channels, mut views: watch::Receiver<RaftView>) {
     loop {
         let view = views.borrow_and_update().clone();
         let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id && Some(**id) != view.leader);
         let calls = others.map(async |(_, member)| {
-            // A follower responds immediately, so this call only opens the connection.
+            // The only purpose of this call is to open the connection. A follower responds to it immediately.
             let Some(mut client) = cluster_client(&channels, member) else { return };
             let _connected = timeout(CONNECT_TIMEOUT, client.read_index(pb::ReadIndexRequest {})).await;
         });

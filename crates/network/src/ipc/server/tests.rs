@@ -180,7 +180,8 @@ async fn large_update_takes_effect_as_a_whole() {
     let daemon = data_path.connect("10.0.1.9/24").await.unwrap();
     let mut desired = no_networks();
     let front = put_network(&mut desired, 1, "front", "10.0.1.0/24");
-    // The update exceeds the socket's buffer, so this test runs between its parts.
+    // Make the update larger than the socket's buffer. The sender then has to yield between its parts, so this test
+    // would see a partial state if the data path published one.
     for number in 0..2000 {
         put_container_on(&mut desired, &front, "192.0.2.2", (1, number), "web", "10.0.1.5", true);
     }

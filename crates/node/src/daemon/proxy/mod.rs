@@ -102,7 +102,7 @@ async fn report_traffic(inbox: TrafficInbox, socket: PathBuf, mut routing: watch
         tokio::select! {
             biased;
             _ = routing.wait_for(|routing| !matches!(routing, Routing::On { .. })) => {}
-            // The supervisor reports and restarts a proxy that has exited.
+            // Ignore the result. If the proxy has exited, the supervisor reports that and restarts it.
             _ = watch_traffic(&socket, |sample| inbox.record(sample)) => {}
         }
         sleep(TRAFFIC_RETRY_DELAY).await;
@@ -178,8 +178,9 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
     services.unzip()
 }
 
-/// Describes a service that publishes one of the proxy's ports, and therefore receives its requests. The managers warn
-/// about the default ports themselves, but do not know a node's custom ones.
+/// Returns an error message if a service publishes one of the proxy's ports, and therefore receives the requests meant
+/// for the proxy. Only custom ports are checked: the managers already warn about the default ports, but do not know a
+/// node's custom ones.
 fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<String> {
     proxy_ports.into_iter().filter(|port| !WEB_PORTS.contains(port)).find_map(|port| {
         let is_match = |p: &model::PortConfig| {
@@ -307,7 +308,8 @@ impl ProxySupervisor {
             loop {
                 match handshake(&self.socket).await {
                     Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(stream),
-                    // Start the proxy as soon as another program, such as Traefik, releases the ports.
+                    // Start a proxy if a running one can hand over the ports, or if the ports are free. If another
+                    // program, such as Traefik, holds them, the proxy starts as soon as that program releases them.
                     previous if !is_started && (previous.is_ok() || self.port_error().is_none()) => {
                         spawn(&self.config.command)?;
                         is_started = true;
