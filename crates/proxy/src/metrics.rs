@@ -1,7 +1,8 @@
 //! Request metrics for each route and task.
 //!
-//! Each thread counts in its own shard, so requests do not contend. Taking a sample resets the shards, so every request
-//! is reported once, whichever process restarts.
+//! Each thread counts in its own shard, so requests do not contend. Taking a sample resets the shards, so a sample
+//! covers only the requests since the previous one. A restart of the daemon or the proxy therefore never causes a
+//! request to be reported twice.
 
 use model::{RequestCounts, ServiceId, TaskId, TrafficSample};
 use parking_lot::Mutex;
@@ -11,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The number of shards of a meter. Further threads share them.
+/// The number of shards of a meter. If there are more threads than shards, some threads share a shard.
 const SHARDS: usize = 8;
 
 static THREAD_COUNT: AtomicUsize = AtomicUsize::new(0);
@@ -51,7 +52,8 @@ struct RegisteredShard {
 pub(crate) struct Metrics {
     shards: Mutex<Vec<RegisteredShard>>,
     sampled_at: Mutex<Instant>,
-    /// The number of waiting requests of each service that has any. A daemon of an earlier release sends no IDs.
+    /// The number of waiting requests of each service that has any. The key is `None` if the configuration came from a
+    /// daemon of an earlier release, which sends no service IDs.
     waiting: Mutex<BTreeMap<Option<ServiceId>, u64>>,
     /// Notified when a service gets its first waiting request.
     pub(crate) started_waiting: Notify,
@@ -150,7 +152,8 @@ impl Metrics {
         let interval_micros = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
         let mut sample = TrafficSample { interval_micros, services: BTreeMap::new() };
         self.shards.lock().retain(|RegisteredShard { service, subject, shard }| {
-            // Check this first. Otherwise a request could finish between the two steps, and its count would be lost.
+            // Check whether the shard is in use before taking its counts. In the opposite order, the shard's last
+            // request could finish between the two steps, and the shard would be dropped with that request unreported.
             let is_used = Arc::strong_count(shard) > 1;
             let counts = shard.lock().take(now);
             if counts.requests > 0 || counts.in_flight_micros > 0 {

@@ -14,7 +14,8 @@ pub(crate) struct PassedSteps<'a> {
     pub(crate) compression: Option<(&'a Compression, Encoding)>,
     /// Set if the request has passed an `errors` middleware.
     pub(crate) request: Option<Box<RequestHead>>,
-    /// Set if no task responded. Headers meant for the task's responses could make the proxy's error cacheable.
+    /// Whether to skip the middlewares that set response headers. Set if no task responded and the proxy generated an
+    /// error response itself. Headers meant for the task's responses could make that error cacheable.
     pub(crate) skips_headers: bool,
 }
 
@@ -29,7 +30,7 @@ pub(crate) struct RequestHead {
 /// Sets these headers. An empty value removes the header.
 pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
     for (name, value) in desired {
-        // A route with an invalid header is closed, so parsing should not fail here.
+        // A route whose labels contain an invalid header rejects all requests, so parsing should not fail here.
         let (Ok(name), Ok(header)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes())) else {
             continue;
         };
@@ -37,8 +38,8 @@ pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String,
     }
 }
 
-/// Returns the current path in normal form, with the query. Traefik's middlewares see this form, so that `//admin` and `/%61dmin`
-/// cannot evade a rule for `/admin`.
+/// Returns the current path, normalized and followed by the query. As in Traefik, middlewares see the normalized path,
+/// so that `//admin` and `/%61dmin` cannot evade a rule for `/admin`.
 pub(crate) fn normal_target(request_target: &RequestTarget) -> Option<String> {
     let target = request_target.origin_uri()?;
     let path = routes::normal_path(target.path())?;

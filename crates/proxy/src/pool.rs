@@ -16,7 +16,8 @@ const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests that may wait for one service that scales to zero.
 const MAX_WAKING_REQUESTS: u64 = 1000;
-/// The delay between attempts. It grows with the number of waiting requests, which all retry.
+/// The bounds of the delay between a request's connection attempts. Each waiting request retries on its own, so the
+/// delay grows with the number of requests that were already waiting.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,7 +26,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct BackendPool {
     /// The service's name.
     pub(crate) service: String,
-    /// The service that a waiting request wakes. For a shared route, it is the first one that scales to zero.
+    /// The service to scale up from zero when a request is waiting. If several services share the route, this is the
+    /// first of them that can scale to zero.
     pub(crate) service_id: Option<ServiceId>,
     pub(crate) members: Vec<PoolMember>,
     /// The percentage of requests for the canary tasks. `None` if no member is a canary.
@@ -63,9 +65,12 @@ impl BackendPool {
     /// Returns the members in the order in which one request tries them, starting with the index `preferred`.
     ///
     /// The backend with the fewest requests in flight comes first. Ties go to a local backend, then to the least
-    /// recently used one. During a canary deployment, the traffic share selects the canaries or the other tasks before
-    /// load counts, because a task that fails fast always looks idle. Locality is then ignored, so that every canary
-    /// gets requests.
+    /// recently used one.
+    ///
+    /// During a canary deployment, `canary_percent` first decides whether the request prefers the canaries or the other
+    /// tasks, and load only orders the tasks within each group. Load alone would favor a task that fails fast, because
+    /// such a task always looks idle. Local backends get no preference during the deployment, so that every canary gets
+    /// requests.
     pub(crate) fn candidates(&self, mut preferred: Option<usize>) -> impl Iterator<Item = &PoolMember> + Send {
         let wants_canary = self.canary_percent.is_some_and(|percent| next_percentile() < u64::from(percent));
         let mut remaining: Vec<&PoolMember> = self.members.iter().collect();
@@ -80,7 +85,8 @@ impl BackendPool {
         })
     }
 
-    /// Adds the backends of a service that shares the route. Canary shares are weighted by the number of tasks.
+    /// Adds the backends of a service that shares the route. The new `canary_percent` is the average of the two pools'
+    /// percentages, weighted by their numbers of tasks.
     pub(crate) fn merge(&mut self, other: &BackendPool) {
         let weight = |pool: &BackendPool| usize::from(pool.canary_percent.unwrap_or(0)) * pool.members.len();
         let percent = (weight(self) + weight(other)).div_ceil((self.members.len() + other.members.len()).max(1));
@@ -99,13 +105,14 @@ impl<'a> BackendWait<'a> {
         BackendWait { since: Instant::now(), waiting: None }
     }
 
-    /// Returns true if a failed connection counts as an error of the task. It counts once for each request, and not
-    /// while a new task may still be opening its port.
+    /// Returns true if a failed connection counts as an error of the task. Only a request's first attempt on each task
+    /// counts. Failures do not count while the task is so new that it may not be listening yet.
     pub(crate) fn is_task_error(&self, task: &PoolMember) -> bool {
         self.waiting.is_none() && task.backend.added_at.elapsed() >= BACKEND_WAIT_TIMEOUT
     }
 
-    /// Counts the request as waiting, and returns the time of its next attempt. Returns `None` if it must fail.
+    /// Counts the request as waiting, and returns the time of its next attempt. Returns `None` if the request has
+    /// waited too long, or if too many requests are already waiting for a service that scales to zero.
     pub(crate) fn next_attempt(&mut self, pool: &BackendPool, metrics: &'a Metrics) -> Option<Instant> {
         let waiting = self.waiting.get_or_insert_with(|| metrics.wait(pool.service_id.clone()));
         let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { BACKEND_WAIT_TIMEOUT });

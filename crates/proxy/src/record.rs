@@ -20,7 +20,8 @@ pub(crate) struct RequestGuards {
     pub(crate) permits: Vec<InFlightPermit>,
 }
 
-/// Records a request at the latest when it is dropped, so that requests abandoned by their client are included.
+/// Records a request in the metrics and the access log. Dropping this value writes the log entry, and counts the
+/// request if it has not been counted yet. Requests that their client abandoned are therefore recorded too.
 #[derive(Default)]
 pub(crate) struct RequestRecord<'a> {
     pub(crate) guards: RequestGuards,

@@ -127,7 +127,8 @@ impl RequestScanner {
             (Self::ChunkSizeEnd { size }, b'\n') => (1, Self::ChunkData { remaining: size + 2 }),
             (Self::LastChunk, b'\r') => (1, self),
             (Self::LastChunk, b'\n') => (1, Self::Method),
-            // Parsers disagree about chunk extensions and trailers.
+            // Parsers disagree about chunk extensions and trailers, so stop scanning and pass the rest of the
+            // connection through unchanged.
             (Self::ChunkSizeEnd { .. } | Self::LastChunk, _) => (0, Self::Passthrough),
         })
     }

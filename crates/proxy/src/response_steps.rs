@@ -41,7 +41,8 @@ impl Forwarder {
                 (MiddlewareStep::ErrorPages(pages), Some(request)) if pages.handles(response.status().as_u16()) => {
                     let page = Box::pin(self.error_page(snapshot, pages, request, response.status()));
                     let Ok(Some(mut page)) = timeout(ERROR_PAGE_TIMEOUT, page).await else { continue };
-                    // Without the challenge, a browser would not prompt for a password.
+                    // Copy these headers from the original response to the error page. Without `WWW-Authenticate`, a
+                    // browser would not prompt for a password.
                     for name in [WWW_AUTHENTICATE, RETRY_AFTER] {
                         for value in response.headers().get_all(&name) {
                             page.headers_mut().append(&name, value.clone());
@@ -91,7 +92,8 @@ impl Forwarder {
 fn page_request(pages: &ErrorPages, original: &RequestHead, status: StatusCode) -> Option<Request<Upload>> {
     let mut headers = original.headers.clone();
     strip_hop_by_hop(&mut headers);
-    // These refer to the original resource, and would select an empty or partial page.
+    // Remove the headers that apply only to the original request. They could make the backend return an empty or
+    // partial error page.
     for name in [CONTENT_LENGTH, RANGE, IF_MATCH, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
         headers.remove(name);
     }

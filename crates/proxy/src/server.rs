@@ -304,10 +304,11 @@ impl ConnectionContext {
             handler.tls_options = snapshot.table().tls_options(&name).clone();
             snapshot.find_tcp(&name, source.ip()).map(|found| (found.route.clone(), found.backends.service.clone()))
         };
-        // A task behind a passthrough route may run its own ACME client.
+        // Respond to an ACME challenge unless it is for a passthrough route, whose task may run its own ACME client.
         if is_acme_challenge(&hello) && !tcp_route.as_ref().is_some_and(|(route, _)| route.is_passthrough) {
             self.forwarder.wait_for_tls_challenge(&hello).await;
-            // A TLS-ALPN-01 challenge is exempt from the host's TLS options, so it must end with the handshake.
+            // The handshake of a TLS-ALPN-01 challenge does not enforce the host's TLS options. The connection must
+            // therefore close right after the handshake, without serving a request.
             let config = self.tls.default.for_client(&hello);
             timeout(HANDSHAKE_TIMEOUT, handshake.accept(config)).await??;
             return Ok(());

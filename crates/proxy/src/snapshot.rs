@@ -77,7 +77,7 @@ pub(crate) struct RouteMatch<'a, R = Route> {
     pub(crate) route: &'a R,
     pub(crate) backends: &'a BackendPool,
     pub(crate) meter: Option<&'a Meter>,
-    /// The routes in which the match was found, and the index of its service there.
+    /// The set of routes in which the match was found, and the index of the matched service in that set.
     origin: (&'a Arc<Routes>, usize),
 }
 
@@ -333,8 +333,9 @@ impl RoutingSnapshot {
     pub(crate) fn find_for(&self, client: Client, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
         let found = self.find(client.with_tls, route_request);
         let plain = client.is_behind_proxy.then(|| self.find(false, route_request)).flatten();
-        // If TLS was offloaded, the request arrived on port 80. Traefik would apply that port's routers, so their
-        // restrictions still hold.
+        // If a proxy in front of this one terminated TLS, the request counts as HTTPS although it arrived on port 80.
+        // Traefik would apply the routers of port 80 to it. Therefore use the plain HTTP route if that route is
+        // stricter, unless it redirects to HTTPS.
         let restricts =
             |plain: &Route, secure: &Route| plain.is_stricter_than(secure) && !plain.middlewares.requires_https();
         match (found, plain) {

@@ -23,8 +23,8 @@ pub(crate) struct RequestTarget {
     pub(crate) path: String,
     /// The path as a server with lenient decoding would read it. `None` if it equals `path`.
     lenient_path: Option<String>,
-    /// The path for the backend. It is unchanged (RFC 9110, 7.7) unless it has dot segments, which could escape the
-    /// route.
+    /// The path to send to the backend. The client's path is forwarded unchanged (RFC 9110, 7.7) unless it has `.` or
+    /// `..` segments, which could lead outside the paths that the route matches.
     backend_path: String,
     query: Option<String>,
 }
@@ -52,8 +52,8 @@ impl RequestTarget {
         let mut values =
             request.headers().get_all(HOST).iter().map(|host| host.to_str().ok()?.parse::<Authority>().ok());
         let (named, second) = (values.next(), values.next());
-        // RFC 9112, 3.2 requires exactly one `Host`. It lets an absolute URI override the header, but the proxy
-        // requires them to agree.
+        // RFC 9112, 3.2 requires exactly one `Host` header. The RFC lets the host in an absolute URI override that
+        // header, but the proxy requires the two hosts to be equal.
         let authority = match (request.uri().authority(), named, second) {
             (None, Some(Some(named)), None) => named,
             (Some(uri_authority), None, None) if request.version() == Version::HTTP_2 => uri_authority.clone(),
@@ -112,7 +112,8 @@ impl RequestTarget {
                 }
                 PathChange::Add(prefix) => self.backend_path.insert_str(0, prefix),
                 PathChange::Replace(rewrite) => {
-                    // Traefik normalizes the path first, so `//admin` must not evade a rewrite of `/admin`.
+                    // If the rewrite does not change the raw path, try the normalized path, which is what Traefik uses.
+                    // Otherwise, `//admin` would evade a rewrite of `/admin`.
                     let normalized = || rewrite.apply(&routes::normal_path(&self.backend_path)?);
                     let Some(path) = rewrite.apply(&self.backend_path).or_else(normalized) else { continue };
                     // Captured parts could combine into a dot segment.
@@ -126,7 +127,7 @@ impl RequestTarget {
         Ok(())
     }
 
-    /// Removes the first matching prefix from the path, and returns it.
+    /// Removes the first matching prefix from the path, and returns that prefix.
     fn strip<'a>(&mut self, prefixes: &'a [String]) -> Option<&'a str> {
         let path = routes::normal_path(&self.backend_path)?;
         // Match whole segments only: stripping `/api` from `/api../x` would create a dot segment.

@@ -16,7 +16,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{timeout, timeout_at};
 
-/// How long a task may take to accept the start of a connection.
+/// The timeout for sending the preamble to a task. Depending on the connection, the preamble contains a PROXY protocol
+/// header, PostgreSQL's request for TLS, and the bytes that the proxy has already read from the client.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client that a TCP route has admitted.
@@ -61,7 +62,8 @@ impl Forwarder {
         let (mut wait, mut snapshot) = (BackendWait::begin(), self.snapshot.clone());
         loop {
             let current = Arc::clone(&snapshot.borrow_and_update());
-            // The client has passed only the original route's access checks.
+            // Give up if a configuration update has changed the matching route, because the client has passed only the
+            // original route's access checks.
             let found = current.find_tcp(server_name, client.ip()).filter(|found| found.route == route)?;
             if record.guards.route.is_none() {
                 record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));

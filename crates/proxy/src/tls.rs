@@ -20,7 +20,7 @@ const MAX_HELLO_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 2048;
 /// The number of cached configurations. The cache is cleared when it is full.
 const MAX_CONFIGS: usize = 256;
-/// The message with which a PostgreSQL client requests TLS, and the server's consent.
+/// The message with which a PostgreSQL client requests TLS, and the response with which the server accepts.
 pub(crate) const POSTGRES_SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 pub(crate) const POSTGRES_SSL_ACCEPTED: u8 = b'S';
 
@@ -112,7 +112,8 @@ impl TlsConfigs {
     }
 }
 
-/// Returns true if the list is empty or names the suite. Go also knows the ChaCha20 suites without their hash.
+/// Returns true if `names` is empty or contains the suite's name. A name may omit the `_SHA256` suffix, because Go, in
+/// which Traefik is written, also has such short names for the ChaCha20 suites.
 fn is_listed(suite: CipherSuite, names: &[String]) -> bool {
     let is_named =
         |name: &String| matches!(suite.as_str().and_then(|all| all.strip_prefix(name.as_str())), Some("" | "_SHA256"));
@@ -166,7 +167,8 @@ mod tests {
     #[tokio::test]
     async fn invalid_hello_is_rejected_within_the_size_limit() {
         let record = |data: &[u8]| [&[22, 3, 1, 0, u8::try_from(data.len()).unwrap()][..], data].concat();
-        // The message announces 65,520 bytes, so it exceeds the limit only with its record headers.
+        // The `ClientHello` declares a length of 65,520 bytes, just below the limit. It exceeds the limit only if the
+        // TLS record headers are counted too.
         let start = record(&[1, 0, 0xff, 0xf0]);
         let oversized = [start.clone(), record(&[0; 100]).repeat(640)].concat();
         for (sent, expected) in [

@@ -25,8 +25,8 @@ pub(crate) struct Upload {
     tasks: Option<Arc<Tasks>>,
 }
 
-/// The total and idle timeouts for draining an unread body. A client that is disconnected while sending may never read
-/// the response (RFC 9112, 9.6).
+/// The total and idle timeouts for draining an unread request body. The proxy drains the body because a client whose
+/// connection is closed while it is still sending may never read the response (RFC 9112, 9.6).
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request that fails after its client has paused the upload for this long does not count as an error of the task.
@@ -106,7 +106,7 @@ impl Upload {
         }
     }
 
-    /// Returns a handle that stays alive while part of the body may remain to be sent.
+    /// Returns a weak reference that can be upgraded for as long as part of the body may still have to be sent.
     pub(crate) fn pending_handle(&self) -> Weak<Tasks> {
         self.tasks.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
@@ -114,7 +114,7 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        // A backend may respond before it has read the whole body.
+        // Drain the rest of the body, because a backend may respond before it has read all of it.
         if let Some((body, tasks)) = self.body.take().zip(self.tasks.take()) {
             read_to_end(body, &tasks);
         }

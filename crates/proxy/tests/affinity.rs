@@ -8,7 +8,9 @@ use swarmlite_proxy::{Config, Service, TaskAddress};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Starts a backend that authenticates a connection in two steps, `SCHEME hello` and `SCHEME USER`, and responds with the user.
+/// Starts a backend that authenticates connections rather than requests. A client logs in with two requests, whose
+/// authorization headers are `SCHEME hello` and then `SCHEME USER`. After that, each response on the connection has the
+/// user's name as its body.
 async fn login_backend(world: &TestProxy, host: u8) -> IpAddr {
     let address = IpAddr::from([127, 84, 0, host]);
     let (listener, tasks) = (TcpListener::bind((address, PORT)).await.unwrap(), world.tasks.clone());
@@ -50,7 +52,8 @@ async fn login_stays_with_its_client_and_task() {
         let mut ann = connect(&world).await;
         assert_eq!(user(&mut ann, &format!("{scheme} hello\n")).await, "challenged");
         assert_eq!(user(&mut ann, &format!("{scheme} ann\n")).await, "ann", "{scheme}");
-        // The proxy has one pool for each thread, and spreads client connections over its threads.
+        // Each proxy thread has its own pool of backend connections. Connect many clients, so that some of them are
+        // served by the same thread as `ann`.
         for _ in 0..32 {
             assert_eq!(user(&mut connect(&world).await, "").await, "anonymous", "{scheme}");
             assert_eq!(user(&mut ann, "").await, "ann", "{scheme}");

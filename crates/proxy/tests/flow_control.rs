@@ -44,7 +44,8 @@ pub(crate) async fn http2_backend<F: Future<Output = Bytes> + Send + 'static>(
     address
 }
 
-/// Connects a client whose own windows never block one stream because of another.
+/// Connects an HTTP/2 client. Its connection window is much larger than its stream window, so that a stalled stream
+/// never blocks other streams on the client's side.
 pub(crate) async fn http2_client(world: &TestProxy) -> SendRequest<Full<Bytes>> {
     let stream = TcpStream::connect(world.http_address).await.unwrap();
     stream.set_nodelay(true).unwrap();
@@ -76,7 +77,8 @@ async fn slow_readers_do_not_block_other_responses() {
     assert_eq!(timeout(DEADLOCK_TIMEOUT, reading).await, Ok(LARGE));
 }
 
-/// Starts a backend that never reads the body of `/stall`, and responds to other requests with the length of theirs.
+/// Starts a backend that never reads the body of a request for `/stall`. It responds to any other request with the
+/// length of the request body.
 async fn upload_backend(world: &TestProxy, host: u8) -> (IpAddr, mpsc::UnboundedReceiver<Incoming>) {
     let (stalled, bodies) = mpsc::unbounded_channel();
     let respond = move |request: Request<Incoming>, _| {

@@ -304,7 +304,8 @@ async fn serves_tls_alpn_challenge() {
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"acme-tls/1"[..]));
     };
     let configuring = async {
-        // The ACME server may be faster than the configuration update.
+        // Delay the configuration, to simulate an ACME server that connects before the proxy has the challenge
+        // response.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let answers = [("c.org:443".to_owned(), "token.key".to_owned())].into();
         world.proxy.configure(Config { acme_responses: answers, ..Config::default() });

@@ -137,7 +137,8 @@ async fn only_authenticated_requests_wake_a_service() {
         assert_eq!(traffic(&world).waiting, 1);
         let address = IpAddr::from([127, 80, 36, 1]);
         world.proxy.configure(config(labels, &[address], 0));
-        // The task opens its port later than the route's timeout allows for a response.
+        // Start listening only after the route's response timeout has elapsed. The time that a request waits for a task
+        // must not count toward that timeout.
         tokio::time::sleep(Duration::from_millis(1200)).await;
         let listener = TcpListener::bind((address, PORT)).await.unwrap();
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 /// The maximum slowdown factor.
 const MAX_SLOWDOWN: f64 = 8.0;
-/// The maximum slowdown caused by missing responses or a local stall. A peer that does not respond may be late, but is
-/// more often down.
+/// The maximum slowdown caused by missing responses or a local stall. It is lower than `MAX_SLOWDOWN`, because a peer
+/// that does not respond is more often down than late.
 const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
-/// The running time over which the slowdown factor decays by one.
+/// The slowdown factor decreases by one for each such period of running time (real time, excluding stalls).
 const DECAY_TIME: Duration = Duration::from_secs(4);
 /// A leader that was unresponsive for more than this many lease periods is treated as down rather than late.
 const MAX_LATE_LEASES: u32 = 5;
@@ -50,9 +50,11 @@ pub(crate) struct MemberStatus {
 /// The virtual clock and the observations that set its speed.
 #[derive(Debug, Clone)]
 pub(crate) struct AdaptiveClock {
-    /// The longest expected interval between two readings while a timer runs. Any excess is treated as a stall.
+    /// The longest expected interval between two readings of the clock while a timer runs. If more time passes, the
+    /// process is assumed to have been stalled for the extra time.
     max_step: Duration,
-    /// The number of running timers. Without any, no reading is expected before `next_update`.
+    /// The number of running timers. If there are none, nothing has to read the clock before `next_update`, so the time
+    /// until then does not count as a stall.
     timers: usize,
     /// The real time at which [`AdaptiveClock::update`] is due.
     next_update: Duration,
@@ -62,7 +64,7 @@ pub(crate) struct AdaptiveClock {
     lease: Duration,
     /// The longest gap between heartbeats that causes no slowdown. It is well within the configured election timeout.
     punctual: Duration,
-    /// The slowdown factor: how many times slower than the running time the adaptive time passes.
+    /// The slowdown factor. With a factor of 2, the adaptive time passes half as fast as the running time.
     factor: f64,
     /// No timeout fires before this running time, so that messages that arrived during a stall are read first.
     grace_until: Duration,
@@ -128,7 +130,8 @@ impl AdaptiveClock {
         if stalled >= self.lease {
             // If this host is short of CPU, its peers probably are too.
             self.raise(stalled.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
-            // The grace period is not extended, so that a process that stalls repeatedly still makes progress.
+            // Start a grace period, in which no timeout fires, only if the previous one has ended. Otherwise, timeouts
+            // might never fire in a process that stalls repeatedly.
             if grace_over {
                 self.grace_until = self.now.running + self.max_step();
             }
@@ -182,9 +185,11 @@ impl AdaptiveClock {
         }
     }
 
-    /// Performs the update that is due once per heartbeat interval. Returns whether openraft needs its ticks, which
-    /// check the election timeout. It needs none while heartbeats are on time: a missed heartbeat is noticed here within
-    /// 2.5 intervals of the last one, before the lease ends.
+    /// Updates the clock from the member's status. Call this once per heartbeat interval.
+    ///
+    /// Returns whether to enable openraft's tick timer, which checks the election timeout. The timer is not needed
+    /// while heartbeats are on time. If they stop, this method notices within 2.5 heartbeat intervals of the last
+    /// heartbeat, which is before the leader's lease ends.
     pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
         self.advance(clock);
         self.next_update = clock + self.heartbeat;
@@ -200,7 +205,8 @@ impl AdaptiveClock {
         let beyond = silence.saturating_sub(self.lease * 2);
         self.raise(beyond.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
         let has_heartbeats = status.has_leader && (status.needs_others || status.confirmed.is_some());
-        // On a busy host, the tick timer also makes stall detection more precise.
+        // Also enable the tick timer while the clock is slowed down, which indicates a busy host. The timer reads the
+        // clock often, so stalls are detected more precisely.
         !has_heartbeats || silence > self.heartbeat * 3 / 2 || self.factor > 1.2
     }
 

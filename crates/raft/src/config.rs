@@ -33,10 +33,14 @@ pub struct RaftConfig {
 // === impl RaftConfig ===
 
 impl Default for RaftConfig {
-    /// Tuned for two shared cores. A leader whose heartbeat is 0.25 s late keeps its lease. A silent leader is replaced
-    /// after 0.41 to 0.8 s: the 0.4 s lease counts from the last heartbeat, up to 0.15 s earlier, and a random
-    /// delay of 0.16 to 0.4 s follows. Shorter timeouts cause needless elections on a busy host. Heartbeats are also a
-    /// large part of an idle manager's work.
+    /// Returns settings that are tuned for a host with two shared cores.
+    ///
+    /// The heartbeat interval is 0.15 s and the lease is 0.4 s, so a heartbeat can be 0.25 s late without the leader
+    /// losing its lease. If the leader goes silent, between 0.25 and 0.4 s of its lease remain. A follower then waits
+    /// for a random delay of 0.16 to 0.4 s, so the election starts 0.41 to 0.8 s after the leader went silent.
+    ///
+    /// Shorter timeouts would cause needless elections on a busy host. They would also need more frequent heartbeats,
+    /// which are already a large part of an idle manager's work.
     fn default() -> Self {
         RaftConfig {
             heartbeat: Duration::from_millis(150),
@@ -73,7 +77,7 @@ impl RaftConfig {
             election_max: elections(self.election_max),
             append_timeout: elections(self.append_timeout),
             snapshot_timeout: elections(self.snapshot_timeout),
-            // Covers a heartbeat, the interval after it and one lost heartbeat.
+            // Allow time for a heartbeat's round trip, the interval until the next heartbeat, and one lost heartbeat.
             unreachable_after: self.unreachable_after.max(heartbeat.saturating_mul(4)),
             ..self
         }
@@ -87,7 +91,7 @@ impl RaftConfig {
     /// Returns the index through which to purge the log, if a purge is due. `snapshot` is the last index that the
     /// latest snapshot covers, and `purged` is the last index that is already purged.
     pub(crate) fn purge_due(&self, snapshot: u64, purged: u64) -> Option<u64> {
-        // Purging entry by entry would sync the disk for each.
+        // Purge in batches, because each purge syncs the disk.
         let batch = (self.snapshot_every / 10).clamp(1, 256);
         let through = snapshot.saturating_sub(self.keep_behind_snapshot);
         (through >= purged.saturating_add(batch)).then_some(through)

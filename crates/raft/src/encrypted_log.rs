@@ -110,7 +110,8 @@ impl EncryptedLog {
         for key in RECORDS {
             let _guard = self.record_locks[key as usize].lock().await;
             let Some((id, mut plain)) = self.read_record(key).await? else { continue };
-            // A lazily written record may use the new key in memory while the copy on disk still uses the old one.
+            // Always rewrite the `Committed` record. It is written lazily, so the copy in memory may use the new key
+            // while the copy on disk still uses the old key.
             if id == self.keyring.current() && key != MetaKey::Committed {
                 continue;
             }

@@ -280,8 +280,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         if let Some(reason) = self.stop_reason() {
             return Err(ReadError::Stopped(reason));
         }
-        // A majority must acknowledge heartbeats sent from now on. This is one long wait, because each retry would need
-        // newer acknowledgments.
+        // A majority must acknowledge heartbeats sent from now on. Wait once for the whole `limit` instead of retrying
+        // with shorter timeouts, because a retry could not use the acknowledgments of heartbeats sent before it.
         let majority = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
         match self.adaptive_timeout(limit, self.confirm_read_index(majority)).await {
             Some(Ok(index)) => Ok(index),
@@ -465,8 +465,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
 /// Triggers heartbeats, updates the adaptive clock, runs CheckQuorum and purges the log, until the member stops or its
 /// last handle is dropped.
 ///
-/// openraft's own heartbeats need its ticks, which wake the process five times per heartbeat. They also follow the
-/// slowed clock, while the followers' clocks may be faster.
+/// This task triggers the heartbeats, instead of leaving them to openraft, for two reasons. First, openraft would need
+/// its tick timer, which wakes the process five times per heartbeat. Second, openraft would schedule the heartbeats on
+/// this member's adaptive clock, which may run slower than the followers' clocks.
 async fn run_maintenance<RT: AsyncRuntime>(
     raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     config: Arc<RaftConfig>,
@@ -534,8 +535,10 @@ fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> 
 }
 
 impl Raft<TokioRuntime> {
-    /// Watches the view until `tasks` or the member stops. The passage of time alone is not a change, so durations in
-    /// the view are as of the last change, and log positions may lag briefly. Call [`Raft::view`] for current ones.
+    /// Watches the view until `tasks` or the member stops.
+    ///
+    /// A new view is published only when the member's state changes, so the durations in a view date from the last
+    /// change. Log positions may also lag briefly. Call [`Raft::view`] for current values.
     pub fn watch(&self, tasks: &seams::Tasks) -> tokio::sync::watch::Receiver<RaftView> {
         let (mut metrics, clock) = (self.inner.metrics(), self.clock.clone());
         let (first, mut fingerprint) = {
@@ -558,7 +561,9 @@ impl Raft<TokioRuntime> {
                 if out.send(view).is_err() {
                     return;
                 }
-                // A change reaches `group` before `metrics`, so this view may still lack it. Skip one pause for that.
+                // Pause to limit the rate of views, but end the pause early if `group` reports a change. openraft
+                // updates `group` before `metrics`, so the next view may not contain that change yet. In that case
+                // another view must follow without delay, so skip the next pause.
                 if !std::mem::take(&mut group_changed) {
                     group_changed = tokio::time::timeout(PROGRESS_INTERVAL, group.changed()).await.is_ok();
                 }

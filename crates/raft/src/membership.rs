@@ -16,8 +16,8 @@ type ChangeResult<RT> =
 
 /// The interval for polling the progress of a learner or of another change.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for a committed change to appear in the metrics. A stopped member publishes no metrics, but the
-/// change is still committed.
+/// How long to wait for a committed change to appear in openraft's metrics. The wait is limited because a stopped
+/// member publishes no metrics. A timeout is not an error, because the change is already committed.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 // === impl Raft (membership) ===
@@ -168,8 +168,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Makes one change, waiting up to `limit` while another is in progress. The caller validated the change against
-    /// the reachability and progress in `view`, so the change starts in that view's term or not at all.
+    /// Makes one membership change, waiting up to `limit` while another is in progress. The change starts only if the
+    /// term is still that of `view`, because the caller validated the change against the members' reachability and
+    /// progress in that view.
     async fn change(
         &self,
         view: &RaftView,

@@ -202,7 +202,7 @@ impl OfflineStorage {
         };
         let mut log = self.log.clone();
         log.save_vote(&Vote::<RT>::new(at.term, raft_id)).await.map_err(OfflineError::Write)?;
-        // Keeps the same number of old snapshots, because only the running member knows the configured limit.
+        // Keep as many old snapshots as there are now, because only a running member knows the configured limit.
         let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
         self.files.write::<RT>(&meta, state, keep_old).await.map_err(OfflineError::Write)?;
         if let Err(error) = log.purge(log_id).await {

@@ -48,7 +48,8 @@ async fn killed_leader_is_replaced_and_restarts() {
 async fn dead_leader_is_replaced_without_an_election_timeout() {
     let hour = Duration::from_secs(3600);
     let config = RaftConfig { election_min: hour, election_max: 2 * hour, ..RaftConfig::default() };
-    // A long heartbeat interval also gives each candidate a long turn, which rules out a split vote.
+    // Followers campaign one after another, with a delay that grows with the heartbeat interval. A long interval
+    // therefore rules out a split vote.
     let mut cluster = Cluster::new(3, RaftConfig { heartbeat: Duration::from_secs(4), ..config }).await;
     let before = cluster.write("before").await;
     cluster.wait_all_applied(before.index).await;
@@ -62,7 +63,8 @@ async fn dead_leader_is_replaced_without_an_election_timeout() {
 async fn members_with_different_timeouts_interoperate() {
     let (quick, slow) = (RaftConfig::default(), RaftConfig::default().with_ticks(3, 30));
     let mut cluster = Cluster::new(3, quick.clone()).await;
-    // Restarts the members one by one with long timeouts, the leader last; then with short ones, the leader first.
+    // Performs three rolling restarts: to long timeouts, to short ones, and to long ones again. The leader restarts
+    // last when the timeouts get longer, and first when they get shorter.
     for (config, leader_last) in [(slow.clone(), true), (quick, false), (slow, true)] {
         cluster.config = config;
         let leader = cluster.leader().await;
@@ -82,7 +84,8 @@ async fn members_with_different_timeouts_interoperate() {
     let last_heartbeat_before = Duration::from_millis(600);
     let min_failover = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
     let started = Instant::now();
-    // The leader's port stays open, so only a timeout can start the election.
+    // Keep the leader's port open, so that only a timeout can start the election. Followers would campaign early if
+    // their connections were refused.
     let _port = cluster.node(leader).port.try_clone().unwrap();
     cluster.kill(leader);
     cluster.write("after").await;

@@ -20,8 +20,8 @@ const WORK: &str = "POWER_CUT_WORK";
 const NOTES: &str = "POWER_CUT_NOTES";
 /// The timeout for anything that should happen quickly.
 const LIMIT: Duration = Duration::from_secs(60);
-/// The times, in milliseconds, that the writer runs between successive cuts after one event. The first cuts are close
-/// together.
+/// Once the writer has reached the event under test, the test cuts the power repeatedly. These are the times, in
+/// milliseconds, for which the writer runs before each cut. The first cuts are close together.
 const STEPS_MS: [u64; 12] = [0, 2, 3, 5, 5, 10, 15, 20, 40, 60, 90, 150];
 
 /// The writer's workload.
@@ -334,8 +334,9 @@ impl Writer {
         self.signal("-STOP");
         wait("the writer to stop", || self.is_stopped());
         let (image, copy) = (self.dir.join("disk.ext4"), self.dir.join("copy.ext4"));
-        // A new file for each cut. A mount namespace that another process created meanwhile keeps the previous copy mounted, and
-        // `mount` would reuse that loop device and show its cached, older content.
+        // Create a new file for each cut (`--remove-destination`). If another process created a mount namespace while
+        // the previous copy was mounted, that copy is still mounted there. Given the same file, `mount` would reuse the
+        // old loop device and show its cached, older content.
         run("cp", &["--sparse=always", "--remove-destination", text(&image), text(&copy)]);
         Cut { acked: self.acked(), disk: Mounted::new(&copy, &self.dir.join("copy")) }
     }
@@ -347,12 +348,12 @@ impl Writer {
 
 async fn check(cut: Cut, work: Workload) {
     let Cut { acked, disk } = cut;
-    // Opens twice, because the repairs of the first open must hold too.
+    // Open the log twice. The first open may repair the log, and the repaired log must pass the same checks.
     for _ in 0..2 {
         let log = SledLog::open(&disk.0.join("raft")).await.unwrap_or_else(|e| panic!("{work:?}, {acked:?}: {e}"));
         let purged = log.read_meta(MetaKey::Purged).await.unwrap();
-        // The last purge may be on disk without having been acknowledged, so the log's own record determines where it
-        // may begin.
+        // The last purge may be on disk without having been acknowledged. Therefore check the log's first index against
+        // the purge record on disk, rather than against the last acknowledged purge.
         let purged: u64 = purged.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
         assert!(purged >= acked.purged, "purged up to {} was acknowledged, {purged} is there", acked.purged);
         let (first, last) = log.bounds().await.unwrap().expect("it has entries");
@@ -393,7 +394,8 @@ async fn acknowledged_writes_survive_power_cuts() {
 
 /// Cuts the power repeatedly after one event.
 async fn cut_after(work: Workload) {
-    // Longer runs use several writers, because the location of their segments varies.
+    // If `POWER_CUTS` is 10 or more, repeat with new writers, because the location of sled's segments varies from run
+    // to run.
     for _ in 0..=cuts() / 10 {
         let dir = tempfile::tempdir().unwrap();
         let writer = Writer::start(dir.path(), work);

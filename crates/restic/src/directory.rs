@@ -164,7 +164,7 @@ impl Scan {
     fn add_version(&mut self, name: &CStr, entry: &Stat) {
         let mut hasher = DefaultHasher::new();
         (name, entry.st_size, entry.st_ctime, entry.st_ctime_nsec).hash(&mut hasher);
-        // A sum does not depend on the order in which a directory is listed.
+        // Combine the hashes by addition, so that the result does not depend on the order of the directory entries.
         self.version = self.version.wrapping_add(hasher.finish());
     }
 

@@ -209,7 +209,8 @@ async fn backup(
         return Err(Error::new(Cause::Other, detail));
     }
     tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
-    // restic saves a snapshot even if it cannot read some files, so every snapshot starts as a preliminary one.
+    // restic saves a snapshot even if it cannot read some files. Every snapshot therefore starts with the `PRELIMINARY`
+    // tag, which prevents a restore until the snapshot is known to be complete.
     tags.extend([format!("{FILES}{}", scan.files), format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
 
     let parent =
@@ -239,8 +240,9 @@ async fn backup(
         }
     }
     match session.run(&["tag", "--remove", PRELIMINARY, "--", &id], Settings::default()).await {
-        // Any other lock blocks this command, even that of a reader or of a dead node. The tasks may be stopped, so do
-        // not wait. `expire` removes the tag later.
+        // `restic tag` needs an exclusive lock, so any other lock blocks it, even that of a reader or of a dead node.
+        // Do not wait, because the service's tasks may be stopped for this backup. Instead, save a placeholder snapshot
+        // that confirms that the backup is complete. `expire` removes the `PRELIMINARY` tag later.
         Err(error) if error.cause == Cause::Locked => {
             let tags = [format!("{CONFIRMS}{id}"), PRELIMINARY.to_owned(), EMPTY.to_owned()];
             save_file(session, options, &tags, EMPTY_FILE, b"This snapshot confirms another one.\n").await?
@@ -309,7 +311,8 @@ async fn saved_backup(session: &Session<'_>, subject: &Subject, id: &str) -> Res
 /// Restores without a lock, so that it works on a full or read-only repository and does not block backups.
 async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU64) -> Result<(), Error> {
     let mut snapshot = None;
-    // A lookup by ID is fast, but misses a snapshot that another one confirms, or whose ID has changed since.
+    // Try a lookup by ID first, because it is fast. Listing all snapshots is necessary in two cases: if only a separate
+    // snapshot marks the backup as complete (see `CONFIRMS`), or if a change of tags has given the backup a new ID.
     for filter in [["--", id], ["--tag", "swarmlite"]] {
         let args = [&["snapshots", "--json", "--no-lock"][..], &filter[..]].concat();
         let listed = Snapshot::parse_list(&session.run(&args, Settings::default()).await?)?;
@@ -354,8 +357,9 @@ async fn expire(
     };
     let mut all = own_snapshots().await?;
 
-    // Untag the confirmed snapshots before their confirmations are deleted. Then delete the preliminary snapshots, so
-    // that the retention policy cannot keep one of them instead of a complete snapshot.
+    // The first pass removes the `PRELIMINARY` tag from the snapshots that a placeholder confirms as complete (see
+    // `CONFIRMS`). The second pass deletes all snapshots that still have the tag, which include the placeholders.
+    // Otherwise, the retention policy could keep a preliminary snapshot instead of a complete one.
     for is_complete in [true, false] {
         let command: &[&str] = if is_complete { &["tag", "--remove", PRELIMINARY, "--"] } else { &["forget", "--"] };
         let is_pending = |snapshot: &Snapshot| snapshot.has(PRELIMINARY) && snapshot.is_complete == is_complete;
@@ -366,7 +370,7 @@ async fn expire(
         for ids in pending.chunks(IDS_MAX) {
             run_with_lock(session, &[command, ids].concat(), settings).await?;
         }
-        // Both commands can fail for a snapshot and still exit with 0.
+        // Verify the result, because `restic tag` and `restic forget` can fail for a snapshot and still exit with 0.
         all = own_snapshots().await?;
         if all.iter().any(is_pending) {
             let detail = "failed to delete a preliminary snapshot, so old backups were not removed; check that the \
@@ -394,7 +398,7 @@ async fn expire(
     }
     // Prune even if nothing was forgotten, because an upload or an earlier prune may have been interrupted.
     match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {
-        // Repacking writes new files before it deletes the old ones.
+        // Retry without repacking, which needs free space because it writes new files before it deletes the old ones.
         Err(error) if error.cause == Cause::RepositoryFull => {
             run_with_lock(session, &["prune", "--max-repack-size=0"], settings).await.map(drop)
         }

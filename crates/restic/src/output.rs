@@ -21,7 +21,8 @@ pub(crate) struct Output {
     pub(crate) error: Option<Error>,
     /// Whether a file was removed before restic could read it.
     has_vanished_files: bool,
-    /// Whether a backend error hid snapshots. restic then prints a partial list and exits with 0.
+    /// Whether restic failed to load some snapshots from the repository. It then prints a partial list, but still exits
+    /// with status 0.
     has_missed_snapshots: bool,
     /// The command's working directory. restic reports some files by a path relative to it.
     dir: PathBuf,

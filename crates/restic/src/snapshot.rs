@@ -8,8 +8,9 @@ use std::fmt::Write;
 
 /// Marks a snapshot that must not be restored. Every backup of a volume has it until it is known to be complete.
 pub(crate) const PRELIMINARY: &str = "preliminary";
-/// The prefix of a placeholder snapshot's tag with the ID of a preliminary snapshot that is complete. Removing
-/// [`PRELIMINARY`] needs an exclusive lock, but saving a placeholder does not.
+/// The prefix of the tag `confirms=ID`. A placeholder snapshot with this tag declares that the snapshot `ID` is
+/// complete, even though that snapshot still has the [`PRELIMINARY`] tag. This is used when the repository is locked:
+/// removing a tag needs an exclusive lock, but saving a placeholder does not.
 pub(crate) const CONFIRMS: &str = "confirms=";
 /// Marks the snapshot of an empty volume. It contains a placeholder, because restic requires at least one file.
 pub(crate) const EMPTY: &str = "empty";

@@ -201,7 +201,8 @@ async fn incomplete_backup_is_not_listed() {
 async fn stopped_backup_of_a_changing_volume_is_not_listed() {
     let f = Fixture::new();
     f.sh("echo a >data/file");
-    // restic locks the repository after the volume's first scan, and the second scan cannot start during `sh`.
+    // Change the file between the backup's two scans of the volume. The lock shows that the first scan has finished.
+    // The second scan cannot start while `sh` runs, because `sh` blocks the task that polls the backup.
     let change = async {
         wait_until("restic locks the repository", || f.locks() > 0).await;
         f.sh("echo b >data/file");
@@ -240,7 +241,8 @@ async fn backup_succeeds_while_another_process_holds_a_lock() {
     let backup = f.backup(options(1)).await.unwrap();
     assert_eq!(f.list().await.unwrap(), std::slice::from_ref(&backup));
 
-    // The cleanup removes the stale lock and the confirmation, and gives the snapshot a new ID.
+    // `expire` removes the stale lock and the placeholder snapshot that marked the backup as complete. It also gives
+    // the backup a new ID by changing its tags, and a restore with the old ID must still work.
     other.kill().await.unwrap();
     f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();
     assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 1);

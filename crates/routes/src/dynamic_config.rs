@@ -5,9 +5,11 @@ use crate::parsed::Labels;
 use crate::values::split_list;
 use std::collections::BTreeSet;
 
-/// The key that holds the highest priority of the file's fallback routers.
+/// The key that holds the highest priority of the file's fallback routers. A fallback router has a low priority and no
+/// backend, and catches the requests that other routers do not match.
 const FALLBACK_KEY: &str = "fallback-priority";
-/// The highest priority of a fallback router. A default priority, which is the length of a rule, is higher.
+/// The highest priority at which a router counts as a fallback. A router without an explicit priority always ranks
+/// higher, because its priority is the length of its rule.
 const MAX_FALLBACK_PRIORITY: i64 = 8;
 
 /// A router in the dynamic configuration.
@@ -41,8 +43,9 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
             [protocol @ ("http" | "tcp" | "udp"), "routers", name, ..] => {
                 routers.insert(FileRouter { protocol, name });
             }
-            // A router that names a service of the file is closed. Tasks' certificates are never verified, and the
-            // proxy's own certificates come from secrets.
+            // These sections are safe to ignore. Services are unused, because a router that names a service of this
+            // file rejects all requests. Transports and certificates are unused, because the proxy never verifies the
+            // certificates of tasks and gets its own certificates from secrets.
             ["http" | "tcp" | "udp", "services" | "serverstransports", ..] | ["tls", "stores", ..] => {}
             ["tls", section, ..] if section.starts_with("certificates") => {}
             ["http" | "tcp" | "udp" | "tls"] | [_, "middlewares" | "routers" | "options"] if value.is_empty() => {}
@@ -55,14 +58,16 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
     Ok(labels)
 }
 
-/// Returns the highest priority of the file's fallback routers. The proxy ignores them, so it must close the routes
-/// whose requests they might block in Traefik.
+/// Returns the highest priority of the file's fallback routers. In Traefik, a fallback router might block the requests
+/// of a route with the same or a lower priority. The proxy ignores fallback routers, so such a route must be closed
+/// (reject all requests) instead.
 pub(crate) fn fallback_priority(file: &Labels) -> Option<i64> {
     file.get(FALLBACK_KEY)?.parse().ok()
 }
 
-/// Checks that the proxy can ignore the routers without losing a backend or exposing one. That holds for Traefik's own
-/// pages, for redirects to them, and for fallbacks without a backend, whose highest priority is returned.
+/// Checks that the proxy can ignore the file's routers without making a backend unreachable or exposing one. Three
+/// kinds of router are safe to ignore: those for Traefik's own pages, redirects to those pages, and fallback routers.
+/// Returns the highest priority of the fallback routers.
 fn check_routers(flat: &Labels, routers: &BTreeSet<FileRouter<'_>>) -> Result<Option<i64>, String> {
     let (pages, others): (Vec<_>, Vec<_>) = routers.iter().partition(|router| router.is_traefik_page(flat));
     let page_rules: BTreeSet<&str> = pages.iter().map(|router| router.option(flat, "rule")).collect();

@@ -19,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The internal label that holds the container port for routes that specify none.
 pub const PORT_LABEL: &str = "swarmlite.route.port";
-/// Marks the Traefik services of a swarm service without active routers, which can still provide error pages.
+/// The prefix that is added to the `traefik.http.services.*` labels of a swarm service without active routers. These
+/// labels are kept because such a service can still provide error pages.
 const BACKEND_PREFIX: &str = "swarmlite.route.backend.";
 /// Marks the Traefik labels of a service whose tasks the proxy cannot reach. Proxies of earlier releases ignore such labels.
 const INACTIVE_PREFIX: &str = "swarmlite.route.inactive.";
@@ -60,7 +61,8 @@ pub fn read_with_users<'a>(
     }
     swarm.http.error_backends = error_backends(&services, &swarm.settings.file);
     if let Some(names) = &swarm.settings.middlewares {
-        // This scope belongs to no service, so that a service cannot replace a default middleware with its own.
+        // Resolve the default middlewares in a scope that belongs to no service. In a service's scope, the service's
+        // own middleware with the same name would take precedence.
         let scope = MiddlewareScope::new(&Labels::new(), &swarm.http);
         swarm.default_errors = scope.apply(names, MIDDLEWARES_LABEL, &mut swarm.defaults);
     }
@@ -80,13 +82,14 @@ impl RouteSettings {
     }
 }
 
-/// Returns the indexes of the services that provide the pages of an `errors` middleware. The labels are those before
-/// [`RouteSettings::apply`], and `file` is the dynamic configuration.
+/// Returns the indexes of the services that provide the pages of an `errors` middleware. `services` holds each
+/// service's labels before [`RouteSettings::apply`] has changed them, and `file` is the dynamic configuration.
 pub fn error_page_services(services: &[&Labels], file: &Labels) -> BTreeSet<usize> {
     error_backends(services, file).values().map(|backend| backend.service).collect()
 }
 
-/// Finds the Traefik services that `errors` middlewares name. The first swarm service that defines one provides it.
+/// Finds the Traefik services that `errors` middlewares name. If several swarm services define the same Traefik
+/// service, the first of them serves the error pages.
 fn error_backends(services: &[&Labels], file: &Labels) -> BTreeMap<String, ErrorBackend> {
     let enabled = || services.iter().copied().enumerate().filter(|(_, labels)| is_traefik_enabled(labels));
     let labels = enabled().flat_map(|(_, labels)| labels).chain(file);

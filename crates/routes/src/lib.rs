@@ -182,7 +182,8 @@ impl MiddlewareChain {
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::RedirectToHttps(_)))
     }
 
-    /// Returns true if a step from [`read`] has a secret's ID in place of the secret's users.
+    /// Returns true if a basic auth step still needs the users from a secret. [`read`] has no access to secret data, so
+    /// it stores the secret's ID in place of the users.
     pub fn needs_users_file(&self) -> bool {
         let is_id = |user: &String| !user.contains(':');
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::BasicAuth(users) if users.iter().any(is_id)))
@@ -233,7 +234,8 @@ impl Route {
         !self.is_open && (self.rule.unsupported_matcher().is_some() || !self.rule.names_hosts())
     }
 
-    /// Checks that the rule is supported and names its hosts. By default, only a redirect to HTTPS may name none.
+    /// Checks that the rule is supported and matches only hosts that it names. A rule may match any host only if the
+    /// route is a redirect to HTTPS or `allows_any_host` is set.
     pub(crate) fn check_rule(&self, example: &str, allows_any_host: bool) -> Result<(), String> {
         match self.rule.unsupported_matcher() {
             Some(condition) => Err(format!("`{condition}` is not supported")),

@@ -294,7 +294,7 @@ impl Middleware {
             ))
         } else if !SUPPORTED_KINDS.contains(&kind) {
             if !self.errors.is_empty() {
-                // The first option has already reported the unsupported kind.
+                // The unsupported kind was already reported for the middleware's first option.
                 return;
             }
             Err(format!("middleware kind `{kind}` is not supported"))
@@ -324,7 +324,7 @@ impl Middleware {
             ("redirectregex", "permanent") if parse_bool(value).is_some() => {
                 self.is_permanent = parse_bool(value) == Some(true)
             }
-            // The proxy always retries on another task if no part of the request was sent.
+            // `retry` is ignored, because the proxy always retries on another task if no part of the request was sent.
             ("retry", _) | ("contenttype", _) => {}
             ("basicauth", "users") => self.step = Some(MiddlewareStep::BasicAuth(parse_users(value)?)),
             ("basicauth", "realm") => {}
@@ -359,9 +359,9 @@ impl Middleware {
             ("errors", _) => self.error_pages.get_or_insert_default().set(option, value)?,
             ("inflightreq", "amount") => self.step = Some(MiddlewareStep::InFlightLimit(parse_number(value)?)),
             ("inflightreq", "sourcecriterion.requesthost") if parse_bool(value) == Some(true) => {}
-            // Health checks decide which tasks receive requests.
+            // Ignored, because health checks decide which tasks receive requests.
             ("circuitbreaker", _) => {}
-            // The swarm's trusted proxies determine the client's address.
+            // Ignored, because the swarm's list of trusted proxies determines how the client's address is found.
             ("ratelimit", "sourcecriterion.ipstrategy.depth" | "sourcecriterion.ipstrategy.excludedips") => {}
             // These are Traefik's defaults.
             ("ipallowlist" | "ipwhitelist", "ipstrategy.depth") if value == "0" => {}

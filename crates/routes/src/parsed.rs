@@ -14,7 +14,8 @@ pub struct ParsedLabels {
     pub routes: Vec<Route>,
     /// The TCP routes, including closed ones.
     pub tcp_routes: Vec<TcpRoute>,
-    /// The swarm's TLS options for hosts without a route. Only the first service has them.
+    /// The TLS options for hosts without a route. They apply to the whole swarm, but are set only in the result for the
+    /// first service.
     pub default_tls: Option<TlsOptions>,
     /// The invalid or unsupported labels.
     pub errors: Vec<LabelError>,

@@ -28,7 +28,8 @@ fn normalize_encoding(path: &str) -> Option<String> {
             byte => (byte, false),
         };
         let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-        // Reserved characters change their meaning when they are encoded.
+        // Keep a reserved character in the form that the client sent, because encoding or decoding it changes its
+        // meaning.
         let is_reserved = b"!$&'()*+,;=:@/".contains(&byte);
         if is_unreserved || is_reserved && !was_encoded {
             encoded.push(char::from(byte));

@@ -6,7 +6,8 @@ use regex::bytes::{Regex, RegexBuilder};
 
 /// The memory that one compiled expression may use.
 const MAX_REGEX_BYTES: usize = 256 << 10;
-/// The characters whose escapes recent Traefik versions keep when they match a path. Earlier versions decode them.
+/// The characters that recent Traefik versions leave percent-encoded when they match a path. Earlier versions decode
+/// them.
 const RESERVED: &[u8] = b":/?#[]@!$&'()*+,;=%";
 
 /// A regular expression for one part of a request.
@@ -108,7 +109,8 @@ impl Pattern {
         if text.is_ascii() || !self.regex.as_str().is_ascii() {
             return self.regex.is_match(text);
         }
-        // Go's `.` matches a character, and this expression matches bytes, so reduce each character to one byte.
+        // In Traefik's Go regular expressions, `.` matches one character, but in `self.regex` it matches one byte. Map
+        // each character to a single byte, so that the results agree.
         let text = String::from_utf8_lossy(text);
         let bytes: Vec<u8> = text.chars().map(|character| u8::try_from(character).unwrap_or(u8::MAX)).collect();
         self.regex.is_match(&bytes)

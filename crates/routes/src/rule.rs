@@ -237,7 +237,8 @@ impl Rule {
         let rule = |value: &String| match known {
             "Host" => value.parse::<Host>().map(Rule::Host).map_err(RuleError::from),
             "Path" => path(value).map(Rule::Path),
-            // `/.` is the start of `/.git`, and not a dot segment.
+            // A trailing dot in a prefix is not a dot segment: `/.` matches `/.git`, for example. Append a letter
+            // temporarily, so that `path` accepts the prefix.
             "PathPrefix" if value.ends_with('.') => {
                 let longer = path(&format!("{value}x")).map_err(|_| RuleError::Path(value.clone()))?;
                 Ok(Rule::PathPrefix(longer.strip_suffix('x').unwrap_or(&longer).to_owned()))
@@ -326,7 +327,8 @@ fn host_patterns(values: &[String]) -> Option<Vec<Rule>> {
     // In the templates of Traefik 1 and 2, text outside braces is literal.
     let has_braces = values.iter().any(|value| value.starts_with('{'));
     let literal = |value: &String| value.parse().ok().filter(|host: &Host| has_braces && !host.is_wildcard());
-    // Keep both: the wildcard selects the certificate, and the pattern may be narrower (`[a-z]+` matches no digits).
+    // Keep both the wildcard host and the original pattern. The wildcard selects the certificate. The pattern is still
+    // needed because it may match fewer hosts: for example, `[a-z]+` matches no digits.
     let exact =
         |value: &String| Some(Rule::All(vec![Rule::Host(wildcard(value)?), Rule::Pattern(Pattern::host(value)?)]));
     let hosts = values.iter().map(|value| exact(value).or_else(|| literal(value).map(Rule::Host)));

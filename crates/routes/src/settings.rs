@@ -16,8 +16,9 @@ pub(crate) const ENABLE: &str = "traefik.enable";
 pub(crate) const MIDDLEWARES_LABEL: &str = "swarmlite.route.middlewares";
 const ANY_HOST_LABEL: &str = "swarmlite.route.any-host";
 const FILE_PREFIX: &str = "swarmlite.route.file.";
-/// Marks labels that are safe only together with the settings. Proxies of earlier releases would ignore the settings,
-/// but they ignore these labels too, and so serve nothing.
+/// The prefix that is added to a service's labels if its routes are safe to serve only with the swarm's settings
+/// applied. Proxies of earlier releases ignore the settings. They also ignore labels with this prefix, so they serve no
+/// routes instead of unprotected ones.
 const GUARDED_PREFIX: &str = "swarmlite.route.guarded.";
 
 /// The swarm settings that affect how labels become routes.
@@ -41,7 +42,7 @@ pub struct RouteSettings {
 /// The settings that [`RouteSettings::apply`] encoded in labels.
 #[derive(Default)]
 pub(crate) struct SharedSettings {
-    /// The comma-separated default middlewares. `None` if the labels are not guarded.
+    /// The comma-separated default middlewares. `None` if the services' labels do not have `GUARDED_PREFIX`.
     pub(crate) middlewares: Option<String>,
     pub(crate) file: Labels,
     pub(crate) tls: NamedTlsOptions,
@@ -94,8 +95,8 @@ impl RouteSettings {
         }
     }
 
-    /// Encodes the settings in the labels of all services, for [`read`](crate::read). The first service carries the
-    /// part that all of them share.
+    /// Applies the settings to the labels of all services, in the form that [`read`](crate::read) expects. The settings
+    /// that all services share are stored only once, in the labels of the first service.
     pub fn apply<'a>(&self, services: impl IntoIterator<Item = &'a mut Labels>) {
         let mut shared = with_prefix(self.file.clone(), FILE_PREFIX);
         shared.extend(self.needs_current_proxy().then(|| (MIDDLEWARES_LABEL.to_owned(), self.middlewares.join(","))));

@@ -21,7 +21,7 @@ pub struct RouteTable {
     any_host: Vec<usize>,
     /// The TCP routes with the index of their service, in matching order.
     tcp_routes: Vec<(usize, TcpRoute)>,
-    /// The index of the route whose TLS options apply to a host or wildcard, for each one that is served on port 443.
+    /// Maps each host or wildcard that is served on port 443 to the index of the route whose TLS options apply to it.
     tls_hosts: BTreeMap<String, usize>,
     default_tls: TlsOptions,
 }
@@ -86,7 +86,8 @@ impl RouteTable {
             }
         }
         for (host, own) in &named {
-            // The handshake precedes the request, so all routes of a host share the strictest options.
+            // The TLS handshake happens before a request selects a route, so it uses the strictest TLS options among
+            // the host's routes.
             let secure = own.iter().filter_map(|at| Some((*at, &self.routes.get(*at)?.1)));
             let strictest =
                 secure.filter(|(_, route)| route.entry_points.https).max_by_key(|&(_, route)| &route.tls.options);
@@ -114,7 +115,8 @@ impl RouteTable {
                 && entry_points
                 && other.rule == route.rule
         })?;
-        // Each service may use a different port, spell the rule differently and request other certificates.
+        // Two services can share a route even if they use different ports, spell the rule differently or request
+        // different certificates. Exclude those fields from the comparison.
         let tls = RouteTls { options: route.tls.options.clone(), domains: other.tls.domains.clone() };
         let comparable = Route { port: other.port, rule_text: other.rule_text.clone(), tls, ..route.clone() };
         Some(RouteConflict {
@@ -137,7 +139,7 @@ impl RouteTable {
     pub fn find(&self, with_tls: bool, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         let is_match = |(_, route): &&(usize, Route)| {
             let is_on_port = if with_tls { route.entry_points.https } else { route.entry_points.http };
-            // In case of doubt, only a route that restricts access gets the request.
+            // If the rule's result is unknown, treat it as a match only if the route blocks or restricts access.
             is_on_port && route.rule.evaluate(request).unwrap_or_else(|| route.is_blocked() || route.strictness() > 0)
         };
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
@@ -167,7 +169,8 @@ impl RouteTable {
         if let Some(found) = self.find(true, request) {
             return found.1.is_stricter_than(plain).then_some(found);
         }
-        // A rule also restricts access if it would match the same request from another client.
+        // No HTTPS route matches for this client. An HTTPS route that would match the same request from another client
+        // address also counts as stricter, because its rule acts as an allow list.
         let anonymous = RouteRequest { client: None, ..*request };
         let depends_on_client = |route: &Route| route.rule.evaluate(&anonymous).is_none();
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at));

@@ -124,12 +124,14 @@ impl NamedTlsOptions {
 // === impl TlsLabels ===
 
 impl<'a> TlsLabels<'a> {
-    /// Records a router option. Returns false if it is not one of the `tls.*` options that all routers share.
+    /// Records a router option. Returns false if it is not one of the `tls.*` options that HTTP and TCP routers have in
+    /// common.
     pub(crate) fn set(&mut self, option: &str, label: &'a str, value: &'a str) -> bool {
         if option == "tls.options" {
             self.options = Some((label, value));
         } else if let Some(rest) = option.strip_prefix("tls.domains[") {
-            // An invalid name only loses its certificate, so it does not close the route.
+            // Skip invalid host names without reporting an error, which would make the route reject all requests. The
+            // only consequence is that those names get no certificate.
             let hosts = split_list(value).filter_map(|host| host.parse::<Host>().ok());
             self.domains.entry(rest.split(']').next().unwrap_or(rest).to_owned()).or_default().extend(hosts);
         } else {

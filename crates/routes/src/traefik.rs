@@ -101,7 +101,8 @@ pub(crate) fn read(
     }
     let unused = service.services.keys().find(|name| !middlewares.serves_error_pages(name));
     if let Some(name) = unused.filter(|_| service.routers.is_empty()) {
-        // Traefik would use the service name as the host. Add an empty router to report the missing rule.
+        // The labels define a Traefik service but no router. Traefik would create a default router with the service
+        // name as its host. Add an empty router instead, so that the missing rule is reported.
         service.routers.insert(name.clone(), Router::default());
     }
     for (name, router) in &service.routers {
@@ -211,15 +212,17 @@ impl HttpLabels<'_> {
         }
         route.is_open = errors.is_empty();
         if router.entry_points.is_none() {
-            // Traefik's static configuration may enable TLS for all routers, so a router that restricts access applies
-            // on port 443 even without `tls`, unless a TLS router has the same rule and priority.
+            // Traefik's static configuration may enable TLS for all routers. A router that restricts access therefore
+            // also applies on port 443, even if it has no `tls` label. The exception is when another router with the
+            // same rule and priority already handles TLS.
             let is_twin = |other: &Router<'_>| {
                 other.tls == Some(true)
                     && other.priority == router.priority
                     && other.rule.is_some_and(|(_, text)| text == rule_text)
             };
             route.entry_points.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
-            // Most Traefik users configure this redirect globally, outside the labels.
+            // Redirect to HTTPS by default if the route is on both ports. Most Traefik users configure this redirect
+            // globally, so it does not appear in their labels.
             route.middlewares.to_https = (route.entry_points == EntryPoints::ALL).then_some(Redirect::Temporary);
         }
         if route.entry_points.https {

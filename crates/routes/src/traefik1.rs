@@ -113,7 +113,8 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
         errors.push(((*rule_label).to_owned(), text));
     }
     if !segment.contains_key("frontend.entryPoints") {
-        // Most Traefik users configure this redirect globally, outside the labels.
+        // Redirect to HTTPS by default. Most Traefik users configure this redirect globally, so it does not appear in
+        // their labels.
         route.middlewares.to_https.get_or_insert(Redirect::Temporary);
     }
     route.is_open = errors.is_empty();
@@ -260,7 +261,7 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
         }
         rules.push(Rule::condition(name, &values).map_err(|error| error.to_string())?);
     }
-    // Longest first, because a shorter prefix may also match.
+    // Sort the longest prefix first, because only the first matching prefix is stripped.
     strip.sort_by_key(|path: &String| Reverse(path.len()));
     steps.extend((!strip.is_empty()).then_some(MiddlewareStep::Path(PathChange::Strip(strip))));
     Ok(Rule::All(rules).simplified())

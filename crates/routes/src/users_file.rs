@@ -17,7 +17,8 @@ const MAX_BYTES: usize = 64 * 1024;
 #[derive(Default)]
 pub(crate) struct UsersFiles(BTreeMap<String, Result<Vec<String>, String>>);
 
-/// Returns the internal label that announces a secret. It belongs in the labels of the first service.
+/// Returns the internal label that tells the proxies about a secret. Its value is the secret's ID, or an error message
+/// if the data is invalid. The caller must add it to the first service, whose labels carry the swarm-wide settings.
 pub fn users_file_label(name: &str, id: &str, data: &[u8]) -> (String, String) {
     match parse(&String::from_utf8_lossy(data)) {
         Ok(_) => (format!("{ID_PREFIX}{name}"), id.to_owned()),
@@ -25,12 +26,12 @@ pub fn users_file_label(name: &str, id: &str, data: &[u8]) -> (String, String) {
     }
 }
 
-/// Returns the IDs of the valid secrets that the labels of the first service announce.
+/// Returns the IDs of the valid secrets that are listed in `first`, the labels of the first service.
 pub fn users_file_ids(first: &Labels) -> Vec<String> {
     under_prefix(first, ID_PREFIX).into_values().collect()
 }
 
-/// Parses htpasswd lines. The errors contain no data.
+/// Parses htpasswd lines. Error messages never quote the secret's content.
 fn parse(text: &str) -> Result<Vec<&str>, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("is larger than {MAX_BYTES} bytes: remove some users"));
@@ -45,14 +46,16 @@ fn parse(text: &str) -> Result<Vec<&str>, String> {
         }
         users.push(line);
     }
-    // Traefik uses the last entry for a name, and the proxy uses the first.
+    // Reverse the list to match Traefik. If a name appears twice, Traefik uses the last entry, whereas the proxy uses
+    // the first.
     users.reverse();
     if users.is_empty() { Err("has no users: add a line from htpasswd -B".to_owned()) } else { Ok(users) }
 }
 
 impl UsersFiles {
-    /// Reads the announced secrets from `data`, which is keyed by ID. Without `data`, a secret's ID stands in for its
-    /// users. It has no colon, so it matches no credentials.
+    /// Reads the users of each secret that is listed in `first`, the labels of the first service. `data` maps secret
+    /// IDs to their content. If `data` is `None`, each secret's ID is stored as a placeholder for its users. Unlike a
+    /// `name:hash` entry, an ID has no colon, so it matches no credentials.
     pub(crate) fn read(first: &Labels, data: Option<&BTreeMap<&str, &str>>) -> UsersFiles {
         let mut files = BTreeMap::new();
         for (name, id) in under_prefix(first, ID_PREFIX) {

@@ -12,8 +12,8 @@ pub enum RequiredRole {
     Member,
     /// A node that is a manager according to both its certificate and the cluster state.
     Manager,
-    /// Like [`RequiredRole::Manager`], but decided by [`Admission::is_raft_peer`], because Raft must reach a manager
-    /// whose state is too old to contain the caller.
+    /// Like [`RequiredRole::Manager`], but decided by [`Admission::is_raft_peer`]. A manager must accept Raft calls
+    /// even if its copy of the cluster state is too old to list the caller, or it could never catch up.
     RaftPeer,
 }
 

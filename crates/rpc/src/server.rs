@@ -44,8 +44,8 @@ pub struct ServeConfig {
 /// Limits on the resources that clients can use on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServerLimits {
-    /// The maximum number of connections. A worker has one or two to a single manager, and all workers may pick the
-    /// same one.
+    /// The maximum number of connections. Each worker opens one or two connections to a single manager, and all workers
+    /// may pick the same manager.
     pub connections_max: usize,
     /// The number of connections that are served on the main runtime. Further worker connections go to
     /// [`ServeConfig::workers`].
@@ -282,7 +282,8 @@ impl Server {
             biased;
             () = self.tasks.stopped() => {
                 served.as_mut().graceful_shutdown();
-                // Calls that are unfinished by then are aborted, and their callers see an unknown outcome.
+                // Calls that are still running after the drain timeout are aborted. Their callers cannot tell whether
+                // they took effect.
                 let _ = tokio::time::timeout(limits.drain_timeout, served).await;
             }
             done = &mut served => {

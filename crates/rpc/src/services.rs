@@ -37,8 +37,8 @@ const USAGE_REQUEST_BYTES_MAX: usize = 2 << 20;
 macro_rules! clients {
     ($($name:ident, $client:ident, $service:literal;)*) => {$(
         #[doc = concat!("Creates a client of the ", $service, " service, with responses limited to [`RPC_MESSAGE_BYTES_MAX`].")]
-        // Only the server limits requests. It rejects them with `OUT_OF_RANGE`, whereas tonic's client-side limit
-        // breaks the stream, which would look like an unknown outcome.
+        // Only the server limits the size of requests, and it rejects an oversized one with `OUT_OF_RANGE`. tonic's
+        // client-side limit would break the stream instead, so the caller could not tell whether the call took effect.
         pub fn $name(channel: Channel) -> $client<Channel> {
             $client::new(channel).max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
         }

@@ -1,4 +1,4 @@
-//! Attacks on the control port, numbered as in the attack list.
+//! Attacks on the control port. The number in a test's name refers to the attack list in `docs/internals/security.md`.
 
 use crate::common::{self, MANAGER_ADDR, START, TestCluster};
 use model::Role;
@@ -145,7 +145,8 @@ async fn attack_18_idle_connection_flood_is_closed() {
     for n in 0..10_000 {
         let mut stream = world.net.connect(addr).await.unwrap();
         if n % 2 == 0 {
-            // Sends only the start of a handshake. A connection over the limit is already closed.
+            // Sends only the start of a TLS handshake. The write may fail, because the server immediately closes
+            // connections over its limit.
             let _ = stream.write_all(b"\x16\x03\x01\x02\x00\x01").await;
         }
         idle.push(stream);

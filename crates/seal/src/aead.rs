@@ -60,7 +60,8 @@ pub(crate) struct Framing<'a> {
     pub(crate) context: &'a [u8],
 }
 
-/// Encrypts in place, in the plaintext's buffer if it is owned and otherwise in a single, exactly sized one.
+/// Encrypts a message. An owned plaintext is encrypted in its own buffer. A borrowed plaintext is copied once, into a
+/// buffer that has the exact size of the result, and is encrypted there.
 pub(crate) fn seal(
     cipher: &Cipher,
     key: KeyId,

@@ -167,7 +167,8 @@ impl KeyStore {
         self.state.lock().await.lock.is_some()
     }
 
-    /// Returns true if the file is known to be locked with exactly this key, or unlocked for `None`.
+    /// Returns true if the file is known to be locked with exactly `lock`. If `lock` is `None`, returns true if the
+    /// file is known to be unlocked.
     pub async fn is_locked_with(&self, lock: Option<&KeyFileLock>) -> bool {
         let state = self.state.lock().await;
         !state.in_doubt && state.lock.as_ref() == lock

@@ -73,7 +73,7 @@ mod tests {
     use std::thread;
     use tokio::sync::oneshot;
 
-    /// The test's runtime has only one thread, which the work would block forever.
+    /// The test's runtime has only one thread, so the test would deadlock if `work` ran there.
     #[tokio::test]
     async fn blocking_work_does_not_stall_the_caller() {
         let runtime = DedicatedRuntime::new("test", 1);

@@ -122,7 +122,8 @@ fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let mut tmp = path.as_os_str().to_owned();
     tmp.push(".tmp");
     let tmp = PathBuf::from(tmp);
-    // A temporary file left by a crash may have a different mode. Only a new file gets the requested one.
+    // Remove any temporary file that a crash left behind. It may have different permissions, and `mode` applies only
+    // when a file is created.
     default_if_missing(std::fs::remove_file(&tmp), ())?;
     let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&tmp)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| std::fs::rename(&tmp, path));

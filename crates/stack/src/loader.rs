@@ -60,7 +60,8 @@ impl<'a> Loader<'a> {
         self.budget.charge(weight).map_err(|text| self.fail(location, key.to_string(), text)).is_ok()
     }
 
-    /// Reads a file and charges the budget for it, comments included. Returns `None` if loading has stopped.
+    /// Reads a file and charges its full size, including comments, to the size budget. Returns `None` if loading has
+    /// stopped.
     pub(crate) fn read(&mut self, path: &str, location: &Location, key: &str) -> Option<Result<Vec<u8>, String>> {
         let result = self.spend(weight_of_text(path), location, key).then(|| self.variables.file_source.read(path))?;
         self.spend(result.as_ref().map_or(0, Vec::len), location, key).then_some(result)

@@ -69,8 +69,8 @@ pub(crate) fn is_remote_context(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
 }
 
-/// Sets the build context of the services that have a `build` section without one. Call this after merging, because the
-/// default must not override the context from an earlier file.
+/// Adds the default `context` to each `build` section that has none. Call this after merging, because the default must
+/// not override the context from an earlier file.
 pub(crate) fn add_default_contexts(tree: &mut Node, directory: &str) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     for service in services {
@@ -108,7 +108,8 @@ pub(crate) fn relocate(service: &mut Node, directory: &str) {
         let is_bind = volume.get("type").is_some_and(|kind| kind.value == Value::Text("bind".to_string()));
         let source = if is_bind { volume.get_mut("source") } else { Some(volume) };
         if let Some(Value::Text(text)) = source.map(|node| &mut node.value) {
-            // Rebase every bind mount. In the short syntax, only a source with a leading dot is a relative path.
+            // In the long syntax, the source of a bind mount is always a path. In the short syntax, a source is a
+            // relative path only if it starts with a dot.
             if is_bind {
                 *text = rebase(directory, text);
             } else if text.starts_with('.') {

@@ -53,7 +53,8 @@ fn converted_stacks_match_docker() {
         let ours: Vec<Source> =
             [format!("{name}.yml"), format!("{name}.with.yml")].into_iter().filter_map(source).collect();
         let mut ours = read(&ours);
-        // Docker drops the host address of a published port. One file has such a port.
+        // Docker drops the host address of a published port, whereas Swarmlite keeps it in a label. Remove that label
+        // before comparing. Only `no-version.yml` has such a port.
         let labels = ours.services.iter_mut().map(|service| &mut service.spec.labels);
         let bound: Vec<String> = labels.filter_map(|labels| labels.remove(docker_api::HOST_IP_LABEL)).collect();
         assert_eq!(bound.concat(), if name == "no-version" { "127.0.0.1:2368/tcp" } else { "" }, "{name}");

@@ -76,7 +76,8 @@ impl Changes {
     /// its reader.
     #[must_use]
     pub fn of_cluster_and_nodes(mut self) -> Changes {
-        // Without a sender, the store is closed, which the current receiver also reports.
+        // If the sender is gone, the store is closed. Keep the existing receiver in that case, because it reports the
+        // closure too.
         if let Some(sender) = self.cluster_and_nodes.upgrade() {
             self.receiver = sender.subscribe();
         }

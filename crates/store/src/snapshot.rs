@@ -289,7 +289,9 @@ impl Snapshot {
             for (network, address) in holds.into_iter().filter(|held| !had.contains(held)) {
                 let key = (network, address.is_ipv6());
                 let last = before.get(&key);
-                // The distance wraps around, as allocation does. The previous cursor itself has the greatest distance.
+                // Measure the distance forward from the previous cursor, wrapping around as allocation does.
+                // Subtracting one gives the cursor's own address the greatest distance, because allocation reaches that
+                // address last.
                 let distance =
                     |to: &IpAddr| address_bits(to).wrapping_sub(last.map_or(0, address_bits)).wrapping_sub(1);
                 let newest = self.last_allocated_addresses.get(&key).filter(|newest| Some(*newest) != last);
@@ -324,8 +326,8 @@ impl Snapshot {
         Some(old)
     }
 
-    /// Removes an object from the tables and indexes, without updating usage or size, because a new version may replace
-    /// it.
+    /// Removes an object from the tables and indexes. The caller updates node usage and the size estimate, because it
+    /// may be replacing the object with a new version.
     fn remove(&mut self, id: &ObjectId) -> Option<Object> {
         let old = self.get(id)?;
         self.objects.remove(id);

@@ -50,9 +50,11 @@ pub enum Check {
         /// The name.
         name: String,
     },
-    /// No service references the object in its spec. Always holds for objects that services cannot reference. This
-    /// provides referential integrity: a transaction that stores a service checks that its references exist, a removal
-    /// uses this check, and if the two race, the later one in the log fails.
+    /// No service references the object in its spec. Always holds for objects that services cannot reference.
+    ///
+    /// This check provides referential integrity. A transaction that removes an object uses this check, and a
+    /// transaction that stores a service checks that the referenced objects exist. If the two transactions race, the
+    /// later one in the log fails.
     Unreferenced {
         /// The object.
         id: ObjectId,

@@ -33,9 +33,10 @@ pub(crate) trait Pages {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
     Directory,
-    /// A regular file, under the first of its names in walk order. Only this name is used to update the file in place.
+    /// A regular file. If it has several hard links, only the first name that the directory walk visits has this kind,
+    /// and only that name is used to update the file in place.
     File,
-    /// A symbolic link or a special file, under the first of its names in walk order.
+    /// A symbolic link or a special file. As with `File`, only the first of several hard links has this kind.
     Special,
     /// A hard link to a file that appears earlier in the walk.
     #[default]
@@ -57,7 +58,7 @@ pub(crate) struct Record {
     pub(crate) kind: Kind,
     /// The source file's `Stat::version` when it was copied. Zero if the copy is not known to match any version.
     pub(crate) source_version: u128,
-    /// The fingerprint of the copy, which exposes changes by other programs.
+    /// The `Stat::fingerprint` of the receiver's copy, used to detect that another program has changed the copy.
     pub(crate) fingerprint: u128,
     /// The digest of the blocks, or of the target of a symbolic link.
     pub(crate) content: u128,
@@ -171,7 +172,7 @@ impl IndexReader {
         Ok(None)
     }
 
-    /// Removes the first block from the list and returns its number and hash, if the number is less than `end`.
+    /// If the first block in `list` has a number less than `end`, removes that block and returns its number and hash.
     pub(crate) fn block_before(
         &mut self,
         pages: &mut dyn Pages,

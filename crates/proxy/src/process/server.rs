@@ -25,7 +25,8 @@ pub const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a control message in flight may take at shutdown.
 pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between traffic samples. A waiting request shortens it to the minimum.
+/// The interval between traffic samples. When a service gets its first request that must wait for a task, the next
+/// sample is sent early, but at least `MIN_SAMPLE_INTERVAL` after the previous one.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -165,7 +166,7 @@ impl ProxyState {
                 accepted = accept_with_retry("a daemon's connection", || listener.accept()) => accepted,
             };
             let (state, stops) = (Arc::clone(&self), tasks.clone());
-            // A message that is being written is always completed.
+            // Use `spawn_graceful`, so that shutdown does not cancel the task in the middle of writing a message.
             tasks.spawn_graceful("daemon connection", async move {
                 if let Err(error) = state.handle_connection(stream, stops).await {
                     tracing::debug!(%error, "a daemon disconnected");
@@ -249,7 +250,7 @@ impl ProxyState {
                 _ = timeout(SAMPLE_INTERVAL - MIN_SAMPLE_INTERVAL, self.proxy.request_waiting()) => false,
             };
             let sample = self.proxy.take_traffic();
-            // One empty sample reports that the traffic has ended.
+            // Send the first empty sample, which tells the daemon that traffic has ended, but skip further empty ones.
             if std::mem::replace(&mut was_idle, sample.services.is_empty()) && was_idle {
                 continue;
             }

@@ -80,8 +80,8 @@ where
             // The channel has capacity for one message.
             out.start_send(message).map_err(|e| network_error(&std::io::Error::other(e)))?;
         }
-        // Ending the stream together with its only request saves a round trip, because openraft waits for the end of
-        // the responses.
+        // If the first request is also the last, end the request stream right away. This saves a round trip: openraft
+        // waits for the response stream to end, which happens only after the request stream has ended.
         let mut input = input.peekable();
         let ended = rest.is_none() && matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
         // Dropping the sender here, before the call, signals the end of the stream to the transport.

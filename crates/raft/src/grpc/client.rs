@@ -118,7 +118,7 @@ impl GrpcNetwork {
         for lane in [Lane::Bulk, Lane::Heartbeat] {
             let peer = self.peer(target, member, lane);
             let Ok(mut client) = peer.client() else { return ConnectOutcome::Failed };
-            // An empty append stream has no effect on the peer.
+            // Channels connect on first use, so make a call. An empty append stream has no effect on the peer.
             let empty = peer.request(stream::empty::<proto::AppendRequest>());
             match tokio::time::timeout(self.append_timeout, client.stream_append(empty)).await {
                 Ok(Ok(_)) => {}
@@ -210,7 +210,7 @@ impl GrpcPeer {
         request
     }
 
-    /// Sends a heartbeat, on the previous one's stream if that still works. openraft applies the timeout.
+    /// Sends a heartbeat, reusing the previous heartbeat's stream if it still works. openraft applies the timeout.
     async fn heartbeat(&mut self, append: AppendEntriesRequest<C>) -> Result<StreamAppendResult<C>, RpcError> {
         let message = proto::AppendRequest { body: encode(&append).map_err(|e| network_error(&e))?, more: false };
         let route = (self.addresses.get(self.target), self.channels.generation());
@@ -268,8 +268,8 @@ impl RaftNetworkV2<C> for GrpcPeer {
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft applies its backoff when it is polled for a request. Polling before dialing therefore keeps an
-            // unreachable peer from being dialed, and logged, in a busy loop.
+            // Wait for the first request before dialing, because openraft applies its retry backoff while `input` is
+            // polled. Dialing first would retry an unreachable peer, and log each failure, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
             // It is enough to check the quorum here, because each heartbeat and each retry is a new call. A replication

@@ -3,8 +3,9 @@
 //! openraft requests a new stream for each heartbeat, and opening one costs both members more than the heartbeat itself.
 //! The transport therefore keeps the stream open.
 //!
-//! A response confirms linearizable reads, so it must never be attributed to a later heartbeat. An exchange therefore
-//! owns the stream, and canceling the exchange closes it.
+//! The leader uses heartbeat responses to confirm linearizable reads, so a late response must never be mistaken for the
+//! response to a newer heartbeat. The future that sends a heartbeat therefore owns the stream until the response
+//! arrives, and canceling that future closes the stream.
 
 use super::error::{C, RpcError, network_error, status_error};
 use crate::types::decode;

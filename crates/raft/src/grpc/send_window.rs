@@ -96,12 +96,14 @@ impl SendWindow {
             last = Some(chunk);
         }
         if self.is_min_rtt_stale(now) {
-            // A peer sends no receipt for the last few bytes, so draining does not wait for them.
+            // The peer sends a receipt (an acknowledgment) only once enough new bytes have arrived, so the last few
+            // bytes may stay unacknowledged. Draining therefore ends when less than `WINDOW_MIN` is in flight.
             self.draining = self.sent - total >= WINDOW_MIN;
             if self.draining {
                 return;
             }
-            // Sending a full window in one burst would build a queue in front of the idle link.
+            // Resume with half the window. Almost nothing is in flight now, so a full window would be sent in one burst
+            // and build a queue.
             (self.min_rtt, self.window) = (None, (self.window / 2).max(WINDOW_MIN));
         }
         let Some(last) = last else { return };
@@ -141,9 +143,9 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
-    /// Simulates twenty seconds of sending. `round` gives the round-trip time of a chunk sent at a given offset;
-    /// receipts stay in order. Returns the bytes acknowledged in each second and the longest queueing plus transmission
-    /// time.
+    /// Simulates twenty seconds of sending. `round` maps the time at which a chunk is sent, measured from the start, to
+    /// its round-trip time. Receipts stay in order. Returns the bytes acknowledged in each second, and the longest time
+    /// that a chunk spent queued and being transmitted.
     fn simulate(bytes_per_second: u32, mut round: impl FnMut(Duration) -> Duration) -> ([u64; 20], Duration) {
         let started = Instant::now();
         let (mut window, mut now, mut free_at, mut longest) = (SendWindow::new(), started, started, Duration::ZERO);

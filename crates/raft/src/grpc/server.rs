@@ -127,7 +127,9 @@ impl RaftRpc for RaftService {
         let raft = self.raft.clone();
         let appends = stream::unfold((request.into_inner(), progress), next_append);
         let appends = appends.inspect(move |append| raft.on_leader_message(append));
-        // Only replication streams request receipts. The end of a heartbeat stream means nothing.
+        // Signal the end of a replication stream, which may mean that the leader has died. The end of a heartbeat
+        // stream says nothing about the leader. `with_receipts` tells the two apart, because only replication streams
+        // request receipts.
         let end_signal = with_receipts.then(|| StreamEndSignal(self.raft.stream_ends.clone()));
         let responses = self.raft.inner.stream_append(appends).map(move |response| {
             let _owned_by_stream = &end_signal;

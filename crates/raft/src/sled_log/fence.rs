@@ -1,4 +1,5 @@
-//! The fence: a file outside sled that records the minimum that sled must contain, as a vote count and a log index.
+//! The fence: a file outside sled that is used to detect data loss. It records how many votes have been written and
+//! which index the log has reached.
 //!
 //! After a power cut, sled can open empty without an error. A voter that has lost its vote may vote twice, and one that
 //! has lost entries may elect a leader that lacks them. The fence therefore keeps a separate record of what was

@@ -23,8 +23,9 @@ const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
 pub(super) enum WriteOp {
     /// Appends entries starting at index `first`.
     Append { first: u64, entries: Vec<Bytes>, synced: SyncCallback },
-    /// Writes a record. `number` is the vote count or the last purged index. Purged entries are removed while the
-    /// thread is idle. A lazy write has no callback.
+    /// Writes a metadata record. `number` is the vote count for the vote record, and the last purged index for the
+    /// purge record. The purged entries are removed later, while the thread is idle. `synced` is `None` for a lazy
+    /// write, which nothing waits for.
     Record { key: MetaKey, number: u64, value: Bytes, synced: Option<SyncCallback> },
     /// Removes the entries starting at index `from`.
     Truncate { from: u64, synced: SyncCallback },
@@ -164,7 +165,8 @@ impl Flusher {
         Ok(())
     }
 
-    /// Lowers the fence first, then removes the entries.
+    /// Removes the entries starting at index `from`. Lowers the index in the fence file first, so that the removed
+    /// entries are not mistaken for lost data after a crash.
     fn truncate(&mut self, from: u64) -> io::Result<()> {
         if self.fence.floor >= from {
             self.write_fence(Fence { floor: from.saturating_sub(1), ..self.fence })?;

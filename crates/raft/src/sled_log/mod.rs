@@ -63,8 +63,8 @@ pub struct SledLog {
     /// Taken in `drop`, which stops the flush thread.
     queue: Option<SyncSender<WriteOp>>,
     thread: Option<JoinHandle<()>>,
-    /// The latest lazy write of each record. They are queued ahead of the next operation, so that they do not wake the
-    /// flush thread on their own.
+    /// The latest lazy write of each record. These writes are held back until another operation is submitted, and are
+    /// then queued ahead of it. A lazy write alone therefore never wakes the flush thread.
     deferred: Mutex<BTreeMap<MetaKey, WriteOp>>,
 }
 

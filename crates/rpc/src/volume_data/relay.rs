@@ -92,7 +92,8 @@ impl VolumeData for DataRelay {
         side.own_messages.send(messages).map_err(|_messages| peer_disconnected())?;
         match timeout(PEER_TIMEOUT, side.peer_messages).await {
             Ok(Ok(messages)) => Ok(Response::new(forward(messages, revoked))),
-            // Revoking the ticket drops the side that the other node has not claimed.
+            // The ticket was revoked before the other node connected. That dropped the other node's `Side`, which holds
+            // the sender of this channel.
             Ok(Err(_dropped)) => Err(canceled()),
             Err(_elapsed) => Err(Status::deadline_exceeded(format!(
                 "the other node did not connect within {} s; check that it can reach the leader's control port",

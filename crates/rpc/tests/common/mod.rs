@@ -150,7 +150,8 @@ pub(crate) struct TestCluster {
     pub(crate) state: FakeAdmission,
     pub(crate) root: RootCa,
     pub(crate) tasks: Tasks,
-    /// Has no threads by default, because most tests pause the clock of their own runtime.
+    /// The runtime for worker connections. By default it has no threads and runs its work on the test's runtime,
+    /// because most tests pause that runtime's clock.
     pub(crate) workers: DedicatedRuntime,
     /// Has no threads by default, like `workers`.
     pub(crate) transfers: DedicatedRuntime,

@@ -5,7 +5,7 @@ use super::reader::{Field, Section};
 use crate::file_source::Variables;
 use crate::paths::{is_remote_context, join};
 
-/// Keys whose value, or each of whose values, is passed to a flag.
+/// Keys that map to a flag of `docker build`. If a key has a list of values, the flag is repeated for each value.
 const VALUE_FLAGS: &[(&str, &str)] = &[
     ("cache_from", "--cache-from"),
     ("cache_to", "--cache-to"),
@@ -42,7 +42,7 @@ pub struct ImageBuild {
     pub context: String,
     /// The flags for `docker build`, each as one argument.
     pub flags: Vec<String>,
-    /// The platform, or an empty string for that of the nodes.
+    /// The platform to build for. An empty string selects the platform of the swarm's nodes.
     pub platform: String,
 }
 
@@ -60,7 +60,8 @@ pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, va
     let mut flags = flags(&mut section, variables);
     let dockerfile = section.text("dockerfile");
     if !dockerfile.is_empty() {
-        // Compose resolves the path against the context, but `docker build` does so only for a remote context.
+        // Compose resolves the Dockerfile's path relative to the build context. `docker build` does so only for a
+        // remote context, so join the paths here if the context is local.
         flags.push(format!("--file={}", if is_remote { dockerfile } else { join(&context, &dockerfile) }));
     }
     let platform = match section.texts("platforms").as_slice() {

@@ -182,7 +182,7 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
                 on_all_nodes.entry(key).or_insert(own);
                 Some(first)
             };
-            // Compare by pointer, because the names may be long.
+            // A service does not conflict with itself. Compare the service names by pointer, because they may be long.
             conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
         }
         if let Some((name, port)) = conflict {

@@ -119,7 +119,8 @@ pub(super) fn service(
     let mut labels = scope.label(deploy.labels("labels"));
     let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
-    // A misplaced backup or volume label puts data at risk, so report it even if `deploy.labels` has other settings.
+    // A route label on the container is reported only if `deploy.labels` has no Traefik or Swarmlite labels. A
+    // misplaced backup or volume label puts data at risk, so it is reported unless `deploy.labels` has that same label.
     let protects_data = |label: &str| label.starts_with("swarmlite.backup.") || label.starts_with("swarmlite.volume.");
     let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
     if let Some(label) = misplaced_data.or(misplaced_route) {
