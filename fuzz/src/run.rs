@@ -20,7 +20,7 @@ const INPUT_TIME_MAX: Duration = Duration::from_secs(2);
 const SLOW_INPUT_RETRIES: usize = 3;
 /// An input that takes this long is considered to hang.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The child's address space limit, which exposes allocations that trust a false length field.
+/// The child's address space limit. It catches parsers that allocate memory according to an unchecked length field.
 const MEMORY_MAX: u64 = 1 << 30;
 /// The stack size of tokio's threads, on which the product runs its parsers.
 const STACK_BYTES: usize = 2 << 20;

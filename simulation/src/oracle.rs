@@ -172,8 +172,9 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
 // === impl RaftViewOracle ===
 
 impl RaftViewOracle {
-    /// Checks a member's view: one leader per term (S1), indexes in order (S7), and no regression within one process
-    /// (S8).
+    /// Checks a member's Raft view. Each term must have at most one leader (S1). The snapshot index must not exceed the
+    /// applied index, which must not exceed the last log index (S7). The term, the applied index and the snapshot index
+    /// must not decrease while the process runs (S8).
     // Promise: S1, S7, S8
     pub fn observe(&mut self, manager_name: &str, view: &RaftView) -> Vec<Violation> {
         let mut violations = Vec::new();
@@ -205,8 +206,9 @@ impl RaftViewOracle {
         violations
     }
 
-    /// Forgets the view of a member that has exited, because its next process starts from its disk. A term that was
-    /// only in memory is lost too; S1 detects any resulting double vote.
+    /// Forgets the view of a member that has exited. The member restarts from the state on its disk, so its indexes may
+    /// decrease, and so may a term that was only in memory. If it then votes twice in one term, the S1 check detects
+    /// any second leader.
     pub fn forget_process(&mut self, manager_name: &str) {
         self.last.remove(manager_name);
     }

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// The limit for one request, and therefore for stopping.
+/// The timeout for one request. It also limits how long `hey` takes to stop, because `hey` waits for pending requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running load generator. Dropping it kills the process.

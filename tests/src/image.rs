@@ -100,7 +100,7 @@ pub(crate) fn hash(text: &str) -> String {
     format!("{hash:016x}")
 }
 
-/// Returns a tar archive of a file system that contains only the web server, which is also its shell.
+/// Returns a tar archive of a file system that contains only the web server. `/bin/sh` is a link to the same binary.
 fn layer() -> Outcome<Vec<u8>> {
     let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     compile("web.rs", &scratch.path().join("web"))?;

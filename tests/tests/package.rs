@@ -147,8 +147,8 @@ impl Drop for DebianHost {
     }
 }
 
-/// Returns the cgroups of a host, below those of this process. Hosts that share the cgroups in which systemd tracks
-/// processes cannot restart their units reliably.
+/// Returns the paths of a host's cgroups, which are children of this process's cgroups. Each host needs its own,
+/// because systemd uses cgroups to track processes and cannot restart units reliably if hosts share them.
 fn cgroups(root: &Path) -> Vec<PathBuf> {
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let name = format!("{}-{}", root.file_name().unwrap_or_default().display(), std::process::id());
@@ -225,7 +225,7 @@ fn packages() -> Outcome<String> {
 #[test]
 #[ignore = "requires the packages that `cargo xtask test package` builds"]
 fn package_depends_on_docker_cli_on_debian_13() -> Outcome<()> {
-    // In this version, docker.io only recommends the CLI.
+    // Debian 13's version of `docker.io`, which recommends `docker-cli` but does not depend on it.
     const ENGINE: &str = "26.1.5+dfsg1-9";
     let packages = packages()?;
     let (package, _) = packages.split_once(':').ok_or("two packages are needed")?;

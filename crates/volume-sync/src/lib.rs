@@ -1,8 +1,9 @@
-//! Copies a directory to another node over a byte stream. Each pass transfers only what changed since the last one.
+//! Copies a directory to another node over a byte stream. The transfer can be repeated: each run, called a pass, sends
+//! only what changed since the previous pass.
 //!
-//! One node calls [`send`] and the other calls [`receive`], both as root. The receiver keeps an index of its copy. The
-//! sender walks the source in the order of that index, skips the files whose change time is the recorded one, and
-//! sends the changed 8 KiB blocks of the others.
+//! One node calls [`send`] and the other calls [`receive`], both as root. The receiver keeps an index of its copy, and
+//! the sender walks the source in the order of that index. The sender skips a file if its change time (ctime) matches
+//! the index. For every other file, it sends the 8 KiB blocks that changed.
 //!
 //! The copy preserves owners, modes, access and modification times, extended attributes, holes, hard links, symbolic
 //! links and special files. It does not preserve `security.selinux`, which each host assigns, or `chattr` flags. A
@@ -10,10 +11,10 @@
 //!
 //! # The stream
 //!
-//! All functions block, and none starts a thread. They have no timeouts: after [`Progress::cancel`], or when the peer
-//! is lost, the caller must make a blocked read or write of the stream return. The caller must also close the stream
-//! when a function returns, after delivering what was written, because the peer may be waiting. A stream serves one
-//! pass. It must be authenticated, because the checksums detect only accidental damage.
+//! All functions block. They start no threads and have no timeouts. After [`Progress::cancel`], or when the peer is
+//! lost, the caller must therefore interrupt any blocked read or write on the stream. When a function returns, the
+//! caller must deliver the bytes that were written and then close the stream, because the peer may be waiting. Each
+//! pass needs a new stream. The stream must be authenticated, because the checksums detect only accidental damage.
 //!
 //! # Limits
 //!

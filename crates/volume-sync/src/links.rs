@@ -11,7 +11,7 @@ const MAX_FILES: usize = if cfg!(test) { 500 } else { 250_000 };
 /// The visited files that have hard links which the walk has not reached yet.
 #[derive(Default)]
 pub(crate) struct LinkTable {
-    /// By device and inode number: the caller's value, and the number of names still to come.
+    /// Maps a file's device and inode number to the value passed to `insert` and the number of unvisited hard links.
     files: BTreeMap<(u64, u64), (u64, u32)>,
 }
 

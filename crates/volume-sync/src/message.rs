@@ -32,7 +32,8 @@ pub(crate) enum Request {
     Page(Part, u64),
     /// Lets the receiver report an error. The reply is empty.
     Check,
-    /// Ends the pass with the digest of the source. The empty reply means that the copy is equal and durable.
+    /// Ends the pass and carries the digest of the source. An empty reply confirms that the copy matches the source and
+    /// is durable.
     Finish(u128),
 }
 
@@ -72,7 +73,8 @@ impl Request {
     }
 }
 
-/// A file other than a directory, under the first of its names in walk order.
+/// A file other than a directory. If the file has several hard links, only the first that the walk visits is sent as an
+/// `Entry`. The others are sent as [`Message::Link`].
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
     pub(crate) name: &'a [u8],
@@ -81,7 +83,7 @@ pub(crate) struct Entry<'a> {
     pub(crate) linked: bool,
 }
 
-/// A step of the sender's walk. The receiver removes the names that the walk does not mention.
+/// A step of the sender's walk. The receiver deletes every entry of its copy that no message mentions.
 #[derive(Clone, Copy)]
 pub(crate) enum Message<'a> {
     /// Enters a subdirectory.

@@ -143,7 +143,8 @@ impl Stat {
         hash(&bytes)
     }
 
-    /// Like [`Stat::version`], but unaffected by a new hard link or a reboot.
+    /// Like [`Stat::version`], but without the change time and the device number, so that a new hard link or a reboot
+    /// does not change the value.
     pub(crate) fn fingerprint(&self) -> u128 {
         self.metadata.digest() ^ u128::from(self.id.1)
     }
@@ -170,8 +171,8 @@ pub(crate) fn open_root(path: &Path) -> Result<File> {
 /// A file whose metadata can be read and written.
 pub(crate) struct Handle {
     pub(crate) file: File,
-    /// For an `O_PATH` descriptor, which most calls reject, its path in `/proc`. That path leads to the file itself,
-    /// even if the file is a symbolic link.
+    /// The descriptor's path in `/proc`, if it was opened with `O_PATH`. Most system calls reject such a descriptor, so
+    /// they get this path instead. If the file is a symbolic link, the path refers to the link and not to its target.
     proc_path: Option<String>,
 }
 
@@ -182,7 +183,8 @@ impl From<File> for Handle {
 }
 
 impl Handle {
-    /// Refers to an entry of any type without opening it, so that a FIFO cannot block and no device driver is called.
+    /// Returns an `O_PATH` handle to an entry of any type. This does not open the file itself, so a FIFO cannot block
+    /// and no device driver is called.
     pub(crate) fn pin(dir: impl AsFd, name: &[u8]) -> Result<Self, Errno> {
         let file = File::from(fs::openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
         Ok(Self { proc_path: Some(format!("/proc/self/fd/{}", file.as_raw_fd())), file })
@@ -205,7 +207,8 @@ impl Handle {
             None => fs::flistxattr(&self.file, buffer),
         };
         let mut encoded = Vec::new();
-        // Most files have no extended attributes. If a file has any, this call fails because the buffer is too small.
+        // Most files have no extended attributes, so try a one-byte buffer before allocating large ones. If the file
+        // has any attributes, this call fails because the buffer is too small.
         if matches!(list(&mut [0]), Ok(0) | Err(Errno::NOTSUP)) {
             return Ok(encoded);
         }
@@ -316,7 +319,7 @@ impl<'a> DataReader<'a> {
         Self { file, size, next: 0, data_end: 0 }
     }
 
-    /// Fills `buffer` with consecutive blocks and returns the number of the first.
+    /// Fills `buffer` with consecutive blocks. Returns the first block's number, or `None` if no data remains.
     pub(crate) fn read(&mut self, buffer: &mut Vec<u8>) -> Result<Option<u64>> {
         let blocks = self.size.div_ceil(BLOCK_BYTES);
         if self.next >= self.data_end && self.next < blocks {

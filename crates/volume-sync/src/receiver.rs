@@ -27,9 +27,9 @@ const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 /// Makes the existing directory `root` a durable copy of the tree that a peer passes to [`send`](crate::send).
 /// The crate documentation says what the caller must do with the stream.
 ///
-/// `state_dir` is created if necessary and must be outside `root`. Its index takes about 0.3% of the size of the files
-/// that each pass compares. Nothing else may write to either directory. After a failed pass, the next one reads all
-/// files at both ends, but it still transfers only the differences.
+/// `state_dir` holds the index of the copy. It is created if necessary and must be outside `root`. Each pass adds to
+/// the index about 0.3% of the size of the files that it compares. Nothing else may write to either directory. After a
+/// failed pass, the next one reads all files at both ends, but it still transfers only the differences.
 ///
 /// # Errors
 ///
@@ -85,7 +85,8 @@ fn run(root: &Path, state_dir: &Path, wire: &mut Wire<'_>, progress: &Progress) 
                         return Err(SyncError::copy_differs());
                     }
                     receiver.state.commit(&root)?;
-                    // The reply can trigger the next pass, which needs the lock.
+                    // Unlock the state directory before replying, because the reply can trigger the next pass, which
+                    // needs the lock.
                     drop(receiver.state);
                     return wire.write(REPLY, &[]).map(|()| receiver.summary);
                 }
@@ -164,7 +165,8 @@ impl Receiver<'_> {
         self.levels.last().map(|level| &level.handle.file).ok_or_else(unexpected)
     }
 
-    /// Advances to `name`, or to the end of the directory, and removes the entries that the sender skipped.
+    /// Advances the old index to `name`, or to the end of the directory if `name` is `None`. Entries that it skips were
+    /// not mentioned by the sender, so they are deleted from the copy. Returns the old record for `name`, if any.
     fn advance(&mut self, name: Option<&[u8]>) -> Result<Option<Record>> {
         let depth = self.levels.len();
         let level = self.levels.last_mut().ok_or_else(unexpected)?;
@@ -182,7 +184,7 @@ impl Receiver<'_> {
         Record { depth: self.levels.len(), name: name.to_vec(), kind, ..Record::default() }
     }
 
-    /// Removes the entry that `name` had before this pass, if any.
+    /// Deletes `name` from the copy if it existed before this pass.
     fn discard(&self, name: &[u8], old: Option<&Record>) -> Result<()> {
         if old.is_some() { remove(self.dir()?, name, self.progress) } else { Ok(()) }
     }
@@ -219,7 +221,8 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    /// Advances to the first name of a file, and returns its old record.
+    /// Advances the old index to `entry` and returns its old record. If the file has other hard links, also records its
+    /// path as a link target.
     fn begin(&mut self, entry: &Entry<'_>) -> Result<Option<Record>> {
         let old = self.advance(Some(entry.name))?;
         if entry.linked {
@@ -293,8 +296,8 @@ impl Receiver<'_> {
         self.state.add_block(&mut record.blocks, number, block_hash)
     }
 
-    /// Keeps the old blocks before `first` in the new index, and omits those in `first..end`. Returns whether any block
-    /// was omitted.
+    /// Copies the hashes of the unchanged blocks before `first` from the old index to the new one, and skips the old
+    /// hashes in `first..end`. Returns whether any hash was skipped.
     fn replace_blocks(&mut self, file: &mut OpenFile, first: u64, end: u64) -> Result<bool> {
         if first < file.next || end < first || end > file.metadata.size.div_ceil(BLOCK_BYTES) {
             return Err(SyncError::invalid("a block that is out of range"));
@@ -373,8 +376,8 @@ impl Receiver<'_> {
     }
 }
 
-/// Converts the result of a call that relies on the index to know whether a name exists. If the index is wrong, the
-/// error is retryable, because the next pass builds a new one.
+/// Converts the result of a system call that relied on the index to know whether a file exists. `ENOENT` or `EEXIST`
+/// means that the index is wrong. That error is retryable, because the next pass rebuilds the index.
 fn as_indexed<T>(result: Result<T, Errno>, action: &str) -> Result<T> {
     match result {
         Err(Errno::NOENT | Errno::EXIST) => Err(SyncError::copy_differs()),

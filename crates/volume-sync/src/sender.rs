@@ -25,10 +25,12 @@ use crate::wire::{BUSY, Decoder, MESSAGES, REPLY, REQUEST, Wire, hash};
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Messages are collected into frames of at least this size.
 const FRAME_BYTES: usize = 64 << 10;
-/// The maximum number of bytes between two requests. The sender learns of a failed receiver only from a reply.
+/// The maximum number of bytes to send between two requests. Regular requests are needed because the receiver can
+/// report a failure only in a reply.
 const CHECK_INTERVAL: usize = 64 << 20;
-/// The magic numbers of ext4, XFS, Btrfs and F2FS. On these, the first write to a mapped page after it was flushed
-/// updates the change time. On others, such as tmpfs, it may not, so every pass reads every file.
+/// The magic numbers of ext4, XFS, Btrfs and F2FS. After these file systems flush a memory-mapped page, the next write
+/// to that page updates the file's change time. Other file systems, such as tmpfs, do not guarantee this, so on them
+/// every pass reads every file.
 const TRACKS_MAPPED_WRITES: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
 
 /// Sends the tree at `root` to a peer that calls [`receive`](crate::receive). Success means that the copy is durable.
@@ -82,7 +84,7 @@ fn run(root: &Path, pass: Pass, peer: &mut Peer<'_>, progress: &Progress, settle
         sender.step(step)?;
     }
     if pass == Pass::Final {
-        // A second walk finds changes to files that the first had already passed.
+        // Walk the tree again to detect files that changed after the first walk visited them.
         sender.peer.flush()?;
         let (mut walk, mut versions_now) = (Walk::new(&root, progress)?, 0);
         while let Some(step) = walk.next()? {
@@ -104,8 +106,9 @@ fn add_version(sum: &mut u128, step: &Step) {
 
 /// Returns a cutoff time. If a file's change time is before the cutoff, the next write is certain to update it.
 ///
-/// A process can write to a dirty mapped page without the kernel noticing. Flushing the file system write-protects all
-/// such pages. A final pass does not flush, because that would add to the downtime.
+/// A process can write to a dirty memory-mapped page without the kernel noticing. This function therefore flushes the
+/// file system, which write-protects all such pages. A final pass does not call it, because the flush would add to the
+/// downtime.
 fn trusted_before(root: &File, settle_time: Duration) -> Result<Option<Timespec>> {
     let file_system = fs::fstatfs(root).cannot("identify the volume's file system")?.f_type;
     if !u32::try_from(file_system).is_ok_and(|magic| TRACKS_MAPPED_WRITES.contains(&magic)) {
@@ -272,7 +275,7 @@ impl Sender<'_, '_> {
         while let Some(first) = reader.read(&mut buffer)? {
             self.progress.check()?;
             self.hole(next, first)?;
-            // The start of the run of changed blocks that have not been sent yet.
+            // The start of the changed blocks that have not been sent yet, as (block number, offset in `buffer`).
             let mut unsent = (first, 0);
             next = first;
             for (position, block) in buffer.chunks(BLOCK).enumerate() {

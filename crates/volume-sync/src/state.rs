@@ -1,8 +1,9 @@
 //! The receiver's state directory, which holds the index between passes.
 //!
-//! The entry file exists only while it describes the copy exactly. A pass removes it, durably, before it changes the
-//! copy, and puts a new one in place after the copy is on disk. After an interruption or a crash there is thus no
-//! index, and the next pass builds one by reading the copy.
+//! The index consists of an entry file, with a record for each directory entry, and a block file, with the hashes of
+//! the files' blocks. The entry file exists only while it describes the copy exactly. A pass durably removes it before
+//! changing the copy, and puts a new one in place after the copy is on disk. An interruption or a crash therefore
+//! leaves no index, and the next pass builds one by reading the copy.
 
 use std::fs::{DirBuilder, File};
 use std::io::{BufWriter, Write as _};
@@ -39,7 +40,7 @@ pub(crate) struct State {
     dir: File,
     old_entries: File,
     new_entries: BufWriter<File>,
-    /// Both indexes share this file. A pass appends the lists of the files that changed.
+    /// The block file, which both indexes share. A pass appends a list of block hashes for each file that changed.
     blocks: BufWriter<File>,
     blocks_length: u64,
     link_targets: File,
@@ -110,7 +111,8 @@ impl State {
         Ok(state)
     }
 
-    /// Builds the old index from the copy. It has no source versions, so the sender compares every file.
+    /// Rebuilds the old index by reading the copy. The versions of the source files cannot be recovered from the copy,
+    /// so the sender will compare the content of every file.
     fn rebuild(&mut self, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<()> {
         self.blocks.get_ref().set_len(0).cannot(WRITE)?;
         self.blocks_length = 0;
@@ -204,9 +206,10 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        // The next pass must not get the lock while buffered blocks can still be appended.
+        // Flush before unlocking. Otherwise, buffered data could be appended after the next pass has taken the lock.
         let _ = self.blocks.flush();
-        // A child process that is being started shares the descriptor, so closing it might not release the lock.
+        // Unlock explicitly. Closing the descriptor might not release the lock, because a child process that is being
+        // spawned holds a copy of the descriptor.
         let _ = fs::flock(&self.dir, FlockOperation::Unlock);
     }
 }

@@ -23,12 +23,13 @@ use crate::{Pass, Progress, Result, Summary, receive};
 /// Longer than a tick of the clock that the kernel uses for file times.
 const SETTLE_TIME: Duration = Duration::from_millis(20);
 
-/// Lets the files age until a live pass records their versions.
+/// Waits until the files' change times are old enough for a live pass to record their versions in the index.
 fn settle() {
     std::thread::sleep(SETTLE_TIME * 2);
 }
 
-/// Sees the number of bytes written before each write, and may change the bytes or fail the write.
+/// A callback that runs before each write to the stream. It receives the number of bytes written so far and the bytes
+/// to write, and may change those bytes or fail the write.
 type Hook<'a> = &'a mut (dyn FnMut(usize, &mut [u8]) -> io::Result<()> + Send);
 
 struct Hooked<'a>(&'a UnixStream, usize, Hook<'a>);

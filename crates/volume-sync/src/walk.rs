@@ -13,7 +13,8 @@ use crate::progress::Progress;
 
 /// The most levels of directories below the root. Each level keeps a file descriptor open.
 pub(crate) const MAX_DEPTH: usize = 256;
-/// A directory whose names do not fit in memory is read once per batch. This limit bounds the number of reads.
+/// The maximum number of entries in a directory. If the names do not fit in memory, they are loaded in batches, and
+/// each batch requires listing the whole directory again. This limit bounds the number of listings.
 const MAX_DIRECTORY_ENTRIES: u64 = 5_000_000;
 /// The memory budget for the entry names of all open directories. Each directory may use half of the budget that its
 /// ancestors have not used.
@@ -25,7 +26,7 @@ const NAME_OVERHEAD: usize = 40;
 pub(crate) enum Step {
     /// An entry of [`Walk::dir`] that is not a directory.
     Entry(Box<[u8]>, Stat),
-    /// A directory, which is now [`Walk::dir`]. The root has no such step.
+    /// The walk has entered a subdirectory, which [`Walk::dir`] now returns. There is no `Enter` step for the root.
     Enter(Box<[u8]>, Stat),
     /// The end of a directory, with its status from before it was listed. Leaving the root is the last step.
     Leave(Box<[u8]>, Stat, File),
@@ -90,7 +91,7 @@ impl Level {
         Self { dir, name, stat, batch: Vec::new(), batch_memory: 0, resume_at: listed.then(Box::default) }
     }
 
-    /// Loads the smallest names from `start` on that fit in `budget` bytes.
+    /// Loads the next batch: as many names as fit in `budget` bytes, taken in byte order beginning at `start`.
     fn load(&mut self, start: &[u8], budget: usize, progress: &Progress) -> Result<()> {
         self.batch = Vec::new();
         let (mut names, mut memory) = (BinaryHeap::<Box<[u8]>>::new(), 0);

@@ -103,7 +103,8 @@ impl Crate {
         enclosing.find(|module| self.0.get(*module).is_some_and(|file| file.has_code)).unwrap_or(file).to_vec()
     }
 
-    /// Returns the file that `path` names when it appears in the file `user`, or `None` if it is in another crate.
+    /// Resolves `path`, as written in the file `user`, to the file that it refers to. Returns `None` if the path refers
+    /// to another crate.
     fn resolve(&self, user: &[String], path: &[String]) -> Option<ModulePath> {
         let mut module = user.to_vec();
         for (index, segment) in path.iter().enumerate() {

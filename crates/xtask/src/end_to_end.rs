@@ -95,8 +95,8 @@ fn run_test_target(name: &str, args: &[String]) -> Result<(), String> {
     with_engine(|host| run::show(set_test_env(test.args(test_args(name)).args(args), Some(host), false)))
 }
 
-/// Returns the libtest arguments for an end-to-end test target. Conformance tests run two at a time. The others have
-/// deadlines after a fault, so they run one at a time.
+/// Returns the libtest arguments for an end-to-end test target. Conformance tests run two at a time. The other tests
+/// run one at a time, because they require the cluster to recover from a fault within a deadline.
 pub(crate) fn test_args(target: &str) -> &'static [&'static str] {
     match target {
         "conformance" => &["--test-threads=2"],

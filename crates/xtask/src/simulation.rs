@@ -14,7 +14,8 @@ pub(crate) const FUZZER: &str = "swarmlite-fuzz";
 /// simulates complete nodes. `cargo xtask sim` accepts any range.
 const LAYER_2_SEEDS: u64 = 200;
 const LAYER_3_SEEDS: u64 = 12;
-/// How many inputs each fuzz target gets. A count, unlike a duration, tests the same inputs on every host.
+/// How many inputs each fuzz target gets. The limit is a count rather than a duration, so that every host tests the
+/// same inputs.
 const FUZZ_ITERATIONS: &str = "10000";
 /// The simulator's arguments for a small fleet. The step checks that the fleet recovers from the loss of a zone, but
 /// does not check the recovery time.
@@ -44,7 +45,7 @@ fn run_seeds(context: Context, layer: &str, first: u64, count: u64) -> StepResul
 /// Checks that the simulator is deterministic. Otherwise a failing seed could not be replayed.
 pub(crate) fn double_run(context: Context) -> StepResult {
     let mut compared = 0;
-    // The `sim-tests` step compares two runs of seed 2 in layer 3.
+    // Seed 2 of layer 3 is omitted, because the `sim-tests` step already compares two runs of it.
     for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1")] {
         let trace = || {
             let simulator = context.binary_command(SIMULATOR)?;

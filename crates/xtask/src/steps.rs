@@ -43,7 +43,7 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
-    // Runs while the first build is in progress. Otherwise, the installation would delay `conformance`.
+    // This step comes early, so that Docker is installed during the first build and does not delay `conformance`.
     step("docker", "a Docker Engine and the tools that the tests run", Foreground, 10, |c| {
         c.resources.docker_host().map(|_| Outcome::passed(1))
     }),

@@ -43,7 +43,8 @@ pub(crate) fn ensure(tools: &[Tool]) -> Result<(), String> {
 
 /// Installs the Docker Engine.
 pub(crate) fn ensure_dockerd() -> Result<(), String> {
-    // If the kernel has AppArmor, dockerd needs its parser to start a container. The package only recommends it.
+    // If AppArmor is enabled, dockerd needs `apparmor_parser` to start a container. Install it explicitly, because the
+    // `docker.io` package only recommends `apparmor`.
     if fs::read_to_string("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with('Y')) {
         ensure(&[("apparmor_parser", "apparmor")])?;
     }
@@ -77,7 +78,7 @@ fn docker_cli_dir() -> PathBuf {
 }
 
 fn ensure_docker_cli() -> Result<(), String> {
-    // Checks for a flag of Docker 26, because the build from conda-forge does not report its version.
+    // Detect a recent CLI by a flag that Docker 26 added, because the conda-forge build does not report its version.
     let help = run::output(Command::new("docker").args(["stack", "deploy", "--help"]).env("PATH", path()));
     if help.is_ok_and(|help| help.contains("--detach")) {
         return Ok(());
@@ -100,7 +101,7 @@ fn install(packages: &[&str]) -> Result<(), String> {
     }
     eprintln!("installing missing Debian packages with apt-get: {names}");
     let apt = |args: &[&str]| {
-        // On a new host, an automatic upgrade may hold the lock.
+        // Wait for the dpkg lock, because an automatic upgrade may hold it on a new host.
         let mut command = Command::new("apt-get");
         command.args(["-q", "-o", "DPkg::Lock::Timeout=300"]).args(args);
         run::output(command.env("DEBIAN_FRONTEND", "noninteractive").env("PATH", path()))

@@ -17,7 +17,7 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// Encodes a protobuf field for each number in `path`, the first one outermost.
+/// Wraps `value` in nested protobuf fields. `path` lists the field numbers, from the outermost to the innermost.
 fn nested(path: &[u32], value: &[u8]) -> Vec<u8> {
     path.iter().rfold(value.to_vec(), |value, field| {
         let mut message = Vec::new();
@@ -44,7 +44,8 @@ fn corpus() -> Vec<Vec<u8>> {
 fn start() -> InputRunner {
     Box::new(|input| {
         let _ = DataKeys::parse(&String::from_utf8_lossy(input), None);
-        // Mutations rarely pass a checksum, so also use the input as the content of a valid snapshot and log record.
+        // A mutated input rarely has a correct checksum. To reach the code after that check, also wrap the input in a
+        // snapshot and a log record with valid checksums.
         let record = [b"\x08\x02".to_vec(), with_checksum(2, input)].concat();
         let segment = [&(record.len() as u64).to_le_bytes()[..], &record].concat();
         for (snapshot, segment) in [(input, input), (&with_checksum(1, input)[..], &segment[..])] {

@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-// Reuses the dispatcher's test fixtures directly, so that the two cannot diverge.
+// Includes the dispatcher's test fixtures directly, because a copy could diverge from them.
 #[allow(clippy::all, missing_docs, unreachable_pub, dead_code)]
 #[path = "../../../crates/dispatcher/tests/common/mod.rs"]
 mod manager;
@@ -22,7 +22,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the next frame of a response. It is in virtual time, so it expires as soon as all tasks are idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
-/// The dispatcher calls that an input's first byte selects. Most other values select a message for a round-trip check.
+/// The dispatcher RPCs, indexed by an input's first byte. Most other values of that byte select a message type for a
+/// round-trip check.
 const CALLS: [&str; 3] = [
     "/swarmlite.dispatcher.v1.Dispatcher/Session",
     "/swarmlite.dispatcher.v1.Dispatcher/Assignments",

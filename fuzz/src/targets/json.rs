@@ -4,7 +4,7 @@ use super::http::{contains, exchange, start_manager};
 use super::{InputRunner, Target, ensure};
 use serde_json::Value;
 
-// Reuses the API's test fixtures directly, so that the two cannot diverge.
+// Includes the API's test fixtures directly, because a copy could diverge from them.
 #[allow(clippy::all, missing_docs, unreachable_pub, dead_code)]
 #[path = "../../../crates/api/tests/support/mod.rs"]
 pub(super) mod support;

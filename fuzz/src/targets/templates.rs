@@ -55,9 +55,10 @@ fn start() -> InputRunner {
         });
         let Ok(rendered) = rendered;
         ensure(values <= template.values().count(), || "a value was requested more than once".into())?;
-        // With empty values, only separators can make the output longer than the input, and their total size is
-        // limited. Nothing else grows: a string literal is shorter than its action, trimming only removes text, and any
-        // action that prints `true` or `false` is longer than that word.
+        // Every value is rendered as an empty string, so only separators can make the output longer than the input, and
+        // their total size is limited. Nothing else grows: a string literal is shorter than the `{{ … }}` action that
+        // contains it, trimming only removes text, and any action that prints `true` or `false` is longer than that
+        // word.
         ensure(rendered.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
             format!("{} bytes became {}", input.len(), rendered.len())
         })?;

@@ -136,7 +136,8 @@ fn read_credentials(file: &Path) -> Result<Vec<NodeCredentials>, String> {
     serde_json::from_str(&text).map_err(|e| format!("{}: {e}", file.display()))
 }
 
-/// Runs a part of a node, and responds to each input line with its current and then its peak resident memory.
+/// Runs a node's agent, its data path, or both. For each line on standard input, prints two responses: the process's
+/// current resident memory, and then its peak resident memory.
 #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
     let (host, tasks) = (ZoneHost::start().expect("failed to start the runtime"), Tasks::new());

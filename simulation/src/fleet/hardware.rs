@@ -18,9 +18,9 @@ use tokio::sync::Semaphore;
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 201, 0, 1);
 /// The duration of one disk write. An agent persists all pending task changes in a single write.
 const WRITE_LATENCY: Duration = Duration::from_millis(2);
-/// Concurrent disk writes per zone. An agent persists a task before starting it, so this limits how many nodes work at
-/// the same time. A zone has one thread: without the limit, heartbeats would queue for seconds, which does not happen
-/// on real hosts.
+/// The maximum number of concurrent disk writes per zone. An agent persists a task before starting it, so this also
+/// limits how many nodes work at the same time. The limit is needed because all nodes of a zone share one thread.
+/// Without it, heartbeats would wait seconds for that thread, which does not happen on real hosts.
 const CONCURRENT_WRITES_MAX: usize = 8;
 /// The nice value of each zone's thread. Under load, it gets about a third of the CPU time of a manager thread.
 const NICE: i32 = 5;

@@ -44,7 +44,7 @@ const DEPENDENCIES: [(&str, &str, DependencyCondition); 4] = [
 ];
 /// The ports that services publish. For 0, the swarm chooses a port.
 const PORTS: [u16; 3] = [0, 8080, 8081];
-/// The local volumes that services mount. Services with different names share them.
+/// The sets of local volumes that a service may mount. Different services may mount the same volume.
 const VOLUMES: [&[&str]; 5] = [&["data"], &["data"], &["logs"], &["data", "logs"], &["data-{{.Task.Slot}}"]];
 
 /// A simulated user.
@@ -78,7 +78,8 @@ impl User {
             }
             sleep(self.think_time()).await;
         }
-        // This bug shows only if a node with tasks is drained when the run ends, which few seeds do by chance.
+        // The `KeepDrained` bug is visible only if a node with tasks is still drained at the end of the run. Few seeds
+        // end that way by chance, so drain a node explicitly.
         if world.bug == Some(Bug::KeepDrained)
             && let Some(worker) = world.workers.last()
         {
@@ -319,7 +320,8 @@ impl User {
         done.iter().for_each(|id| world.event(&self.name, format_args!("node {} has {value}", world.name_of(id))));
     }
 
-    /// Returns a mode for the service. The kind of mode depends only on the name, because a service cannot change it.
+    /// Returns a mode for the service. A given name always gets the same kind of mode, such as replicated or global,
+    /// because an update cannot change the kind.
     fn mode(&self, name: &str) -> Mode {
         match name {
             "api" => Mode::Global,

@@ -57,7 +57,8 @@ impl SecretChecker {
         }
     }
 
-    /// Checks that a node holds no payload, in memory or in files, that none of its tasks ever referenced (S22).
+    /// Checks that every payload on a node, in memory or in a file, was at some point referenced by one of the node's
+    /// tasks (S22).
     // Promise: S22
     pub(super) fn check(&self, host: &SimHost, id: &NodeId) -> Vec<Violation> {
         let none = BTreeSet::new();

@@ -102,7 +102,8 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
 
 /// Creates the cluster, and verifies the node states after the partition heals.
 async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
-    // The cluster is idle for most of the run, so the longest Raft heartbeat interval saves much of the work.
+    // The cluster is idle for most of the run. Use the longest Raft heartbeat interval, so that there are far fewer
+    // messages to simulate.
     let spec = json!({
         "CAConfig": { "NodeCertExpiry": EXPIRY.as_nanos() as u64 },
         "Raft": { "HeartbeatTick": HEARTBEAT_TICK_MAX, "ElectionTick": ELECTION_TICK_MAX },

@@ -95,7 +95,7 @@ pub struct FaultInjector {
     cut_count: u64,
     down: BTreeSet<usize>,
     held: bool,
-    /// The isolated hosts and the cut number of the active [`FaultKind::BigCut`].
+    /// For the active [`FaultKind::BigCut`]: the isolated hosts, and the partition's key in `cuts`.
     big_cut: Option<(BTreeSet<usize>, u64)>,
     counts: BTreeMap<FaultKind, u64>,
 }
@@ -115,8 +115,8 @@ enum Repair {
 // === impl FaultInjector ===
 
 impl FaultInjector {
-    /// Creates the injector for a seed. `kinds` lists the faults needed to expose an injected bug. If it is empty, the
-    /// seed selects them.
+    /// Creates the injector for a seed. `kinds` lists the faults needed to expose an injected bug. If `kinds` is empty,
+    /// the seed determines which fault kinds are enabled.
     pub fn new(seed: u64, hosts: Vec<Arc<SimHost>>, managers: usize, kinds: &[FaultKind]) -> FaultInjector {
         let rand = SeededRand::new(seed, "weather");
         let mut enabled: Vec<FaultKind> = kinds.to_vec();

@@ -33,7 +33,8 @@ pub(super) struct Push {
     id: Digest,
     chunks: [Digest; 3],
     stage: Stage,
-    /// Every set of voters that a manager reported during the commit request. A majority of any one is sufficient.
+    /// Every set of Raft voters that a manager reported during the commit request. In at least one of these sets, a
+    /// majority must have stored the image.
     memberships: BTreeSet<Vec<IpAddr>>,
     /// The chunks that each host has ever had, so that a copy still counts after a former manager wipes its disk.
     stored: BTreeSet<(IpAddr, Digest)>,
@@ -120,7 +121,7 @@ impl ImageUser {
         found
     }
 
-    /// Returns the number of acknowledged pushes whose copies were counted.
+    /// Returns the number of acknowledged pushes that have been checked for a copy on a majority of the managers.
     pub(super) fn checked_pushes(&self) -> usize {
         self.pushes.lock().iter().filter(|push| push.stage == Stage::Checked).count()
     }

@@ -1,5 +1,5 @@
-//! Checks that autoscaling and canary deployments come to rest, and records their events. The `invariants` crate checks
-//! their safety (S45 and S46) on every commit.
+//! Checks that autoscaling and canary deployments eventually reach a stable state, and records their events. The
+//! `invariants` crate checks their safety (S45 and S46) on every commit.
 
 use super::release_user::SERVICES;
 use super::workload_coverage::WorkloadEvent;

@@ -1,4 +1,5 @@
-//! A simulated team with two autoscaled services, and their traffic. The team releases one of them with canaries.
+//! A simulated user that runs two autoscaled services and generates their traffic. The user also updates one of the
+//! services with canary deployments.
 
 use super::host::{DaemonSignal, SimHost};
 use super::http::{ApiResponse, send_request};
@@ -20,7 +21,7 @@ const SHOP: &str = "the-shop";
 const WIKI: &str = "the-wiki";
 /// The services, each with its lowest replica count.
 pub(super) const SERVICES: [(&str, u64); 2] = [(SHOP, 1), (WIKI, 0)];
-/// The environment of a release that runs, but fails its requests.
+/// The environment variable that marks a faulty release. Its tasks run, but requests to them fail.
 const FAULTY: &str = "FAULTY=1";
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
@@ -87,7 +88,7 @@ impl ReleaseUser {
             let ApiResponse::Received(StatusCode::OK, service) = read else { continue };
             let (mut spec, version) = (service["Spec"].clone(), &service["Version"]["Index"]);
             let update = format!("/v1.44/services/{SHOP}/update?version={version}");
-            // Like a stack file, the request does not know the current count.
+            // Send a replica count that ignores the autoscaler's current count, as deploying a stack file would.
             spec["Mode"] = json!({ "Replicated": { "Replicas": self.rand.between(0, 5) } });
             let path = match (service["UpdateStatus"]["State"] == "updating", self.rand.between(0, 3)) {
                 (true, 0) => format!("/swarmlite/services/{SHOP}/promote"),
@@ -110,7 +111,8 @@ impl ReleaseUser {
             if self.rand.chance(200) {
                 in_flight = self.rand.between(1, 10);
             }
-            // Faults delay the wiki's sleep, and an earlier request would keep it from ever needing to wake.
+            // Send no traffic to the wiki until it has scaled to zero, which faults can delay. Earlier traffic would
+            // keep it running, so the run would never test waking it.
             has_slept = has_slept || self.is_wiki_asleep();
             self.report(in_flight, if has_slept { &[SHOP, WIKI] } else { &[SHOP] });
             sleep(Duration::from_secs(1)).await;

@@ -282,7 +282,7 @@ impl Scenario {
         let workers = rand.between(if managers == 1 { 2 } else { 1 }, 2) as usize;
         let mut stay_down = BTreeSet::new();
         if rand.chance(400) {
-            // Pick a worker, or a manager if the other two still form a quorum.
+            // Pick the host that stays down. It can be a manager only if there are three, so that a quorum remains.
             let first = if managers == 3 { 0 } else { 1 };
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }

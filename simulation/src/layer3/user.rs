@@ -149,7 +149,8 @@ impl User {
         run_state.last_write_id
     }
 
-    /// Returns a mode for the service. The kind of mode depends only on the name, because a service cannot change it.
+    /// Returns a mode for the service. A given name always gets the same kind of mode, such as replicated or global,
+    /// because an update cannot change the kind.
     fn mode(&self, name: &str) -> Value {
         match name {
             "the-api" => json!({ "Global": {} }),

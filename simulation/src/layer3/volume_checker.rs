@@ -1,8 +1,8 @@
 //! Writes to the database's volumes from every running container, and checks the data in the engines (S40 to S43 and
 //! L14 in `docs/internals/specification.md`).
 //!
-//! The expected data follows only from these writes and from the outcomes of operations, which users see too. The
-//! swarm's own record of the copies is not consulted.
+//! The checker derives the expected data only from what users can see: these writes and the outcomes of volume
+//! operations. It does not consult the swarm's own record of the copies.
 
 use super::host::SimHost;
 use super::volume_user::{REPOSITORY, SERVICES, VOLUMES};
@@ -21,7 +21,7 @@ use store::Snapshot;
 
 const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
-/// The data is compared in one step out of this many, and whenever an operation has changed.
+/// The number of steps between comparisons of the data. It is also compared whenever an operation has changed.
 const COMPARE_INTERVAL: u64 = 10;
 
 /// The expected state of the database's volumes.

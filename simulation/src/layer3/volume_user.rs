@@ -99,7 +99,8 @@ impl VolumeUser {
         })
     }
 
-    /// Performs random operations during the fault phase, and then does what is needed for the database to run.
+    /// Performs random operations during the fault phase. Afterward, gets the database running again: reactivates the
+    /// nodes, and restores the volumes if their node is lost.
     pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
         while self.phase() == Phase::Bootstrap {
             sleep(Duration::from_millis(100)).await;

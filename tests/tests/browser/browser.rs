@@ -31,7 +31,7 @@ impl Browser {
         Browser::start(dir, json!({})).await
     }
 
-    /// Opens a browser with the screen of a phone, which is narrower than a window can be.
+    /// Opens a browser that emulates a phone's screen. A normal window cannot be made that narrow.
     pub(crate) async fn open_phone(dir: &Path) -> Outcome<Browser> {
         let screen = json!({"width": PHONE_WIDTH, "height": 844, "pixelRatio": 1, "touch": false});
         Browser::start(dir, json!({"mobileEmulation": {"deviceMetrics": screen}})).await

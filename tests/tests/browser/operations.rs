@@ -19,7 +19,7 @@ fn manager() -> MockManager {
     MockManager::new(json!({"All": true, "Nodes": [node], "Services": [service]}), respond)
 }
 
-/// Returns the fields that a history's points and the current statistics share, and one more.
+/// Returns the usage fields that appear in both a history point and the current statistics, with `key` set to `value`.
 fn load(key: &str, value: Value) -> Value {
     let mut load = json!({
         "Usage": {"NanoCPUs": 5e8, "MemoryBytes": 768 << 20}, "Reserved": {"NanoCPUs": 1e9, "MemoryBytes": 1 << 29},

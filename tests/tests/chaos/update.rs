@@ -168,7 +168,7 @@ async fn final_state(api: &ApiClient, service: usize) -> Outcome<Value> {
     if status["State"] != "rollback_completed" || running(&tasks, GOOD_IMAGE) != REPLICAS {
         return Err(format!("{status}, {} replicas are running", running(&tasks, GOOD_IMAGE)));
     }
-    // The exact number of failed tasks varies, so check only that it exceeded the ratio.
+    // The exact number of failed tasks varies, so check only that enough failed to exceed `MaxFailureRatio`.
     let failed = tasks.iter().filter(|task| task["Status"]["State"] == "failed").count();
     if failed < 2 {
         return Err(format!("the update was rolled back after only {failed} failures"));

@@ -152,7 +152,8 @@ async fn plan_and_failures_change_nothing(cluster: &Cluster, laptop: &Laptop) ->
         let mut shell = cluster.private_engines[0].command(Path::new("sh"))?;
         programs::run(shell.args(["-ec", script, "sh"]).arg(manager.data_dir().join("images")))
     };
-    // The stored images are copied, so that the manager lacks space but loses no data.
+    // Replace the manager's image directory with a small tmpfs, so that it runs out of space. Copy the stored images
+    // there first, so that the manager loses no data.
     on_manager("mkdir /run/small; mount -t tmpfs -o size=16m small /run/small")?;
     on_manager(r#"cp -a "$1/." /run/small; mount --bind /run/small "$1""#)?;
     let error = laptop.swarmlite(manager, DEPLOY, 1).await?.stderr;
@@ -206,7 +207,7 @@ async fn resume_interrupted_push(manager: &Node, laptop: &Laptop) -> Outcome<Str
     laptop.write("large/Dockerfile", "FROM shop-web\nCOPY data /data\n")?;
     laptop.write_random("large/data", LARGE_LAYER_BYTES)?;
     laptop.docker("build --tag large:1 large").await?;
-    // At most 6 MiB are in flight, so the manager has stored some chunks by then.
+    // A push has at most 6 MiB in flight, so the manager has stored some chunks by the time the command is killed.
     laptop.kill_after_sending(manager, "image push large:1", LARGE_LAYER_BYTES * 3 / 4).await?;
     check_lacks(&laptop.swarmlite(manager, "image ls", 0).await?.stdout, "large:1")?;
     let (output, sent) = laptop.count_sent(manager, "image push large:1").await?;

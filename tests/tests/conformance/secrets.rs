@@ -220,7 +220,7 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
     if cli.name() == "swarmlite" {
         cli.ok(manager, &["secret", "update", "--label-add", "stage=prod", "--label-rm", "plain", "db"]).await?;
     } else {
-        // The unmodified CLI has no command for this request, but `docker stack deploy` sends it.
+        // Call the API directly. `docker` has no `secret update` command, but `docker stack deploy` sends this request.
         spec["Labels"] = serde_json::json!({ "stage": "prod" });
         api.post(&format!("/secrets/db/update?version={}", secret["Version"]["Index"]), &spec).await?;
     }
@@ -279,7 +279,8 @@ async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
         .await?;
     check_contains(&output, "tmpfs the third\n")?;
     check_contains(&output, "tmpfs the key\n")?;
-    // Once no secret has the name `db`, it can match another secret as a prefix of its random ID.
+    // Check the removal by ID. Once the secret is gone, looking up `db` could find another secret whose random ID
+    // starts with `db`.
     let id = cli.ok(manager, &["secret", "inspect", "--format", "{{.ID}}", "db"]).await?;
     let id = id.trim();
     if cli.ok(manager, &["secret", "rm", "db"]).await?.trim() != "db" {

@@ -93,7 +93,8 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     }
     check_contains(&run(&server, "swarmlite --context prod leave", 1)?, "acts on one node")?;
 
-    // A manager without a quorum is skipped, and used after all because the other one is unreachable.
+    // The CLI first skips the manager that has no quorum. It then falls back to that manager, because the context's
+    // other address is unreachable.
     let second = &cluster.nodes[1];
     run(&server, &format!("swarmlite -H {good} node promote {}", second.id), 0)?;
     wait::until_sync("both managers vote", Duration::from_secs(60), || {

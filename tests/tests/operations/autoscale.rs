@@ -30,7 +30,8 @@ async fn idle_service_sleeps_and_wakes() -> Outcome<()> {
     Cluster::start(hosts(1, 1)).await?.run_scenario(sleep_and_wake).await
 }
 
-/// Each client keeps one request in flight, so 2 clients need one task and 20 need three.
+/// Each client keeps one request in flight, and the target is 8 requests per task. So 2 clients need one task, and 20
+/// clients need three.
 async fn load_step(cluster: &mut Cluster, kills_leader: bool) -> Outcome<()> {
     let file = deploy(cluster, &format!("min=1,max=6,requests=8,down-after={}s", DOWN_AFTER.as_secs())).await?;
     let (base, surge) = (Hey::start(cluster, 0, HOST, 2)?, Hey::start(cluster, 0, HOST, 18)?);
@@ -80,8 +81,8 @@ async fn sleep_and_wake(cluster: &mut Cluster) -> Outcome<()> {
     wait_tasks(node, 2).await
 }
 
-/// Deploys the stack, waits for its route, and returns the stack file. The server exits on SIGTERM without finishing
-/// its requests, so the shutdown delay must cover them.
+/// Deploys the stack, waits for its route, and returns the stack file. The server exits immediately on SIGTERM, so the
+/// shutdown delay must be long enough for its pending requests to finish first.
 async fn deploy(cluster: &Cluster, options: &str) -> Outcome<String> {
     let file = format!(
         "version: '3.8'

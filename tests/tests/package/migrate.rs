@@ -29,7 +29,7 @@ struct Swarm {
     _system: std::sync::Arc<tempfile::TempDir>,
 }
 
-/// Returns a command line that may use the functions of the workload.
+/// Wraps `line` so that it can call the shell functions in `workload.sh`. `cli` names the CLI that they use.
 fn with(cli: &str, line: &str) -> String {
     format!("export HOME=/root; cli={cli}; . /opt/test/workload.sh; {line}")
 }
@@ -152,7 +152,7 @@ impl Swarm {
         let crashes =
             "docker ps -q -f name=shop_db | xargs -r docker logs 2>&1 | grep 'not properly shut down' || true";
         assert_eq!(self.everywhere(crashes)?, "");
-        // A registry login begins with `{"username":` in base64.
+        // Search for leaked credentials. `eyJ1c2VybmFtZSI6` is `{"username":` in base64, the start of a registry login.
         let leaks = "grep -rlsF -e correct-horse -e Y29ycmVjdC1ob3Jz /var/lib/swarmlite* /var/tmp /tmp /opt/test/export
                      grep -rlsF eyJ1c2VybmFtZSI6 /var/lib/swarmlite*
                      journalctl | grep -e correct-horse -e SWMKEY- -e SWMTKN-";
@@ -225,7 +225,8 @@ impl Swarm {
         assert_eq!(self.sh("deploy --resolve-image changed")?, "", "the stack files match the services");
         assert_eq!(self.sh("describe")?, self.description);
         self.sh("swarmlite service logs shop_db; swarmlite volume ls | grep 'idle .*slw'")?;
-        // No node has this image, so the pull needs the login of the previous spec.
+        // Check that the registry login in the service's previous spec was migrated. No node has the image, so after
+        // the rollback, the task can start only by pulling with that login.
         self.sh("swarmlite service rollback --detach pulls; timeout 100 swarmlite service scale pulls=1")?;
         let home = self.sh("running | sed -n 's/^shop_app.1 //p'")?;
         self.sh("swarmlite node update --availability active slm3; swarmlite volume move slot-1")?;

@@ -90,9 +90,10 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
     prepare(&one, &two)?;
     fs::copy(first, one.root.join("opt/first_amd64.deb"))?;
     fs::copy(second, one.root.join("opt/second_amd64.deb"))?;
-    // The extra byte makes a second binary with another checksum.
+    // Append a byte to a copy of the binary, to get a second binary with a different checksum.
     one.sh("cd /opt; dpkg-deb --extract first_amd64.deb cli; cp cli/usr/bin/swarmlite newer; echo >>newer")?;
-    // Empty directories hide the machine's own daemon from the CLI. `prepare_application` creates the link's target.
+    // Mount empty directories over `/run` and `/var/lib` to hide the machine's own daemon from the CLI. Docker stays
+    // reachable through a link to `/opt/docker.sock`, which `prepare_application` creates later.
     let laptop = "mount -t tmpfs none /run && mount -t tmpfs none /var/lib && ln -s /opt/docker.sock /run && \
                   exec runuser -u laptop -- /opt/cli/usr/bin/swarmlite \"$@\"";
     fs::write(one.root.join("opt/laptop"), laptop)?;

@@ -48,7 +48,7 @@ async fn database_is_backed_up_and_restored() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root, Docker and restic"]
 async fn swarm_is_rebuilt_from_the_repository() -> Outcome<()> {
-    // The first host is the original swarm. The other two stay empty until it is lost.
+    // The original swarm consists of only the first host. The other two hosts are unused until that swarm is lost.
     let cluster = Cluster::start_daemons(hosts(1, 2)).await?;
     cluster
         .run_scenario(async |cluster| {

@@ -10,12 +10,12 @@ use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags};
 use super::{Fixture, Rng, cut_after, settle};
 use crate::Pass;
 
-/// Few names, so that types change and hard links form and break often.
+/// Picks from a small set of paths, so that a path often changes its file type and hard links often form and break.
 fn random_path(root: &Path, rng: &mut Rng) -> PathBuf {
     (0..=rng.below(2) * rng.below(3)).fold(root.to_owned(), |path, _| path.join(["a", "a.b", "b", "c"][rng.below(4)]))
 }
 
-/// Attempts one change. Many do not apply to the file type at the chosen path, and fail.
+/// Attempts one random change. Many attempts fail, because the change does not apply to the chosen file's type.
 fn mutate(root: &Path, rng: &mut Rng) -> io::Result<()> {
     let (path, other) = (random_path(root, rng), random_path(root, rng));
     let regular = !fs::symlink_metadata(&path).is_ok_and(|stat| !stat.is_file());

@@ -92,7 +92,8 @@ async fn request(cluster: &Cluster) -> Outcome<()> {
     external_client::fetch_with_host(from, address, Some(HOST), "/").await.map(drop)
 }
 
-/// Waits for the number of tasks that have a node. A scale-down deletes its tasks once they have stopped.
+/// Waits until the number of tasks that are assigned to a node satisfies `is_expected`. This also works for a
+/// scale-down, because the surplus tasks are deleted once they have stopped.
 async fn wait_assigned(cluster: &Cluster, is_expected: fn(usize) -> bool) -> Outcome<()> {
     let api = cluster.nodes[0].poll_api();
     wait::until("the service scales", READY_TIMEOUT, || async {

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 /// The service that runs while leaders and workers fail.
 const SERVICE: &str = "web";
 const REPLICAS: usize = 6;
-/// The time within which a lost replica is rescheduled, and within which any wrong restart would occur.
+/// How long to wait before counting restarts. This is long enough for a lost replica to be rescheduled, and for any
+/// unnecessary restart to occur.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The number of concurrent container removals per engine.
 const CONCURRENT_REMOVALS: usize = 8;

@@ -1,8 +1,9 @@
-//! Benchmarks pushed images against a registry: a change of one line (row 22), and the first delivery (row 23).
+//! Compares two methods of distributing an image: pushing it to the swarm, and using a registry. Measures deploying a
+//! one-line change (row 22), and the first delivery of an image to the nodes (row 23).
 //!
-//! Both methods use the same swarm, and take turns. The registry runs on the only manager's host, so each method stores
-//! one copy in the same place. Each has its own random data, so that neither reuses the other's layers. Builds are not
-//! timed.
+//! Both methods use the same swarm, and take turns. The registry runs on the host of the swarm's only manager, so both
+//! methods store one copy on that host. Each method's image has its own random data, so that neither reuses the other's
+//! layers. Builds are not timed.
 
 use crate::hosts::TIMEOUT;
 use crate::plan::BenchPlan;

@@ -317,7 +317,8 @@ async fn measure_creation<H: BenchCluster>(
     let hundred = containers::measure_create(hosts, 100).await?.as_secs_f64();
     table.put(column, "create-100", Measurement::new(hundred));
     if matches!(column, Product::Nomad | Product::NomadTuned) {
-        // Nomad's engines are set up like Docker Swarm's, so their baseline is the same.
+        // Skip the standalone containers. Nomad's engines are set up like Docker Swarm's, so the baseline that is
+        // measured for Docker Swarm also applies to Nomad.
         return Ok(());
     }
     let bare = containers::api_run(&engines, 100).await?.as_secs_f64();

@@ -28,8 +28,9 @@ const HOST_PORT: u16 = 5202;
 const WEB_PORT: u16 = 8080;
 /// The number of sequential connections whose median setup time is reported.
 const CONNECTIONS: &str = "1000";
-/// The number of TCP measurements of each product in a pass. All their connections together must use less than half of
-/// the 28,000 ephemeral ports, because closed connections keep their ports and `connect` then has to search.
+/// The number of TCP measurements of each product in a pass. Together, the measurements must use less than half of the
+/// 28,000 ephemeral ports. A closed connection keeps its port for a while, so with more connections, `connect` would
+/// spend time searching for a free port.
 const TCP_ROUNDS: usize = 10;
 /// The duration of a throughput measurement in those rounds.
 const TCP_ROUND_SECONDS: &str = "1";
@@ -59,8 +60,8 @@ struct Contender {
     server: ServerAddresses,
 }
 
-/// Measures Swarmlite and Docker Swarm. The host's speed varies by more than their TCP results differ, so both swarms
-/// run at the same time and alternate in short rounds.
+/// Measures Swarmlite and Docker Swarm. The difference between their TCP results is smaller than the variation in the
+/// host's speed over time. Both swarms therefore run at the same time, and are measured alternately in short rounds.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     let mut turns = plan.turns();
     turns.retain(|product| matches!(product, Product::Lite | Product::Swarm));

@@ -16,7 +16,7 @@ use tokio::net::{TcpSocket, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 pub(crate) const VERSION: &str = "1.11";
-/// The settings of the tuned cluster. Both default to 10 s.
+/// Shorter heartbeat settings for the tuned Nomad cluster. Nomad's default for both is 10 s.
 pub(crate) const TUNED_HEARTBEATS: [&str; 2] = [r#"min_heartbeat_ttl = "1s""#, r#"heartbeat_grace = "2s""#];
 const HTTP_PORT: u16 = 4646;
 
@@ -134,7 +134,7 @@ impl BenchCluster for NomadCluster {
 
     async fn kill(&mut self, host: usize) -> Outcome<()> {
         hosts::signal(self.pid(host)?, Signal::KILL)?;
-        // `nsenter` suspends itself when its child is suspended, and must continue to reap it.
+        // If the agent was suspended, `nsenter` has suspended itself too. Resume `nsenter`, so that it reaps the agent.
         self.agents[host].as_ref().map_or(Ok(()), |nsenter| hosts::signal(nsenter.pid(), Signal::CONT))
     }
 

@@ -246,10 +246,11 @@ async fn serve(listener: TcpListener) {
     }
 }
 
-/// Runs the baseline for the proxy's TLS library: a server that has no backend and sends a fixed response.
+/// Runs a TLS server that has no backend and sends a fixed response. It uses the same TLS library as the proxy, so it
+/// shows the cost of that library alone.
 pub(crate) async fn run_handshake_server(dir: &Path) -> Outcome<()> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // The same preference as the proxy uses for clients with AES hardware.
+    // Prefer AES-128-GCM, as the proxy does for clients with AES hardware.
     provider.cipher_suites.sort_by_key(|known| known.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let config = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
     let chain = vec![CertificateDer::from_pem_file(dir.join("cert.pem")).map_err(to_message)?];

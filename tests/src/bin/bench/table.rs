@@ -50,7 +50,7 @@ pub(crate) struct ResultTable {
     /// The host's load average when each row was measured.
     loads: BTreeMap<(Product, u8), f64>,
     initial_load: f64,
-    /// The rows that failed. A cell does not show a failure if another pass succeeded.
+    /// The rows that failed. They are listed separately, because a cell hides a failure if another pass succeeded.
     failures: Vec<String>,
 }
 
@@ -85,7 +85,8 @@ impl Measurement {
         Self::summarize(times.iter().map(Duration::as_secs_f64).collect(), Statistic::Maximum)
     }
 
-    /// Returns a number of faults. The table shows the worst pass, because a median would hide rare faults.
+    /// Creates a measurement that counts faults. The table shows the highest count of any pass, because a median would
+    /// hide rare faults.
     pub(crate) fn faults(count: f64) -> Self {
         Self::summarize(vec![count], Statistic::Maximum)
     }

@@ -27,7 +27,8 @@ const ROWS: &[u8] = &[THROUGHPUT_ROW, DOWNTIME_ROW, MEMORY_ROW];
 const WORKERS: [usize; 2] = [1, 2];
 /// The rows of the database's table. Each has its own page of 8 KiB, for a total of 2 GB.
 const DATABASE_PAGES: u64 = 250_000;
-/// The bandwidth during a move of the database. The first pass then takes long enough to change pages during it.
+/// The bandwidth limit during a move of the database. It slows down the first copy pass, so that the benchmark has time
+/// to change pages while that pass runs.
 const DATABASE_MEGABITS_PER_SECOND: u32 = 1000;
 
 /// The content of a volume for the throughput benchmark.
@@ -150,7 +151,7 @@ async fn measure_downtime(cluster: &Cluster, rounds: usize, table: &mut ResultTa
          INSERT INTO pages SELECT id, repeat(md5(id::text), 120) FROM generate_series(1, {DATABASE_PAGES}) id"
     );
     database.query(&load).await?;
-    // Without this, the first read of each page would change it.
+    // Freeze the rows now. Otherwise, PostgreSQL would modify each page when it first reads the page.
     database.query("VACUUM FREEZE pages").await?;
     database.query("CHECKPOINT").await?;
     let writer = database.start_writer();

@@ -3,14 +3,14 @@
 use std::time::Duration;
 use swarmlite_tests::Outcome;
 
-/// The time that a manager has to fill its caches and histories.
+/// The time allowed for a manager's caches and histories to reach their full size.
 const WARM_UP: Duration = Duration::from_secs(3600);
 const MAX_GROWTH_PERCENT: f64 = 5.0;
-/// The number of rounds whose median is compared, because usage varies with log compaction.
+/// Memory usage varies with log compaction, so each compared value is the median of this many rounds.
 const WINDOW_ROUNDS: usize = 5;
 
-/// Describes the growth from the middle of the test to its end, and fails if it is too high after the warm-up.
-/// `samples` has the elapsed time and the KiB in use after each round.
+/// Describes the memory growth from the middle of the test to its end. Fails if the growth is too high, unless the
+/// warm-up had not ended by the middle. `samples` has the elapsed time and the KiB in use after each round.
 pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
     let middle = samples.last().map_or(Duration::ZERO, |(end, _)| *end / 2);
     let (first, second) = samples.split_at(samples.partition_point(|(at, _)| *at <= middle));

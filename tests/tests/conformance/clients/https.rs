@@ -89,7 +89,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     let files = ["traefik.yml", "trust.yml", "everywhere.yml"];
     deploy(&cli, &cluster.nodes[manager], dir.path(), &files, "proxies").await?;
     for node in (0..3).filter(|node| *node != dead) {
-        // Skip verification, because only the instance that receives the challenge gets a certificate.
+        // Skip TLS verification, because only the Traefik instance that receives the ACME challenge gets a certificate.
         wait_page(cluster, &outside, dir.path(), node, &["--insecure"]).await?;
     }
     Ok(())

@@ -120,7 +120,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Moves the users into a secret, and checks that the worker's proxy follows the secret's data.
+/// Moves the basic-auth users into a secret, and checks that the worker's proxy picks up changes to that secret.
 async fn check_users_file(cluster: &Cluster, dir: &Path) -> Outcome<()> {
     log_step("basicAuth.usersFile reads a secret");
     let (cli, manager, file) = (Cli::swarmlite(), &cluster.nodes[0], dir.join("data").display().to_string());

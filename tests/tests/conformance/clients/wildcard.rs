@@ -32,7 +32,7 @@ zone:
     storage: DIRECTORY
     acl: update
 ";
-/// The apex points to a host without a web server, so it also needs DNS-01.
+/// The DNS zone. Its apex (`@`) points to a host without a web server, so the apex's certificate also needs DNS-01.
 const ZONE: &str = "$TTL 1
 @ SOA ns ops 1 60 60 60 1
 @ NS ns

@@ -75,7 +75,7 @@ async fn quick_start_works_as_written() -> Outcome<()> {
     reader.replacements.push(("/tmp/swarmlite-dev".into(), dev_dir.clone()));
     let outcome = reader.follow(quick_start()?).await;
     if outcome.is_err() {
-        // The quick start did not reach its own `dev down`.
+        // Stop the cluster here, because the quick start failed before its own `dev down` command.
         let _ = reader.run("", &format!("swarmlite dev --dir {dev_dir} down")).await;
     }
     outcome

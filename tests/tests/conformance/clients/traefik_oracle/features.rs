@@ -35,7 +35,8 @@ const SERVICES: [(&str, &str); 6] = [
         http.routers.match.rule=Host(`match.test`) && (Header(`X-A`, `b`) || Query(`a`, `b c`) || PathRegexp(`[0-9]$`))
         ",
     ),
-    // These routers have their own service, because they would confine the routers without `tls` to port 80.
+    // The routers with `tls` need a separate service. If a service has such a router, the proxy serves that service's
+    // routers without `tls` only on port 80.
     (
         "secure",
         "enable=true

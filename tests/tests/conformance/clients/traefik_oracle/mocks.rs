@@ -64,7 +64,8 @@ pub(super) async fn task(name: &'static str) -> Fallible<u16> {
 pub(super) async fn site(name: &'static str, with_tls: bool) -> Fallible<u16> {
     let port = serve(move |request| {
         let path = request.uri().path();
-        // The request headers that an error page receives are not compared.
+        // The `.html` paths are error pages. Omit `x-user` from them, because the test does not compare the headers
+        // that the proxies send when they fetch an error page.
         let user = if path.ends_with(".html") { "" } else { header(request, "x-user") };
         let padding = " ".repeat(if path == "/large" { 5000 } else { 0 });
         let response = Response::builder().status(path.strip_prefix("/status/").unwrap_or("200"));
@@ -157,7 +158,7 @@ impl Client {
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let config = config.with_safe_default_protocol_versions()?.dangerous();
         let config = config.with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
-        // Without a server name, one connection serves all hosts.
+        // Connect by IP address, which sends no server name (SNI), so that one connection works for all hosts.
         let name = ServerName::from(Ipv4Addr::LOCALHOST);
         Client::over(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?).await
     }

@@ -44,7 +44,8 @@ struct Traefik {
     ports: [u16; 2],
     /// The swarm settings that correspond to its configuration.
     settings: RouteSettings,
-    /// Contains `default.pem`, its own certificate, and `client.pem`, which the TLS options `mutual` accept.
+    /// Contains Traefik's default certificate, `default.pem`, and a client certificate, `client.pem`. The TLS options
+    /// named `mutual` accept that client certificate.
     dir: tempfile::TempDir,
 }
 
@@ -146,7 +147,8 @@ async fn start_proxy() -> Fallible<(Arc<Proxy>, [u16; 2])> {
     Ok((proxy, ports))
 }
 
-/// Returns a service whose response shows which seed's labels Traefik has loaded. It also depends on the file.
+/// Returns a service whose response shows which seed's labels Traefik has loaded. Its router uses `trim@file`, so the
+/// response also proves that Traefik has loaded the dynamic configuration file.
 fn marker(seed: u64) -> (&'static str, Labels) {
     let mut labels = Labels::from([port_label("marker", 1), enable_label("true")]);
     labels.insert("traefik.http.middlewares.marker.headers.customresponseheaders.X-Served".into(), seed.to_string());
