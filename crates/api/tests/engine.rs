@@ -325,7 +325,7 @@ async fn events_are_merged_until_engine_restarts() {
 async fn past_events_are_merged_in_time_order() {
     let engine = FakeEngine::start();
     let world = engine.world();
-    // Opening a stream starts the event history.
+    // Opening a stream waits until the event history is recording.
     drop(Events::open(&world, "/events").await);
     world.service("web", 1).await;
     for period in ["since=0", "until=1700000000.5"] {

@@ -348,7 +348,7 @@ async fn reconnecting_client_replays_missed_events() {
     let describe = |e: &Value| {
         format!("{} {}", e["Action"].as_str().unwrap_or(""), e["Actor"]["Attributes"]["name"].as_str().unwrap_or(""))
     };
-    // Opening a stream starts the event history.
+    // Opening a stream waits until the event history is recording.
     let filters = escape(r#"{"type":["service"]}"#);
     let mut live = follow(&world, &format!("/events?filters={filters}")).await;
     world.service("a", 1).await;

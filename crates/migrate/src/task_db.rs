@@ -47,7 +47,7 @@ pub fn rewind(file: &mut [u8]) -> Result<usize, ReadError> {
     Ok(edits.len() / 2)
 }
 
-/// Returns the position of a state in the file, if it lies between `assigned` and `running`.
+/// Returns the file offset of a state field's value, if the state is between `assigned` and `running`.
 fn live_state(file: &[u8], message: Range<usize>, field: u64) -> Result<Option<usize>, ReadError> {
     let (start, message) = (message.start, file.get(message).ok_or(INVALID)?);
     let is_live = (ASSIGNED..=RUNNING).contains(&protobuf::number(message, &[field])?);

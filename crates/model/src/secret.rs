@@ -131,8 +131,8 @@ pub enum UpdateBy {
     Keep,
 }
 
-/// A Linux signal name, such as `SIGHUP` or `SIGUSR1`. It is validated here because the engine would reject an unknown
-/// one on the node, where the user does not see the error.
+/// A Linux signal name, such as `SIGHUP` or `SIGUSR1`. The name is validated when it is parsed. Otherwise, an unknown
+/// name would fail later in the node's engine, where the user does not see the error.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Signal(Arc<str>);
 checked_text!(Signal, 0);

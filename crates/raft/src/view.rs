@@ -31,7 +31,7 @@ pub enum Role {
 pub struct Follower {
     /// The last entry that the member is known to have.
     pub matched: Option<u64>,
-    /// The age of the last request that the member responded to, when the view was created. `None` if it has not
+    /// The time from sending the last request that the member answered to creating this view. `None` if it has not
     /// responded in this term.
     pub silent_for: Option<Duration>,
     /// How long the member had been behind without progress when the view was created. `None` while it has the whole

@@ -133,7 +133,7 @@ fn syntax_error(e: serde_json::Error) -> KeyFileError {
 fn validate_keys(list: Vec<JsonKey>) -> Result<Vec<DataKey>, KeyFileError> {
     let ascending = list.windows(2).all(|w| w[0].id < w[1].id) && list.first().is_some_and(|k| k.id > 0);
     if !ascending || list.len() > KEYS_MAX {
-        return Err(damaged(format_args!("it must hold 1 to {KEYS_MAX} keys in the order of their ids")));
+        return Err(damaged(format_args!("it must hold 1 to {KEYS_MAX} keys with ascending IDs greater than 0")));
     }
     let key = |k: JsonKey| {
         let text = Zeroizing::new(k.key);
@@ -214,7 +214,7 @@ mod tests {
             (r#"{"Format":2,"New":1}"#.into(), "format 2"),
             (r#"{"Format":1}"#.into(), "exactly one of the fields"),
             (r#"{"Format":1,"Keys":[]}"#.into(), "1 to 16 keys"),
-            (good.replace("\"Id\":2", "\"Id\":1"), "order of their ids"),
+            (good.replace("\"Id\":2", "\"Id\":1"), "ascending IDs"),
             (good.replace("\"Key\":\"", "\"Key\":\"AAAA"), "32 bytes of base64"),
             (good.replace("\"Keys\"", "\"Kyes\""), "damaged"),
             (" ".repeat(100_000), "too large"),

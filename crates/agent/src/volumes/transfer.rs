@@ -63,7 +63,8 @@ impl Connection {
         Watchdog { traffic_bytes: Arc::clone(&self.traffic_bytes), work }
     }
 
-    /// Closes the connection after the other node has done so. Dropping it earlier could discard the last message.
+    /// Shuts down the write side of the connection, then waits for the other node to close its side. Dropping the
+    /// connection earlier could discard the last message.
     pub(super) async fn close(mut self) {
         let close = async {
             self.stream.shutdown().await?;

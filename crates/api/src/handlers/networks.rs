@@ -224,7 +224,8 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
             }
         }
     }
-    // Keep the backing networks of swarm networks, so that containers can still attach.
+    // Keep the backing networks of swarm networks, so that containers can still attach. A client's own `label!` filter
+    // cannot be extended, because the engine keeps only networks that have all the listed labels.
     if !filters.has("label!") {
         filters.add("label!", SWARM_NETWORK_LABEL);
     }

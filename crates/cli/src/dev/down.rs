@@ -100,7 +100,8 @@ pub(super) async fn clean_up_containers(
         }
         .map_err(failed)?;
     }
-    // Secrets and configs are stored in memory, so a real host failure would clear them too.
+    // Clear the secrets and configs even for `Kill`. It simulates a host failure, which would lose them because they
+    // are stored in memory.
     engine.files().clear(&node.node_id).await.map_err(failed)?;
     Ok(found.len())
 }

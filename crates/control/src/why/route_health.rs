@@ -92,8 +92,8 @@ impl<'a> RouteHealth<'a> {
             listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
         closed.sort_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
-        // A closed port is a fault only if a route forwards requests to it, which depends on the labels of all
-        // services.
+        // A closed port is a fault only if a route forwards requests to it. Check the labels of all services, because a
+        // route can use another service's middleware, such as a redirect.
         if !self.forwarded_ports.get_or_init(|| forwarded_ports(self.snapshot)).get(&service.id)?.contains(&port) {
             return None;
         }
@@ -194,8 +194,9 @@ fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
         .collect()
 }
 
-/// Returns false if the route may never forward a request to a task, as with a redirect. Traefik requires a port even
-/// for such routes, so stack files name an arbitrary one, which must not be checked.
+/// Returns whether the route is expected to forward requests to a task. A route that is blocked, is a no-op or might
+/// redirect does not count. Traefik requires a port even for such routes, so stack files name an arbitrary one, which
+/// must not be checked.
 pub(super) fn forwards(route: &Route) -> bool {
     let may_redirect = route.middlewares.steps.iter().any(|step| matches!(step, routes::MiddlewareStep::Redirect(..)));
     !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect

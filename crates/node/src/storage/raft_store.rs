@@ -341,7 +341,7 @@ async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64
             tracing::debug!(
                 leader = leader.addr,
                 error = rpc::describe(&status),
-                "failed to get the leader's commit index for an up-to-date read"
+                "failed to get the leader's commit index for an up-to-date read; retrying"
             );
             None
         }

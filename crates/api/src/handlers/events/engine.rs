@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc::error::SendError;
 
-/// How long to wait for the engine's past events. The swarm's events are delayed meanwhile, so that both can be sorted.
+/// How long to wait for the engine's past events. The swarm's events are delayed meanwhile, so that past engine and
+/// swarm events can be merged in time order.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to an unreachable engine.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

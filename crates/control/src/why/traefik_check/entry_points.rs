@@ -148,7 +148,7 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
     let wildcards: Vec<String> = names.filter(|name| name.starts_with("*.")).collect();
     if !wildcards.is_empty() && comparison.cluster.spec.labels.get(WILDCARDS_LABEL).is_none_or(String::is_empty) {
         let fix = swarm_update("acme-wildcards", &wildcards.join(","));
-        comparison.report(Note, &key, "the swarm orders one certificate for each host instead", fix);
+        comparison.report(Note, &key, "the swarm orders one certificate for each host instead of a wildcard", fix);
     }
     let has_tls = comparison.options.take_section(&entry.key("http.tls")) || options.is_some() || !domains.is_empty();
     comparison.has_default_tls |= has_tls && entry.role == Some("https");
