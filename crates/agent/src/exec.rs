@@ -74,7 +74,7 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     let mut client = rpc::exec_client(node.channel.clone());
     let mut from_manager = match client.answer(ReceiverStream::new(message_rx)).await {
         Ok(from_manager) => from_manager.into_inner(),
-        Err(status) => return tracing::debug!(call = call.id, "the exec caller disconnected: {status}"),
+        Err(status) => return tracing::debug!(call = call.id, "failed to answer an exec call: {status}"),
     };
     let done = if let Some(What::Volume(request)) = &call.what {
         serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await

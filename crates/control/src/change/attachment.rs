@@ -25,7 +25,7 @@ pub enum AttachError {
     #[error("network {0} not manually attachable")]
     NotAttachable(NetworkName),
     /// The requested address is in use or is not assignable.
-    #[error("Address already in use: {address} cannot be assigned on network {network}")]
+    #[error("Address already in use: {address} is in use or not assignable on network {network}")]
     Taken {
         /// The network.
         network: NetworkName,

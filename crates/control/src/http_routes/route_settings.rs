@@ -150,7 +150,10 @@ fn check_routes_stay_open(state: &Snapshot, policy: &RoutePolicy, before: &Route
 fn problems(parsed: &ParsedLabels) -> impl Iterator<Item = (&str, String)> {
     fn unresolved(route: &Route) -> Option<(&str, String)> {
         let auth = route.middlewares.authenticators().find(|auth| auth.resolution == Resolution::Failed)?;
-        Some((&route.name, format!("auth service {} does not exist: use the full name of a service", auth.host)))
+        Some((
+            &route.name,
+            format!("auth service {} is unknown or ambiguous: use the full name of a service", auth.host),
+        ))
     }
     let errors =
         parsed.errors.iter().map(|error| (error.route.as_str(), format!("{}: {}", error.label, error.message)));

@@ -44,7 +44,7 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
     // A problem on this computer must not prolong the outage.
     match contexts::save(&args.new_swarm, &created.id, &managers).await {
         Ok(()) => ctx.line(format!("Saved the swarm as context {}", args.new_swarm))?,
-        Err(error) => ctx.note(format_args!("Warning: {error}")),
+        Err(error) => ctx.note(format_args!("Warning: the migration continues without saving a context: {error}")),
     }
     let problems = import::services(ctx, swarm, &ids).await?;
     migration.enter(Phase::Done).await?;
