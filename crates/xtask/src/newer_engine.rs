@@ -1,7 +1,7 @@
 //! Downloads a current Docker Engine release.
 //!
-//! The engine in Debian stable is years older than the one that most users run. This module unpacks the packages of
-//! Debian unstable in the target directory, using the host's APT source with a different suite.
+//! The engine in Debian 12 is years older than the one that most users run. This module unpacks the packages of a newer
+//! Debian release in the target directory, using the host's APT source with a different suite.
 
 use crate::run;
 use std::fs;
@@ -10,6 +10,9 @@ use std::process::Command;
 
 /// The suite with Debian's newest packages.
 const SUITE: &str = "sid";
+/// The suite to use if [`SUITE`] is unavailable. The package index of `sid` expires after a week, so APT rejects it on
+/// a mirror that is rarely updated.
+const FALLBACK_SUITE: &str = "stable";
 /// The packages to unpack. The installed `runc` is kept, because a newer one needs a newer C library.
 const PACKAGES: [&str; 2] = ["docker.io", "containerd"];
 
@@ -17,13 +20,16 @@ const PACKAGES: [&str; 2] = ["docker.io", "containerd"];
 pub(crate) fn ensure_unpacked() -> Result<PathBuf, String> {
     let directory = run::target().join("xtask/newer-engine");
     let root = directory.join("root");
-    if !root.join("usr/sbin/dockerd").is_file() {
-        fetch(&directory, &root)?;
+    if !root.join("usr/sbin/dockerd").is_file()
+        && let Err(error) = fetch(&directory, &root, SUITE)
+    {
+        eprintln!("docker: Debian {SUITE} is unavailable, trying Debian {FALLBACK_SUITE}: {error}");
+        fetch(&directory, &root, FALLBACK_SUITE)?;
     }
     Ok(root)
 }
 
-fn fetch(directory: &Path, root: &Path) -> Result<(), String> {
+fn fetch(directory: &Path, root: &Path, suite: &str) -> Result<(), String> {
     if !run::is_root() {
         return Err("starting a Docker Engine requires root".into());
     }
@@ -32,7 +38,7 @@ fn fetch(directory: &Path, root: &Path) -> Result<(), String> {
     if !release.lines().any(|line| line == "ID=debian") || codename.is_empty() {
         return Err("this host does not run Debian".into());
     }
-    let source = sources().iter().find_map(|(name, text)| with_newest_suite(name, text, codename));
+    let source = sources().iter().find_map(|(name, text)| with_suite(name, text, codename, suite));
     let (name, source) = source.ok_or_else(|| format!("no APT source has the suite {codename}"))?;
     let (lists, parts, packages) = (directory.join("lists"), directory.join("parts"), directory.join("packages"));
     for directory in [&lists.join("partial"), &parts, &packages, root] {
@@ -47,7 +53,7 @@ fn fetch(directory: &Path, root: &Path) -> Result<(), String> {
         command.args(["-o", "Dir::Etc::sourcelist=/dev/null", "-q"]).args(args).current_dir(&packages);
         run::output(&mut command)
     };
-    eprintln!("docker: downloading Debian's newest {} into the target directory", PACKAGES.join(" and "));
+    eprintln!("docker: downloading {} of Debian {suite} into the target directory", PACKAGES.join(" and "));
     apt(&["update"])?;
     apt(&[&["download"][..], &PACKAGES[..]].concat())?;
     let unpack = "for package in *.deb; do dpkg -x \"$package\" \"$1\" || exit; done";
@@ -65,21 +71,21 @@ fn sources() -> Vec<(String, String)> {
 }
 
 /// Finds the first APT source for the suite `codename` in `text`, and returns the name and content of a new source file
-/// that uses [`SUITE`] instead. Supports the one-line format (`deb URI SUITE COMPONENT…`) and the deb822 format of
+/// that uses `suite` instead. Supports the one-line format (`deb URI SUITE COMPONENT…`) and the deb822 format of
 /// `.sources` files.
-fn with_newest_suite(file: &str, text: &str, codename: &str) -> Option<(&'static str, String)> {
+fn with_suite(file: &str, text: &str, codename: &str, suite: &str) -> Option<(&'static str, String)> {
     if !file.ends_with(".sources") {
         let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         let mut matching = words.filter(|words| words.first() == Some(&"deb") && words.contains(&codename));
-        let line = matching.next()?.iter().map(|word| if *word == codename { SUITE } else { word }).collect::<Vec<_>>();
+        let line = matching.next()?.iter().map(|word| if *word == codename { suite } else { word }).collect::<Vec<_>>();
         return Some(("newer.list", line.join(" ") + "\n"));
     }
     let suites = |line: &str| line.strip_prefix("Suites:").map(str::to_owned);
     let has_suite = |paragraph: &&str| {
-        paragraph.lines().filter_map(suites).any(|suites| suites.split_whitespace().any(|suite| suite == codename))
+        paragraph.lines().filter_map(suites).any(|suites| suites.split_whitespace().any(|name| name == codename))
     };
     let paragraph = text.split("\n\n").find(has_suite)?;
-    let lines = paragraph.lines().map(|line| suites(line).map_or(line.to_owned(), |_| format!("Suites: {SUITE}")));
+    let lines = paragraph.lines().map(|line| suites(line).map_or(line.to_owned(), |_| format!("Suites: {suite}")));
     Some(("newer.sources", lines.collect::<Vec<_>>().join("\n") + "\n"))
 }
 
@@ -88,13 +94,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_apt_source_is_reused_with_newest_suite() {
+    fn host_apt_source_is_reused_with_another_suite() {
         let lines = "# deb http://x/debian twelve main\ndeb http://y/other twelve-updates main\ndeb [arch=amd64] http://x/debian twelve main\n";
         let line = "deb [arch=amd64] http://x/debian sid main\n".to_owned();
-        assert_eq!(with_newest_suite("sources.list", lines, "twelve"), Some(("newer.list", line)));
+        assert_eq!(with_suite("sources.list", lines, "twelve", "sid"), Some(("newer.list", line)));
         let fields = "Types: deb\nURIs: http://x/security\nSuites: twelve-security\n\n# main\nTypes: deb\nURIs: http://x/debian\nSuites: twelve twelve-updates\nSigned-By: /k.gpg\n";
         let paragraph = "# main\nTypes: deb\nURIs: http://x/debian\nSuites: sid\nSigned-By: /k.gpg\n".to_owned();
-        assert_eq!(with_newest_suite("debian.sources", fields, "twelve"), Some(("newer.sources", paragraph)));
-        assert_eq!(with_newest_suite("debian.sources", fields, "eleven"), None);
+        assert_eq!(with_suite("debian.sources", fields, "twelve", "sid"), Some(("newer.sources", paragraph)));
+        assert_eq!(with_suite("debian.sources", fields, "eleven", "sid"), None);
     }
 }
