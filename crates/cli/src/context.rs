@@ -24,7 +24,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     /// Access to the files given in flags.
     pub(crate) disk: Arc<dyn Disk>,
-    /// Receives the output instead of the terminal, when the daemon runs `stack deploy` for an API client.
+    /// If set, output is collected here instead of being printed. Used when the daemon runs `stack deploy` for an API
+    /// client.
     pub(crate) captured: Option<parking_lot::Mutex<docker_api::StackDeployResponse>>,
     /// Consecutive timeouts of each registry during this command.
     pub(crate) registry_timeouts: parking_lot::Mutex<std::collections::BTreeMap<String, u32>>,
@@ -33,7 +34,7 @@ pub(crate) struct Context {
 // === impl Context ===
 
 impl Context {
-    /// Returns a context for the daemon on another machine. It logs in at the first request.
+    /// Returns a context for the daemon on another machine. The first request opens the SSH connection.
     pub(crate) fn over_ssh(&self, destination: &crate::ssh::Destination, tasks: &seams::Tasks) -> Context {
         let host = crate::client::Host::Ssh(Box::new(destination.clone()));
         let client = Client::new(host, None, seams::real::env().net, tasks.clone());
@@ -83,7 +84,7 @@ impl Context {
     /// Prompts for confirmation. Anything but `y`, including end of input, means no. Ctrl-C ends the command with exit
     /// code 0, as in Docker.
     pub(crate) async fn confirm(&self, question: &str) -> Result<bool, CliError> {
-        let failed = |e: std::io::Error| CliError::text(format!("cannot read the answer: {e}"));
+        let failed = |e: std::io::Error| CliError::text(format!("cannot read the confirmation from stdin: {e}"));
         // Install the handler before the prompt appears.
         let mut interrupted = signal(SignalKind::interrupt()).map_err(failed)?;
         self.out(&format!("{question} [y/N] "))?;
@@ -140,9 +141,9 @@ fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
     })
 }
 
-/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if any call failed.
-/// The exit code of a printed error takes precedence over that of a [`CliError::Silent`] (which `--plan` returns to
-/// report changes, for example).
+/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if any call failed. A
+/// [`CliError::Silent`] sets the exit code only if no other error occurs, because it may not be a failure: `--plan`
+/// returns it to report changes.
 macro_rules! each {
     ($ctx:expr, $names:expr, $one:expr) => {{
         let mut code = 0;

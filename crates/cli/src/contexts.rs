@@ -1,8 +1,8 @@
 //! Docker's context store, which gives names to the addresses of daemons.
 //!
 //! A context is the file `contexts/meta/HASH/meta.json` in Docker's configuration directory, where `HASH` is the
-//! SHA-256 of its name. Docker knows one address for each context, so the list of managers is an additional field of
-//! the metadata, which Docker preserves.
+//! SHA-256 of its name. Docker stores only one address per context. Swarmlite adds the addresses of all managers in a
+//! custom metadata field, which Docker preserves.
 
 use crate::client::DEFAULT_HOST;
 use crate::context::cannot_read;
@@ -28,7 +28,8 @@ pub(crate) struct Endpoint {
     pub(crate) host: String,
     /// The managers to try in order if `host` is unavailable.
     pub(crate) fallbacks: Vec<Destination>,
-    /// The ID of the swarm. It is checked, because a former manager may have joined another swarm.
+    /// The ID of the swarm that the daemon must belong to. The client verifies it, because a former manager may have
+    /// joined another swarm.
     pub(crate) swarm_id: Option<String>,
     /// The directory with the context's TLS files, if it has any.
     pub(crate) tls_directory: Option<PathBuf>,
@@ -36,12 +37,12 @@ pub(crate) struct Endpoint {
 
 /// Docker's context store.
 pub(crate) struct Store {
-    /// Docker's configuration directory, or `None` if the environment names none.
+    /// Docker's configuration directory, or `None` if neither `DOCKER_CONFIG` nor `HOME` is set.
     root: Option<PathBuf>,
     disk: Arc<dyn Disk>,
 }
 
-/// Creates a context for `managers`, or replaces the managers of a context that this function created.
+/// Creates a context for `managers`. If Swarmlite already created a context with this name, replaces its managers.
 pub(crate) async fn save(name: &str, swarm_id: &str, managers: &[Destination]) -> Result<(), CliError> {
     Store::of_user().save(name, swarm_id, managers).await
 }
@@ -80,8 +81,8 @@ impl Store {
         let managers: Result<Vec<Destination>, _> = urls.map(|url| url.as_str().unwrap_or_default().parse()).collect();
         let mut fallbacks = managers.map_err(|error| cannot_read(&path, error))?;
         let mut swarm_id = context["Metadata"][SWARM_ID_FIELD].as_str().map(str::to_owned);
-        // Discard the fallback managers if the context's address is not among them. `docker context update` has then
-        // changed the address, so the managers may belong to a different swarm.
+        // Discard the fallback managers if the context's address is not among them. In that case, the address was
+        // changed with `docker context update` and may now point to a different swarm.
         match fallbacks.iter().position(|manager| host.parse::<Destination>().as_ref() == Ok(manager)) {
             Some(index) => drop(fallbacks.remove(index)),
             None => (fallbacks, swarm_id) = (Vec::new(), None),
@@ -110,11 +111,12 @@ impl Store {
         let failed = |reason: &str| CliError::text(format!("cannot save context {name:?}: {reason}"));
         if !is_valid_name(name) {
             return Err(failed(
-                "a name must have at least two letters, digits or _.+-, start with a letter or digit, and not be `default`",
+                "the name must be at least two characters long, contain only letters, digits and _.+-, \
+                 start with a letter or digit, and not be `default`",
             ));
         }
         let urls: Vec<String> = managers.iter().map(Destination::url).collect();
-        let host = urls.first().ok_or_else(|| failed("it has no manager"))?;
+        let host = urls.first().ok_or_else(|| failed("no manager address is known"))?;
         let path = self.directory("meta", name)?.join("meta.json");
         let mut metadata = match self.read(&path).await? {
             None => json!({"Description": "Swarmlite"}),

@@ -1,5 +1,8 @@
 //! The `swarmlite daemon` command. It resolves settings from flags, environment, configuration file and defaults (in
 //! that order of precedence), and sets up the process: resource limits, signals and systemd integration.
+//!
+//! Two helper processes use the same settings and also start here. `swarmlite data-path` (the data path) runs this
+//! host's swarm networks. `swarmlite proxy` is the HTTP reverse proxy.
 
 use crate::logging::{self, LogFormat};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
@@ -22,8 +25,7 @@ use std::process::ExitCode;
 
 /// The default configuration file.
 const DEFAULT_CONFIG_PATH: &str = "/etc/swarmlite/daemon.toml";
-/// The exit code with which the data path process (the helper that runs this host's swarm networks) asks to be
-/// restarted from a new binary.
+/// The data path process exits with this code to make systemd restart it from a new binary.
 const EXIT_REPLACED: u8 = 3;
 /// The default ports of the HTTP proxy.
 const HTTP_PORT: u16 = 80;
@@ -48,7 +50,8 @@ pub(crate) struct DaemonArgs {
 /// Arguments of `data-path`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct DataPathArgs {
-    /// Stop the running data path and undo its network configuration (use after removing the daemon from this host)
+    /// Stop the process that runs this host's swarm networks, and undo its network configuration (use after removing
+    /// the daemon from this host)
     #[arg(long)]
     retire: bool,
     #[command(flatten)]
@@ -174,7 +177,7 @@ enum SettingsError {
     #[error("invalid {0} {1:?}: expected <ip>:<port>, such as {2}")]
     Address(&'static str, String, &'static str),
     #[error(
-        "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because any client has root access to this host. Set --api-tls-ca, --api-tls-cert and --api-tls-key (the same files as for dockerd's --tlsverify), or omit --api-addr and forward the socket with ssh"
+        "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because API access grants root access to this host. Set --api-tls-ca, --api-tls-cert and --api-tls-key (the same files as for dockerd's --tlsverify), or omit --api-addr and forward the socket with ssh"
     )]
     ApiWithoutTls { missing: String },
     #[error(
@@ -339,7 +342,7 @@ fn address(name: &'static str, given: &str, example: &'static str) -> Result<std
     given.parse().map_err(|_| SettingsError::Address(name, given.to_owned(), example))
 }
 
-/// Validates a hostname. Constraints refer to it, so it must not contain invisible characters.
+/// Validates a hostname. Invisible characters are rejected, because users type hostnames in placement constraints.
 fn hostname(given: &str) -> Result<String, SettingsError> {
     let name = given.trim();
     match name.contains(|c: char| c.is_whitespace() || c.is_control()) {
@@ -431,7 +434,7 @@ async fn start_data_path(
     if args.retire {
         return match node::retire_data_path(&dir).await? {
             true => Ok(DataPathExit::Done),
-            false => Err("cannot retire the data path: it is still used by a daemon or by containers".into()),
+            false => Err("cannot stop swarm networking: a daemon or containers still use it; stop them first".into()),
         };
     }
     let is_supervised = std::env::var_os("INVOCATION_ID").is_some();
@@ -474,7 +477,8 @@ async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, Setti
 }
 
 /// Raises the soft limit on open files to the hard limit. Shells and most service managers default to 1,024 for
-/// compatibility with `select`, but a swarm manager needs one descriptor per node, and the proxy two per client.
+/// compatibility with `select`. That is too low: a swarm manager needs one descriptor per node, and the proxy needs two
+/// per client.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {

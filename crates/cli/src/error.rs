@@ -26,7 +26,7 @@ pub(crate) const EXIT_USAGE: u8 = 125;
 const EXIT_TEMPLATE: u8 = 64;
 /// The shell's exit code for SIGINT.
 pub(crate) const EXIT_INTERRUPTED: u8 = 130;
-/// The shell's exit code for SIGPIPE, which is how Docker exits when its output is closed.
+/// The shell's exit code for SIGPIPE. The Docker CLI exits with this code when its output pipe is closed.
 pub(crate) const EXIT_PIPE: u8 = 141;
 
 // === impl CliError ===

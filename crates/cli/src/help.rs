@@ -22,8 +22,8 @@ pub(crate) fn extend(root: Command) -> Command {
     root.help_template(template).mut_subcommands(|command| with_examples(command, ""))
 }
 
-/// Returns the template of the top-level help. clap can list subcommands under only one heading, so the template
-/// contains the list. Man pages and completion scripts do not use the template.
+/// Returns the template of the top-level help. clap can list subcommands under only one heading, so the grouped list is
+/// written directly into the template. Man pages and completion scripts do not use the template.
 fn grouped_template(root: &Command) -> String {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
@@ -49,7 +49,7 @@ fn with_examples(command: Command, parent: &str) -> Command {
     let command = command.mut_subcommands(|subcommand| with_examples(subcommand, path));
     let Some(examples) = examples_of(path) else { return command };
     let header = *command.get_styles().get_header();
-    // The indentation also keeps the lines apart in man pages.
+    // Indentation also prevents man pages from joining the lines into one paragraph.
     let lines: Vec<String> = examples.lines().map(|line| format!("  {line}").trim_end().to_owned()).collect();
     command.after_help(format!("{header}Examples:{header:#}\n{}", lines.join("\n")))
 }

@@ -1,4 +1,4 @@
-//! Logging setup for the daemon, the data path and the proxy.
+//! Logging setup for the daemon and its helper processes, `swarmlite data-path` and `swarmlite proxy`.
 
 use crate::journal::{self, JournalWriter};
 use clap::ValueEnum;
@@ -7,10 +7,11 @@ use std::io::IsTerminal as _;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-/// The filter for libraries at level `info`, which shows only problems. openraft is limited to errors, because it warns
-/// on every retry to a manager that is down, several times per second.
+/// The filter for third-party crates when the log level is `info`. It shows only warnings and errors. openraft is
+/// limited to errors, because it warns on every retry to a manager that is down, several times per second.
 const LIBRARY_FILTER: &str = "openraft=error,chitchat=warn,sled=warn";
-/// The filter for libraries at level `debug`. Their messages about every frame and lock would bury ours.
+/// The filter for third-party crates when the log level is `debug` or `trace`. It limits them to `info`, because they
+/// would otherwise flood the log with a message for every frame and lock.
 const LIBRARY_FILTER_DEBUG: &str = "openraft=info,chitchat=info,sled=info,h2=info,\
     hyper=info,hyper_util=info,tonic=info,tower=info,rustls=info,bollard=info";
 

@@ -1,4 +1,4 @@
-//! The `service stats` and `node stats` commands.
+//! The `service stats` and `node stats` commands, which show resource usage and HTTP traffic.
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -83,13 +83,14 @@ pub(crate) async fn services(ctx: &Context, args: &ServiceStatsArgs) -> Result<(
     let missing: u64 = services.iter().map(|s| s.running_tasks.saturating_sub(s.sampled_tasks)).sum();
     if missing > 0 && format.is_none() {
         ctx.note(format_args!(
-            "No recent sample for {missing} of the running tasks. A task has none just after it starts, or if its node is unreachable or runs an earlier release."
+            "No recent usage data for {missing} of the running tasks. Data is missing if a task has just started, \
+             or if its node is unreachable or runs an earlier release."
         ));
     }
     Ok(())
 }
 
-/// Runs `node stats` for the nodes with these IDs, or for all nodes if there are none.
+/// Runs `node stats` for the nodes with these IDs, or for all nodes if `ids` is empty.
 pub(crate) async fn nodes(ctx: &Context, args: &NodeStatsArgs, ids: &[String]) -> Result<(), CliError> {
     let stats = fetch(ctx, &[]).await?;
     let selected = stats.nodes.iter().filter(|node| ids.is_empty() || ids.contains(&node.id));

@@ -42,8 +42,11 @@ pub(crate) struct CaArgs {
 /// The progress of a CA rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct RotationProgress {
+    /// The digest of the root CA certificate that nodes should trust.
     digest: String,
+    /// The number of nodes that have a certificate from the new root CA.
     certificates: usize,
+    /// The number of nodes that trust only the new root CA.
     roots: usize,
     nodes: usize,
     /// The names of the nodes that have not rotated yet, with their state if they are not ready.
@@ -139,7 +142,7 @@ fn progress(desired: &TlsInfo, rotating: bool, nodes: &[Node]) -> RotationProgre
     let has_root = |node: &Node| node.description.tls_info.trust_root == desired.trust_root;
     let certificates = nodes.iter().filter(|n| has_certificate(n)).count();
     let moved = certificates == nodes.len() && !rotating;
-    // Until the old root CA is removed, nodes are expected to trust both roots, so none counts as rotated.
+    // Until the old root CA is removed, nodes are expected to trust both roots, so no node counts toward `roots`.
     let roots = if moved { nodes.iter().filter(|n| has_root(n)).count() } else { 0 };
     let pending = nodes.iter().filter(|n| !has_certificate(n) || (moved && !has_root(n)));
     RotationProgress {

@@ -1,5 +1,5 @@
 //! The policy flags of `swarm update`. Policies are stored as swarm labels, so that they can also be set through the
-//! unmodified Docker API. If a label is not set, the default applies, which for most features is denied or off.
+//! unmodified Docker API. Most features are denied or disabled until their label is set.
 
 use crate::commands::alert::AlertFlags;
 use crate::context::Context;
@@ -43,8 +43,8 @@ pub(crate) struct PolicyFlags {
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     /// Set a swarm policy; an empty value removes it. Extra container permissions: privileged=allow|deny,
-    /// devices=PATH,PATH or *, shm-size=BYTES, gpus=allow|deny. The API behind a mounted Docker socket:
-    /// docker-socket=swarm|engine. Behavior of a task whose volume's node is down or drained:
+    /// devices=PATH,PATH or *, shm-size=BYTES, gpus=allow|deny. Which API a container reaches through a mounted Docker
+    /// socket: docker-socket=swarm|engine. Behavior of a task whose volume's node is down or drained:
     /// volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an
     /// absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state: backup-schedule=CRON,
     /// backup-keep=last=3,daily=7 or all. Disk space: image-cleanup=on|off|DURATION (how long nodes keep unused
@@ -70,13 +70,14 @@ pub(crate) struct PolicyFlags {
     /// (default "on")
     #[arg(long, value_name = "string", value_parser = ["on", "off", "opt-in"], hide_possible_values = true)]
     route_traefik_labels: Option<String>,
-    /// Config with Traefik's dynamic configuration in YAML or TOML, which defines NAME@file ("" for none)
+    /// Swarm config that holds Traefik's dynamic configuration in YAML or TOML; refer to its definitions as NAME@file
+    /// ("" for none)
     #[arg(long, value_name = "config")]
     route_traefik_config: Option<String>,
     /// Comma-separated middlewares that run first on every HTTP route, such as secure@file ("" for none)
     #[arg(long, value_name = "list")]
     route_middlewares: Option<String>,
-    /// Ports of custom Traefik entry point names, such as plain=http,public=https
+    /// Map custom Traefik entry point names to the proxy's ports, such as plain=http,public=https
     #[arg(long, value_name = "list")]
     route_entrypoints: Option<String>,
     /// Serve Traefik routers whose rule names no host ("on", "off") (default "off")

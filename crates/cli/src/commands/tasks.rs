@@ -12,7 +12,7 @@ use docker_api::{Node, Service, Task};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The flags that `service ps` and `node ps` share.
+/// The flags that `service ps`, `node ps` and `stack ps` share.
 #[derive(Args, Debug)]
 pub(crate) struct PsFlags {
     /// Filter output based on conditions provided

@@ -46,7 +46,8 @@ fn name_of(server: &Version) -> &str {
 }
 
 fn server_text(server: &Version) -> String {
-    // The top-level version is the Docker Engine's, which Docker clients expect there.
+    // `server.version` holds the Docker Engine version, as Docker clients expect. Swarmlite's version is in
+    // `components`.
     let component = server.components.iter().find(|c| c.name == "Swarmlite");
     let version = component.map_or(&server.version, |c| &c.version);
     let mut out = format!(

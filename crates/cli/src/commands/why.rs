@@ -46,17 +46,17 @@ fn path(collection: &str, name: &str) -> String {
     format!("/swarmlite/{collection}/{}/why", escape(name))
 }
 
-/// With more rejected nodes than this, nodes with the same reason share a row.
+/// The maximum number of rejected nodes that are listed one per row. Longer lists are grouped by rejection reason.
 const MAX_ROWS: usize = 20;
 /// How many nodes of a group are listed by name.
 const MAX_LISTED_NODES: usize = 3;
 /// How long the progress display waits for an explanation.
 const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Text that marks a node in the list of excluded nodes as merely down. Such a node will run tasks again when it
-/// returns.
+/// The text in the daemon's `left out: ` line that shows that a node is excluded because it is down. Such a node will
+/// run tasks again when it returns.
 const NODE_DOWN_MARKER: &str = ": down";
-/// The start of the first line for a global service or global job without eligible nodes.
+/// The daemon's explanation starts with one of these prefixes if a global service or global job has no eligible nodes.
 const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];
 
 /// Requests the explanation for a service. Returns `None` on any error.
@@ -122,7 +122,8 @@ fn format_task(task: &TaskDiagnosis) -> String {
     out
 }
 
-/// Returns rows of nodes, filter and reason. In a large swarm, nodes with the same reason share a row.
+/// Returns table rows as (node names, scheduler filter, reason). In a large swarm, nodes with the same reason share a
+/// row.
 fn rejections(rejected: &[RejectedNode]) -> Vec<(String, &str, &str)> {
     let host = |r: &'_ RejectedNode| {
         if r.hostname.is_empty() { short_id(&r.node_id).to_owned() } else { r.hostname.clone() }
@@ -203,7 +204,7 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
         }
         let lines = vec!["it runs on 0 of 0 nodes".to_owned(), "left out: a: down (heartbeat failure)".to_owned()];
         let waits = Diagnosis { lines, ..Diagnosis::default() };
-        assert_eq!(permanent_exclusions(&waits), None, "it may come back");
+        assert_eq!(permanent_exclusions(&waits), None, "a node that is down is not excluded permanently");
         assert_eq!(summary(&waits).unwrap(), "it runs on 0 of 0 nodes; left out: a: down (heartbeat failure)");
     }
 

@@ -40,7 +40,7 @@ impl DevClient {
     }
 }
 
-/// Returns an error's message, without the prefix for errors that the daemon returned.
+/// Returns an error's message, without the `Error response from daemon` prefix.
 fn error_message(error: ClientError) -> String {
     match error {
         ClientError::Daemon { message, .. } => message,

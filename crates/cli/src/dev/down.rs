@@ -67,7 +67,7 @@ async fn kill_all(cluster: &Cluster) -> Result<(), DevError> {
             let (name, log) = (node.name.clone(), node.log());
             return Err(DevError::Timeout {
                 name,
-                action: "die",
+                action: "exit",
                 seconds: KILL_TIMEOUT.as_secs(),
                 reason: String::new(),
                 log,
@@ -100,14 +100,14 @@ pub(super) async fn clean_up_containers(
         }
         .map_err(failed)?;
     }
-    // Clear the secrets and configs even for `Kill`. It simulates a host failure, which would lose them because they
-    // are stored in memory.
+    // Clear the secrets and configs even for `Kill`. `Kill` simulates a host failure, and a failed host loses these
+    // files because they are stored in memory.
     engine.files().clear(&node.node_id).await.map_err(failed)?;
     Ok(found.len())
 }
 
-/// Returns whether a container belongs to a task on the node. Labels alone are not enough: a container whose image was
-/// made from a task with `docker commit` inherits them, but has a different name.
+/// Returns whether a container belongs to a task on the node. The name is checked as well as the labels, because
+/// `docker commit` copies a task's labels into an image. Every container started from that image has those labels.
 fn is_task_of(container: &ContainerSummary, node: &str) -> bool {
     let has_label = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
     has_label(NODE_LABEL, node) && has_label(TASK_NAME_LABEL, &container.name)

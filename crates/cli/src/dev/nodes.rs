@@ -21,7 +21,7 @@ pub(super) async fn kill(
     name: &str,
     containers: bool,
 ) -> Result<(), DevError> {
-    let node = terminate(api, cluster_dir, name, Signal::KILL, "die", KILL_TIMEOUT).await?;
+    let node = terminate(api, cluster_dir, name, Signal::KILL, "exit", KILL_TIMEOUT).await?;
     if containers {
         let cluster = cluster_dir.cluster()?;
         if cluster.engine == EngineKind::Docker {

@@ -1,4 +1,5 @@
-//! Daemon processes that outlive the command that started them.
+//! Starts, signals and waits for the daemon processes of a `swarmlite dev` cluster. The daemons keep running after the
+//! command exits.
 
 use super::DevError;
 use super::state::{Cluster, DevNode};
@@ -17,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessId {
     pub(super) pid: i32,
-    /// Clock ticks after boot, field 22 of `/proc/PID/stat`.
+    /// The start time in clock ticks after boot (field 22 of `/proc/PID/stat`).
     started: u64,
 }
 
@@ -92,7 +93,8 @@ impl ProcessId {
 /// Returns the start time of a process, or `None` if it does not exist or is a zombie.
 fn start_time(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses can contain any character. The third field starts after the last `)`.
+    // Field 2 is the process name in parentheses and can contain any character, so start parsing after the last `)`.
+    // Field 3 is the state, and field 22 is the start time.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     if matches!(fields.next()?, "Z" | "X") {
         return None;
@@ -106,14 +108,14 @@ mod tests {
 
     #[tokio::test]
     async fn process_is_alive_until_it_exits() {
-        let mut child = Command::new("sleep").arg("600").spawn().expect("starts");
-        let pid = i32::try_from(child.id()).expect("small");
-        let process = ProcessId { pid, started: start_time(pid).expect("lives") };
+        let mut child = Command::new("sleep").arg("600").spawn().expect("sleep starts");
+        let pid = i32::try_from(child.id()).expect("the PID fits in i32");
+        let process = ProcessId { pid, started: start_time(pid).expect("the process is running") };
         assert!(process.is_alive());
-        assert!(!ProcessId { pid, started: 1 }.is_alive(), "another process with the same number is not ours");
-        process.signal("it", Signal::KILL).expect("signals");
+        assert!(!ProcessId { pid, started: 1 }.is_alive(), "a reused PID must not count as the same process");
+        process.signal("it", Signal::KILL).expect("the signal is sent");
         assert!(process.wait_for_exit(Duration::from_secs(10)).await, "a zombie counts as ended");
         child.wait().expect("reaped");
-        process.signal("it", Signal::KILL).expect("no error when it is gone");
+        process.signal("it", Signal::KILL).expect("signaling an exited process succeeds");
     }
 }

@@ -99,7 +99,8 @@ pub(super) fn print_next_steps(cluster_dir: &ClusterDir, cluster: &Cluster) {
     let socket = cluster.nodes[0].socket();
     let socket = socket.display();
     let dir = cluster_dir.dir().display();
-    // Do not suggest DOCKER_HOST, because the next `dev up` would use it as its engine.
+    // Do not suggest DOCKER_HOST, because the next `dev up` would then mistake this node's socket for the Docker
+    // Engine.
     println!("\nTry:\n  export SWARMLITE_HOST=unix://{socket}");
     println!("  {program} node ls                   (or: docker -H $SWARMLITE_HOST node ls)");
     println!("  {program} service create --name web --replicas 3 IMAGE");

@@ -155,7 +155,7 @@ impl DevNode {
         if length > MAX_SOCKET_PATH_BYTES { Err(DevError::LongPath(node.socket(), length)) } else { Ok(node) }
     }
 
-    /// Its API's socket.
+    /// The Unix socket of the node's API.
     pub(super) fn socket(&self) -> PathBuf {
         self.dir.join("swarmlite.sock")
     }
@@ -165,7 +165,7 @@ impl DevNode {
         self.dir.join("data")
     }
 
-    /// The data path directory, which all nodes of the cluster share.
+    /// The directory of the helper process that runs the swarm networks. All nodes of the cluster share it.
     pub(super) fn network_dir(&self) -> PathBuf {
         self.dir.with_file_name("network")
     }
@@ -175,7 +175,7 @@ impl DevNode {
         self.dir.join("daemon.log")
     }
 
-    /// The address of its control port, which other nodes use to join it.
+    /// The `IP:PORT` address at which other nodes join the swarm through this node.
     pub(super) fn remote(&self) -> String {
         format!("{}:{}", self.address, super::up::CONTROL_PORT)
     }
@@ -211,7 +211,7 @@ mod tests {
             nodes: vec![node],
         };
         cluster_dir.save(&cluster).expect("saves");
-        let found = cluster_dir.cluster().expect("is there");
+        let found = cluster_dir.cluster().expect("the saved cluster loads");
         assert_eq!(found.nodes[0].name, "manager1");
         assert_eq!(found.running(), 0);
         assert!(matches!(found.position("worker9"), Err(DevError::NoNode { .. })));

@@ -1,5 +1,5 @@
-//! The `swarmlite dev up` command, which starts the daemons, initializes a swarm on the first, joins the others and
-//! waits until all are ready.
+//! The `swarmlite dev up` command, which creates a cluster on this host. It starts one daemon per node, initializes a
+//! swarm on the first node, joins the other nodes to it, and waits until all are ready.
 
 use super::state::{Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind, UpArgs, down, process, show};
@@ -12,7 +12,7 @@ use std::process::Child;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The control port of every node. Nodes differ by address.
+/// The cluster management port. All nodes use the same port, each on its own loopback address.
 pub(super) const CONTROL_PORT: u16 = 2377;
 /// The third octet of the loopback networks to try, in order.
 const NETWORKS: std::ops::RangeInclusive<u8> = 77..=99;
@@ -146,7 +146,7 @@ pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Resu
                 (Some("active"), Some(id)) if !id.is_empty() => return Ok(id.to_string()),
                 (Some("locked"), _) => {
                     let (name, socket) = (&node.name, node.socket());
-                    eprintln!("{name} is locked: `swarmlite -H unix://{} swarm unlock`", socket.display());
+                    eprintln!("{name} is locked; run `swarmlite -H unix://{} swarm unlock`", socket.display());
                     return Ok(node.node_id.clone());
                 }
                 (state, _) => {
@@ -155,7 +155,7 @@ pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Resu
             },
             Err(reason) => reason,
         };
-        sleep_or_time_out(node, deadline, "become a member", JOIN_TIMEOUT, reason).await?;
+        sleep_or_time_out(node, deadline, "become an active swarm member", JOIN_TIMEOUT, reason).await?;
     }
 }
 
@@ -171,7 +171,7 @@ pub(super) async fn wait_until_all_ready(api: &DevClient, cluster: &Cluster) -> 
             },
             Err(reason) => reason,
         };
-        sleep_or_time_out(first, deadline, "see all nodes ready", JOIN_TIMEOUT, reason).await?;
+        sleep_or_time_out(first, deadline, "report all nodes as ready", JOIN_TIMEOUT, reason).await?;
     }
 }
 
@@ -226,7 +226,7 @@ mod tests {
 
     fn two_nodes() -> Vec<DevNode> {
         let node = |name: &str, manager, id: &str| {
-            let mut node = DevNode::new(Path::new("/d"), name.into(), manager, String::new()).expect("short");
+            let mut node = DevNode::new(Path::new("/d"), name.into(), manager, String::new()).expect("the socket path is short enough");
             node.node_id = id.into();
             node
         };

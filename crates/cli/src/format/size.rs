@@ -7,7 +7,7 @@ pub(crate) fn parse(text: &str) -> Result<i64, InvalidSize> {
     i64::try_from(ram_in_bytes(text)?).map_err(|_| InvalidSize(text.to_owned()))
 }
 
-/// Prints with four significant digits and binary units (`BytesSize`): `7.657GiB`.
+/// Formats a size like `BytesSize` in docker/go-units, with four significant digits and binary units: `7.657GiB`.
 pub(crate) fn binary(bytes: i64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let (mut size, mut unit) = (bytes as f64, 0);

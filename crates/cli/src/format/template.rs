@@ -1,4 +1,4 @@
-//! Go templates with Docker's extra functions.
+//! Go templates for the `--format` flag, with the extra functions that Docker provides.
 
 use docker_api::Data;
 use gtmpl_ng::{Context, Func, FuncError, Template, Value, from_value};
@@ -20,14 +20,14 @@ pub(crate) const LABELS: &str = "Label";
 // === impl GoTemplate ===
 
 impl GoTemplate {
-    /// Parses a template. Outside `{{ }}` actions, `\t` and `\n` mean tab and newline. Docker supports these escapes
-    /// only in list commands.
+    /// Parses a template. Outside `{{ }}` actions, `\t` and `\n` mean tab and newline. These escapes work in every
+    /// command, whereas Docker supports them only in list commands.
     pub(crate) fn new(text: &str) -> Result<GoTemplate, TemplateError> {
         GoTemplate::with_functions(text, &FUNCTIONS)
     }
 
-    /// Parses a template for the header row, in which functions return their argument: `{{json .ID}}` has the header
-    /// `ID`.
+    /// Parses a template for a table's header row. In this row, formatting functions return their argument unchanged,
+    /// so `{{json .ID}}` renders as `ID`.
     pub(crate) fn for_headers(text: &str) -> Result<GoTemplate, TemplateError> {
         GoTemplate::with_functions(
             text,
@@ -59,8 +59,8 @@ impl GoTemplate {
 
 /// Rewrites Go features that the template engine lacks.
 ///
-/// The method call `{{.Label "name"}}` becomes `{{label . "name"}}`, and in `printf` the byte slice `.Spec.Data`
-/// becomes `(data .)`.
+/// The method call `{{.Label "name"}}` becomes `{{label . "name"}}`. In a `printf` action, `.Spec.Data` becomes `(data
+/// .)`, which decodes the base64 data to text.
 fn rewrite_calls(text: &str) -> String {
     let actions = text.split("{{").enumerate().map(|(n, chunk)| {
         let end = if n == 0 { 0 } else { chunk.find("}}").unwrap_or(chunk.len()) };
@@ -213,7 +213,7 @@ fn label(args: &[Value]) -> FuncResult {
     let name = text(args, 1, "label")?;
     let Value::Object(row) = argument(args, 0, "label")? else { return Ok(Value::from("")) };
     let Some(Value::Map(labels)) = row.get(LABELS) else {
-        return Err(FuncError::Generic("this object has no labels".to_owned()));
+        return Err(FuncError::Generic(".Label is not available for this type of object".to_owned()));
     };
     Ok(labels.get(&name).cloned().unwrap_or_else(|| Value::from("")))
 }
@@ -222,7 +222,7 @@ fn label(args: &[Value]) -> FuncResult {
 fn data(args: &[Value]) -> FuncResult {
     let Value::Object(object) = argument(args, 0, "data")? else { return Ok(Value::from("")) };
     let Some(Value::Map(spec)) = object.get("Spec") else {
-        return Err(FuncError::Generic("this object has no data".to_owned()));
+        return Err(FuncError::Generic(".Spec.Data is not available for this type of object".to_owned()));
     };
     let Some(data) = spec.get("Data") else { return Ok(Value::from("")) };
     let data: Data = serde_json::from_value(to_json(data)).map_err(|e| FuncError::Generic(e.to_string()))?;
@@ -317,7 +317,7 @@ mod tests {
         }
         let text = GoTemplate::new("{{printf \"%s\" .Spec.Data}}").unwrap();
         assert!(text.render(&config("/w==")).unwrap_err().0.contains("{{json .Spec.Data}} prints it in base64"));
-        assert_eq!(text.render(&json!({"Spec": {"Name": "db"}})).as_deref(), Ok(""), "a secret");
+        assert_eq!(text.render(&json!({"Spec": {"Name": "db"}})).as_deref(), Ok(""), "a secret has no data, so it renders as empty");
         assert!(text.render(&json!({"Name": "a row"})).is_err());
     }
 

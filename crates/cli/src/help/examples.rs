@@ -30,7 +30,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("migrate", "Check a Docker swarm without changing it", "--plan root@manager1"),
     example("migrate", "Convert all nodes of that swarm", "root@manager1"),
     example("migrate", "Return to Docker Swarm", "--undo root@manager1"),
-    example("migrate import", "Preview an import in which db2 replaces db1", "--plan --node db1=db2 swarm.export"),
+    example("migrate import", "Preview an import in which node db2 replaces db1", "--plan --node db1=db2 swarm.export"),
     example("init", "Create a swarm whose other nodes reach this manager at 10.0.0.1", "--advertise-addr 10.0.0.1"),
     example("init", "Recover from lost quorum by making this node the only manager", "--force-new-cluster"),
     example(
@@ -69,11 +69,11 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("node add", "Add a worker of another architecture", "--package swarmlite_0.2.0-1_arm64.deb admin@four"),
     example(
         "node add",
-        "Print user data for the workers of a scale set",
+        "Print cloud-init user data that joins new cloud instances as workers",
         "--print-cloud-init --package-url https://example.org/swarmlite",
     ),
-    example("node upgrade", "Show which nodes do not run this binary yet", "--plan"),
-    example("node upgrade", "Upgrade all nodes to a package", "--package swarmlite_0.2.0-1_amd64.deb"),
+    example("node upgrade", "Show which nodes do not yet run the same binary as this client", "--plan"),
+    example("node upgrade", "Upgrade all nodes from a package file", "--package swarmlite_0.2.0-1_amd64.deb"),
     example("node ls", "List only the managers", "--filter role=manager"),
     example(
         "node update",

@@ -13,7 +13,7 @@ pub(crate) struct ExternalCaFlag {
     ca_cert: Option<PathBuf>,
 }
 
-/// Parses `protocol=cfssl,url=https://…[,cacert=FILE]`; other keys are options.
+/// Parses `protocol=cfssl,url=https://…[,cacert=FILE]`. Any other key is stored in `ExternalCa::options`.
 pub(crate) fn external_ca(text: &str) -> Result<ExternalCaFlag, String> {
     let mut flag = ExternalCaFlag { ca: ExternalCa::default(), ca_cert: None };
     let (mut protocol, mut url) = (false, false);

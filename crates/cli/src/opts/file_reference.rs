@@ -7,7 +7,8 @@ use docker_api::{ConfigReference, FileTarget, SecretReference};
 /// The default file mode.
 const DEFAULT_MODE: u32 = 0o444;
 
-/// Parses `NAME` or `source=NAME,target=FILE,uid=0,gid=0,mode=0444`. The id is not known yet.
+/// Parses `NAME` or `source=NAME,target=FILE,uid=0,gid=0,mode=0444`. The secret's ID is left empty, to be looked up
+/// later.
 pub(crate) fn secret(text: &str) -> Result<SecretReference, String> {
     let (secret_name, file) = reference(text, "secret")?;
     Ok(SecretReference { file: Some(file), secret_name, secret_id: String::new() })
@@ -19,8 +20,8 @@ pub(crate) fn config(text: &str) -> Result<ConfigReference, String> {
     Ok(ConfigReference { file: Some(file), config_name, ..ConfigReference::default() })
 }
 
-/// Returns whether a `--secret-rm` or `--config-rm` value matches a reference. The value is a name, an ID, or in the
-/// syntax of `--secret-add`.
+/// Returns whether a `--secret-rm` or `--config-rm` value matches a reference. The value is a name, an ID, or the long
+/// form that `--secret-add` accepts (`source=NAME,target=FILE`).
 pub(crate) fn matches_reference(text: &str, name_and_id: [&str; 2], file: Option<&FileTarget>) -> bool {
     let Ok((named, target)) = reference(text, "secret") else { return name_and_id.contains(&text) };
     let has_target = text.to_ascii_lowercase().split(',').any(|field| field.trim().starts_with("target="));

@@ -115,7 +115,7 @@ pub(crate) fn duration(text: &str) -> Result<GoDuration, String> {
     }
 }
 
-/// Parses a health check duration. Docker requires at least a millisecond, or 0 to inherit.
+/// Parses a health check duration. Docker requires at least a millisecond, or 0 to inherit the image's setting.
 pub(crate) fn health_duration(text: &str) -> Result<GoDuration, String> {
     match duration(text)? {
         GoDuration(1..1_000_000) => Err("duration must be at least 1ms".to_owned()),
@@ -174,7 +174,8 @@ pub(crate) fn key(text: &str) -> &str {
     text.split('=').next().unwrap_or_default()
 }
 
-/// Parses `KEY=value`, or `KEY` to take the value from this process's environment (or unset it if there is none).
+/// Parses `KEY=value` or `KEY`. A bare `KEY` takes its value from this process's environment. If the environment has no
+/// such variable, `KEY` is returned unchanged, which unsets the variable in the container.
 pub(crate) fn env(text: &str) -> Result<String, String> {
     let name = text.split('=').next().unwrap_or_default();
     if name.is_empty() {

@@ -1,4 +1,4 @@
-//! Reads Compose files, and the files that they reference, from disk for the `stack` crate.
+//! Loads Compose files from disk, and implements `stack config`. The loader in the `stack` crate does the parsing.
 
 use super::validate;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
@@ -75,8 +75,8 @@ async fn load(
     let options = LoadOptions { profiles: &flags.profile, stack_name };
     let loaded = stack::load_with(&sources, options, files).map_err(to_cli_error)?;
     print_notes(ctx, &loaded.notes);
-    // The loader silently skips an optional file such as `.env` if it cannot be read, so report that here. A directory
-    // counts as absent, because one named `.env` is usually a Python virtual environment.
+    // The loader silently skips an optional file such as `.env` if it cannot be read, so report that here. Directories
+    // are not reported, because a directory named `.env` is usually a Python virtual environment.
     let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory);
     for (path, result) in files.0.borrow().iter() {
         if let Some(error) = result.as_ref().err().filter(|error| !is_absent(error.kind())) {

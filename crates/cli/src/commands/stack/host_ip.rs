@@ -1,5 +1,5 @@
-//! Handles ports with a host IP when the swarm may not support host IPs: Docker Swarm, or a swarm with nodes on an
-//! earlier release.
+//! Compatibility checks for ports that are published on a specific host IP, as in `127.0.0.1:8080:80`. Docker Swarm and
+//! earlier Swarmlite releases do not support host IPs.
 
 use super::validate::validate_on_daemon;
 use crate::context::Context;
@@ -11,12 +11,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const ALL_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// Adapts the services that use a host IP for the first time to what the swarm supports. `existing` holds the stack's
-/// current services.
+/// Checks that the swarm supports host IPs if a service starts to use one. `existing` holds the stack's current
+/// services.
 ///
-/// Earlier releases do not support host IPs and publish every port on all IPv4 addresses. For such a swarm, the host IP
-/// `0.0.0.0` is dropped, and any other host IP fails the deployment before it changes anything. Docker ignores host
-/// IPs, so for a Docker daemon this only prints a note.
+/// Earlier releases do not support host IPs and publish every port on all IPv4 addresses. If a node runs such a
+/// release, the host IP `0.0.0.0` is removed from `stack`. Any other host IP fails the deployment before it changes
+/// anything. Docker ignores host IPs, so for a Docker daemon this only prints a note.
 pub(super) async fn adapt(
     ctx: &Context,
     stack: &mut Stack,
@@ -31,7 +31,7 @@ pub(super) async fn adapt(
     if !ctx.client.is_swarmlite().await? {
         for ServiceSpec { name, .. } in bound {
             ctx.note(format_args!(
-                "Note: service {name}: Docker ignores host IPs: the ports are open at all addresses"
+                "Note: service {name}: Docker Swarm ignores host IPs, so the ports are open at all addresses"
             ));
         }
         return Ok(());
@@ -51,12 +51,15 @@ pub(super) async fn adapt(
         let name = &spec.name;
         match spec.labels.get(HOST_IP_LABEL) {
             None => ctx.note(format_args!(
-                "Note: service {name}: the host IP 0.0.0.0 is ignored because some nodes run an older release, so \
-                 upgraded nodes also open the port over IPv6; deploy again when all nodes are upgraded"
+                "Note: service {name}: the host IP 0.0.0.0 is ignored because some nodes run an older release. \
+                 Upgraded nodes publish the port on both IPv4 and IPv6. To limit it to IPv4, upgrade all nodes and \
+                 deploy again"
             )),
             Some(ports) if errors.is_none() => {
                 return Err(CliError::text(format!(
-                    "service {name}: cannot bind {ports}: the manager runs an older release; upgrade all nodes, or remove the host IP to open the port at all addresses\nNothing was changed."
+                    "service {name}: cannot bind {ports}: the manager runs an older release that does not support \
+                     host IPs; upgrade all nodes, or remove the host IP to publish the port on all \
+                     addresses\nNothing was changed."
                 )));
             }
             // The deployment fails later, in validation, with an error that names the node to upgrade.

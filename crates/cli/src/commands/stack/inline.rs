@@ -20,19 +20,20 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The name of the text in diagnostics.
+/// The file name that diagnostics show for the Compose text.
 const FILE_NAME: &str = "compose.yaml";
 /// The timeout for a whole deployment.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The command line of the deployment, which gives it the defaults of `stack deploy`.
+/// A parser for `DeployArgs`. The arguments are built by parsing a command line, so that the defaults of `stack deploy`
+/// apply.
 #[derive(Parser)]
 struct CommandLine {
     #[command(flatten)]
     args: DeployArgs,
 }
 
-/// Supplies the variables of a request, and no files.
+/// A `FileSource` that takes environment variables from the request and rejects every file read.
 struct RequestVariables<'a>(&'a StackDeployRequest);
 
 /// A network on which every connection leads to the daemon's API.
@@ -52,7 +53,7 @@ pub(crate) fn deploy_inline(name: &str, request: StackDeployRequest, connect: Ap
     let work = tokio::time::timeout(TIMEOUT, Box::pin(run(&ctx, name, &request)));
     let error = match tokio::runtime::Handle::current().block_on(work) {
         Ok(Ok(()) | Err(CliError::Silent(EXIT_CHANGES))) => String::new(),
-        Ok(Err(CliError::Silent(_))) => format!("failed to deploy stack {name}: see the notes"),
+        Ok(Err(CliError::Silent(_))) => format!("failed to deploy stack {name}: see the notes in the output"),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("stack {name} timed out after {TIMEOUT:?} and may be partly deployed: deploy it again"),
     };

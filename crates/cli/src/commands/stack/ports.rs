@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
     let holders = PortHolders::of(desired.iter().filter_map(|spec| existing.get(&spec.name)));
-    // `waits[i]` counts the services that must precede service `i`, as [dependencies, port holders]. `unblocks[i]`
-    // lists the services that wait for `i`, each with the index of the counter to decrement.
+    // A topological sort. `waits[i]` has two counters of services that must precede service `i`: counter 0 for its
+    // dependencies, and counter 1 for the holders of ports that it needs. `unblocks[i]` lists the services that wait
+    // for `i`, each with the index of the counter to decrement.
     let (mut waits, mut unblocks) = (vec![[0_usize; 2]; desired.len()], vec![Vec::new(); desired.len()]);
     for (at, spec) in desired.iter().enumerate() {
         let conflicting = holders.in_conflict_with(spec).into_iter().map(|holder| (1, holder.spec.name.as_str()));
@@ -58,8 +59,8 @@ impl<'a> PortHolders<'a> {
     }
 }
 
-/// Returns the services in `ordered` that take a port from, or release one to, another service. [`early_releases`]
-/// needs only these.
+/// Returns the services in `ordered` that are the old or the new owner of a moving port. Only these services need to be
+/// passed to [`early_releases`].
 pub(super) fn with_moving_ports<'a>(
     ordered: &[&'a ServiceSpec],
     existing: &BTreeMap<String, Service>,
@@ -72,9 +73,9 @@ pub(super) fn with_moving_ports<'a>(
     ordered.iter().copied().filter(|spec| involved.contains(&spec.name)).collect()
 }
 
-/// Returns interim specs for services that must release ports before their own update is applied. Each spec is the
-/// existing one without those ports. This is needed when two services swap ports, and when a service's update may wait
-/// for a dependency. Jobs get no interim spec, because any update reruns them.
+/// Returns interim specs for services that must release ports before their own update is applied. An interim spec is
+/// the service's current spec without those ports. It is needed when two services swap ports, and when a service's
+/// update may wait for a dependency. Jobs get no interim spec, because any update reruns them.
 pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<ServiceSpec> {
     let without = |(at, late): (usize, &&ServiceSpec)| {
         let mut spec = existing.get(&late.name)?.spec.clone();
@@ -89,9 +90,9 @@ pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<Strin
     ordered.iter().enumerate().filter_map(without).collect()
 }
 
-/// Replaces the ports that `holders` will release with automatically assigned ones, for `--plan`. Each service is
-/// planned separately while the holders still have their ports, so the real port numbers would conflict. A port's
-/// number does not affect placement.
+/// Prepares `spec` for a dry run (`--plan`): sets each port that it takes over from `holders` to 0, which requests an
+/// automatically assigned port. The real port number would cause a conflict, because `holders` keep their ports during
+/// the dry run. A port's number does not affect placement.
 pub(super) fn unpin_released_ports<'a>(spec: &mut ServiceSpec, holders: impl Iterator<Item = &'a Service>) {
     let own = spec.name.clone();
     let released = PortSet::of(holders.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)));
@@ -158,7 +159,7 @@ mod tests {
         specs.iter().map(|spec| (spec.name.clone(), service(spec))).collect()
     }
 
-    /// Returns the ordered names, and the services that release ports early with the ports that they keep.
+    /// Returns the service names in deployment order, and the name and remaining ports of each interim spec.
     fn changed(desired: &[ServiceSpec], before: &[ServiceSpec]) -> (String, Vec<(String, Vec<u32>)>) {
         let services = by_name(before);
         let ordered: Vec<&ServiceSpec> = order(desired, &services).into_iter().map(|at| &desired[at]).collect();

@@ -1,6 +1,6 @@
 //! Records the last two deployments of a stack, for `stack rollback`. The record is stored as a config of the stack, so
-//! that it is available from any host and is removed with the stack. The managers read its `Image` fields, so that
-//! nodes keep those images (`control::needed_images`).
+//! that it is available from any host and is removed with the stack. The managers also read the record's `Image` fields
+//! to protect those images from cleanup (see `control::needed_images`).
 
 use super::find_secret_or_config;
 use crate::context::Context;
@@ -14,7 +14,8 @@ const MAX_RECORD_BYTES: usize = 500 << 10;
 /// The length limit of a config name.
 const MAX_NAME_LEN: usize = 64;
 
-/// The networks and services of a deployment as sent to the API, but with references by name.
+/// The networks and services of a deployment as sent to the API, except that they refer to other objects by name
+/// instead of by ID.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct DeployedSpecs {
     pub(super) networks: Vec<NetworkCreate>,
@@ -35,7 +36,8 @@ impl DeploymentRecord {
         format!("swarmlite.stack.{stack}")
     }
 
-    /// Reads a stack's record. Returns `None` if only `docker` has deployed the stack.
+    /// Reads a stack's record. Returns `None` if there is no record, for example because the stack was deployed with
+    /// the `docker` CLI.
     pub(super) async fn read(ctx: &Context, stack: &str) -> Result<Option<DeploymentRecord>, CliError> {
         let Some(config) = find_secret_or_config(ctx, "config", &DeploymentRecord::name(stack)).await? else {
             return Ok(None);
@@ -44,7 +46,7 @@ impl DeploymentRecord {
         read.map(Some).map_err(|error| {
             let name = DeploymentRecord::name(stack);
             CliError::text(format!(
-                "config {name} is not a valid deployment record: {error}; remove it and deploy again"
+                "config {name} is not a valid deployment record: {error}; remove the config and deploy again"
             ))
         })
     }
@@ -74,7 +76,7 @@ impl DeploymentRecord {
         }
         let mut record = DeploymentRecord { now, before: known };
         let data = record.encode().or_else(|| {
-            warn(&format!("the last two deployments together exceed {} KiB", MAX_RECORD_BYTES >> 10));
+            warn(&format!("the specs of the last two deployments together exceed {} KiB", MAX_RECORD_BYTES >> 10));
             record.before = None;
             record.encode()
         });

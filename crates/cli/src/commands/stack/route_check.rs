@@ -1,4 +1,5 @@
-//! The last step of `stack deploy --wait`: checks that a service's routes reach its tasks.
+//! The last step of `stack deploy --wait`: checks that the built-in reverse proxy can reach a service's tasks through
+//! the service's routes.
 
 use crate::client::ClientError;
 use crate::context::Context;
@@ -9,8 +10,8 @@ use std::time::Duration;
 /// Interval between two checks while a task may still be starting.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the service's routes have no faults. Fails immediately on a fault that cannot be caused by a task that
-/// is still starting.
+/// Waits until the service's routes have no faults. A fault is provisional if it may clear once a task has finished
+/// starting. Any other fault fails the wait immediately.
 pub(super) async fn wait(ctx: &Context, name: &str, id: &str) -> Result<(), CliError> {
     let mut printed = String::new();
     loop {

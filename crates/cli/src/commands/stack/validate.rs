@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 const PATH: &str = "/swarmlite/validate";
 
-/// Returns the errors for which any swarm would reject the stack.
+/// Runs the offline checks, which do not depend on the state of a swarm, and returns their errors.
 pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> {
     let changes = ValidateRequest {
         networks: stack.networks.clone(),
@@ -81,8 +81,8 @@ fn as_written(stack: &Stack, changes: &ValidateRequest) -> ValidateRequest {
     ValidateRequest { services: services.cloned().collect(), ..changes.clone() }
 }
 
-/// Shrinks the request by replacing the data of new secrets and configs with a placeholder, and dropping existing ones.
-/// To validate services, the daemon only needs to know that these objects will exist.
+/// Shrinks the request. Secrets and configs that already exist are omitted, and new ones get placeholder data. To
+/// validate services, the daemon only needs to know that these objects will exist.
 fn without_data(mut changes: ValidateRequest, exists: impl Fn(&str, &str) -> bool) -> ValidateRequest {
     let placeholder = |name| SecretOrConfigSpec { name, data: Data(vec![0]), ..Default::default() };
     for (kind, objects) in [("secret", &mut changes.secrets), ("config", &mut changes.configs)] {

@@ -8,10 +8,12 @@ use super::deploy::volumes;
 use docker_api::{Service, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Rearranges `order`, a list of indexes into `desired`. Each group of new services that are linked by volumes starts
-/// with its most constrained service, and every later one shares a volume with an earlier one.
+/// Rearranges `order`, a list of indexes into `desired`. New services that share volumes, directly or indirectly, form
+/// a group. Within a group, the service with the most placement constraints comes first. Each following service shares
+/// a volume with a service before it.
 ///
-/// A rearranged group takes the position of its last member, so no service moves ahead of an update that it depends on.
+/// If a group has to be reordered, all its members move to the position of its last member in `order`. This ensures
+/// that no member moves ahead of a service update that it depends on.
 pub(super) fn order(order: Vec<usize>, desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     // Below, a service is identified by its position in `order`.
     let spec = |at: usize| &desired[order[at]];

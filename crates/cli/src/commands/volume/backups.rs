@@ -18,7 +18,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Arguments of `volume backups`.
 #[derive(Args, Debug)]
-#[command(mut_arg("quiet", |arg| arg.help("Only display the times, which `volume restore --at` accepts")))]
+#[command(mut_arg("quiet", |arg| arg.help("Only display backup times, for use with `volume restore --at`")))]
 pub(crate) struct ListArgs {
     #[command(flatten)]
     flags: ShowArgs,
@@ -31,7 +31,8 @@ pub(crate) struct ListArgs {
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
     /// Restore the newest backup taken at or before this time: a time from `volume backups`, a local time such as
-    /// "2026-01-02 15:04", a date (its start), or a relative time such as 2h (default: the newest backup)
+    /// "2026-01-02 15:04", a date (meaning 00:00 on that day), or a relative time such as 2h (default: the newest
+    /// backup)
     #[arg(long, value_name = "time", value_parser = NonEmptyStringValueParser::new())]
     at: Option<String>,
     /// Node to restore the volume on; by default, the swarm selects one
@@ -85,8 +86,8 @@ fn selecting_time(time: GoTime, next: Option<GoTime>) -> String {
     if is_ambiguous { format!("{:.9}", time.timestamp()) } else { whole_seconds(time) }
 }
 
-/// Parses the value of `--at`. A time without fractional seconds means the end of that second, because `volume backups`
-/// usually prints times without the fraction.
+/// Parses the value of `--at`. A time without fractional seconds means the end of that second. This lets the user
+/// select a backup by the time that `volume backups` prints, which is usually truncated to whole seconds.
 fn parse_time(text: &str, now: Duration) -> Result<GoTime, String> {
     let seconds = opts::timestamp("at", text, now)?;
     let since_epoch = format!("{seconds}s").parse::<GoDuration>().ok().and_then(|time| u64::try_from(time.0).ok());

@@ -1,11 +1,11 @@
-//! The wording for volume operations, their phases and their outcomes.
+//! Builds the progress and result messages for volume operations: move, backup, restore and removal.
 
 use crate::format::duration::{ago, lowercase_first, whole_seconds};
 use crate::format::{capitalized, size};
 use docker_api::{GoDuration, SwarmVolume, VolumeNode, VolumeOperation};
 use std::time::Duration;
 
-/// Names an operation, such as `move of volume rows`.
+/// Names an operation, such as `move of volume db`.
 pub(super) fn operation_name(operation: &VolumeOperation) -> String {
     let kind = match operation.kind.as_str() {
         "remove" => "removal",
@@ -89,7 +89,8 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     lines
 }
 
-/// Says where a volume's stale copies are and how to delete them. Returns `None` if there are none.
+/// Describes where a volume's stale copies are and how to delete them. A stale copy is the old data that a move or
+/// restore leaves behind. Returns `None` if there are none.
 fn stale_copies(volume: &SwarmVolume) -> Option<String> {
     let places = volume.stale_copies.iter().map(|copy| {
         let name = if copy.name == volume.name { String::new() } else { format!(" as {}", copy.name) };

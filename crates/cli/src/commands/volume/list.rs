@@ -27,7 +27,7 @@ const VIEW: TableView = TableView {
 
 /// Lists the volumes.
 pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
-    // The nodes take a while to measure their volumes, so ask only if the output can contain a size.
+    // The nodes take a while to measure their volumes, so request sizes only if the output may show them.
     let shows_size = match args.format.as_deref().map(str::trim) {
         None | Some("" | "table") => !args.quiet,
         Some(format) => format.contains("Size") || format.contains("json"),

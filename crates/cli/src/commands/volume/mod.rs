@@ -31,7 +31,7 @@ pub(crate) enum VolumeCommand {
     Cancel(CancelArgs),
     /// Display detailed information on one or more volumes
     Inspect(InspectArgs),
-    /// List the volumes of all nodes that services have used
+    /// List the volumes that services have used, across all nodes
     #[command(visible_alias = "list")]
     #[command(mut_arg("quiet", |arg| arg.help("Only display volume names")))]
     Ls(ShowArgs),
@@ -76,7 +76,7 @@ pub(crate) struct InspectArgs {
 /// Arguments of `volume move`.
 #[derive(Args, Debug)]
 pub(crate) struct MoveArgs {
-    /// Node whose copy to move, if the volume has current copies on several nodes
+    /// Node to move the volume from, if the volume has current copies on several nodes
     #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
     from: Option<String>,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), Cli
     }
 }
 
-/// Runs `backup upload`, which backs up the swarm's state with the same kind of operation as a volume.
+/// Runs `backup upload`, which backs up the swarm's state. The daemon runs this backup as a volume operation.
 pub(crate) async fn upload_state(ctx: &Context, flags: WaitFlags) -> Result<(), CliError> {
     operation::start(ctx, "/swarmlite/backup/upload", &json!({}), flags).await
 }

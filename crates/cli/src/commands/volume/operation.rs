@@ -1,4 +1,5 @@
-//! Starts, follows and cancels volume operations. The leader runs them, so they continue if the command ends.
+//! Starts, follows and cancels volume operations (move, backup, restore and removal). The swarm's leader runs each
+//! operation, so an operation continues even if the CLI exits.
 
 use super::progress::Progress;
 use super::{describe, path};
@@ -22,13 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for the cleanup once the outcome is known.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Every operation is queued for a moment. Only a longer wait than this is shown.
+/// How long an operation must be queued before the user is notified. Every operation is queued briefly.
 const QUEUE_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for a service's task to run after an operation has stopped it.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How often to ask the daemon why a task is not running yet.
 const EXPLAIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The width that is assumed for a terminal that reports none.
+/// The width to assume if the terminal does not report its size.
 const DEFAULT_COLUMNS: usize = 80;
 
 /// The flags of commands that wait for an operation.
@@ -73,7 +74,7 @@ pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFla
     }
 }
 
-/// Cancels the unfinished operation that has this ID, or that works on the volume with this name.
+/// Cancels an unfinished operation. `name` is the operation's ID or the name of one of its volumes.
 pub(super) async fn cancel(ctx: &Context, name: &str) -> Result<(), CliError> {
     let operations: Vec<VolumeOperation> = ctx.client.get(OPERATIONS_PATH, &[]).await?;
     let matches = |operation: &&VolumeOperation| {
@@ -104,7 +105,8 @@ async fn until_interrupted(work: impl Future<Output = Result<(), CliError>>) -> 
     }
 }
 
-/// Keeps `operation` up to date until it has finished, or until only a slow cleanup remains.
+/// Polls the daemon and updates `operation` until it has finished. Once the outcome is known, waits at most
+/// [`CLEANUP_TIMEOUT`] for the cleanup.
 async fn follow(
     ctx: &Context,
     operation: &mut VolumeOperation,
@@ -165,8 +167,8 @@ fn node_of_tasks(operation: &VolumeOperation) -> Option<&VolumeNode> {
     operation.target.as_ref().or(operation.source.as_ref().filter(|_| operation.method == "stop"))
 }
 
-/// Waits until a service runs again after `operation`. Returns at once for a job, and for a service that was removed or
-/// has no replicas.
+/// Waits until a service runs again after `operation`. Returns immediately for a job, and for a service that was
+/// removed or has no replicas.
 async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation, quiet: bool) -> Result<(), CliError> {
     let (started, mut explained_at, mut reason) = (Instant::now(), Instant::now(), None);
     loop {
@@ -201,8 +203,8 @@ async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation
     }
 }
 
-/// Returns true if all replicas are running, or if one has started on the node that holds the operation's volumes. With
-/// the second condition, a failing replica that uses other volumes does not keep the command waiting.
+/// Returns true if all replicas are running, or if one has started on the node that holds the operation's volumes. The
+/// second condition prevents the command from waiting for an unrelated replica that keeps failing.
 fn has_resumed(tasks: &[Task], replicas: u64, operation: &VolumeOperation) -> bool {
     let running = || tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running");
     let is_on_node = |task: &Task| node_of_tasks(operation).is_some_and(|node| node.id == task.node_id);

@@ -20,7 +20,7 @@ pub(super) struct Progress {
 // === impl Progress ===
 
 impl Progress {
-    /// Creates a renderer for a terminal of this width, or for a file or a pipe if it is `None`.
+    /// Creates a renderer. `columns` is the terminal width, or `None` if the output is a file or a pipe.
     pub(super) fn new(columns: Option<usize>) -> Progress {
         Progress { columns, ..Progress::default() }
     }
@@ -49,7 +49,7 @@ impl Progress {
                 }
                 None => format!(" {}", size::unsigned(done)),
             };
-            // A line that wraps cannot be erased.
+            // Truncate the bar to the terminal width, because `ERASE_LINE` cannot erase a line that wraps.
             out += ERASE_LINE;
             out.extend(bar.chars().take(columns.saturating_sub(1)));
             self.has_bar = true;

@@ -1,4 +1,7 @@
 //! The `volume rm` command.
+//!
+//! The swarm keeps a record of each volume, which lists the volume's copies on the nodes. A current copy holds the data
+//! that tasks use. A stale copy holds old data that a move, a restore or a failover left behind.
 
 use super::describe::node_with_state;
 use super::operation::{self, WaitFlags};
@@ -14,7 +17,8 @@ use std::collections::BTreeSet;
 /// Arguments of `volume rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
-    /// Do not prompt before deleting current data, and drop the records of copies whose node is unreachable
+    /// Do not prompt before deleting current data, and stop tracking copies on unreachable nodes (their data is not
+    /// deleted)
     #[arg(short, long)]
     force: bool,
     /// Delete only the copies on this node

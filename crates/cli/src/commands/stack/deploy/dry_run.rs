@@ -27,7 +27,8 @@ impl Deployment<'_> {
         let affected = &names(stack.services.iter().map(|service| &service.spec)) | &self.to_remove;
         let holders = ports::PortHolders::of(self.existing.values().filter(|s| affected.contains(&s.spec.name)));
         for (service, ResolvedService { mut spec, auth, warning, .. }) in stack.services.iter().zip(steps.resolved) {
-            // Objects that do not exist yet cannot be referenced, and they do not affect placement.
+            // A dry run cannot refer to networks, secrets or configs that do not exist yet. Removing these references
+            // does not affect placement.
             if remove_references(&mut spec.task_template, &new) {
                 references::resolve_ids(self.ctx, &mut spec).await?;
                 if self.existing.contains_key(&spec.name) {
@@ -37,7 +38,8 @@ impl Deployment<'_> {
                     ));
                 }
             }
-            // Each service is planned separately, and would wait indefinitely for a dependency that does not exist yet.
+            // A dry run covers only one service. If a dependency does not exist yet, remove the dependency label, or
+            // the dry run would show the service waiting indefinitely.
             if service.depends_on.keys().any(|name| !self.existing.contains_key(name)) {
                 spec.labels.remove(DEPENDS_ON_LABEL);
             }

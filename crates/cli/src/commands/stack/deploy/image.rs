@@ -1,4 +1,4 @@
-//! Determines which version of its image a deployed service runs.
+//! Image resolution for `stack deploy`: pins image tags to digests, and detects images that were rebuilt locally.
 
 use super::{Deployment, ResolveImage};
 use crate::commands::service::resolve;
@@ -45,8 +45,9 @@ impl Deployment<'_> {
         })
     }
 
-    /// Returns whether the service's tag has been rebuilt on the manager's engine since the service's containers started
-    /// there. Such an image has no digest, so the spec does not show the change. Returns `None` if that is unknown.
+    /// Returns whether the manager's Docker Engine runs containers of the service from an earlier build of its image
+    /// tag. Comparing specs cannot detect a rebuild, because a locally built image has no digest. Returns `None` if the
+    /// check cannot be completed.
     pub(super) async fn is_rebuilt_locally(&self, existing: &Service, spec: &ServiceSpec) -> Option<bool> {
         let [old, new] = [&existing.spec, spec].map(|spec| spec.task_template.container_spec.as_ref());
         let image = &new?.image;

@@ -1,13 +1,16 @@
-//! Cleanup after a deployment that passed validation and then failed, for example because another client took a port meanwhile.
+//! Cleans up after a failed `stack deploy`. A deployment can fail even after it has passed validation, for example if
+//! another client publishes one of its ports first.
 
 use super::Deployment;
 use crate::client::{ClientError, escape};
 use crate::error::CliError;
 
 impl Deployment<'_> {
-    /// Removes the objects of a failed first deployment, and returns `error` with the state of the stack added.
+    /// If this was the stack's first deployment, removes the objects that it created. Returns `error`, extended with a
+    /// line that describes the resulting state of the stack.
     ///
-    /// An existing stack is not reverted: that would restart services and rerun jobs, which the operator should decide.
+    /// An existing stack is not rolled back. A rollback restarts services and reruns jobs, so the decision is left to
+    /// the operator.
     pub(super) async fn after_failure(
         &self,
         error: CliError,
