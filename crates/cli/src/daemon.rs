@@ -177,7 +177,9 @@ enum SettingsError {
     #[error("invalid {0} {1:?}: expected <ip>:<port>, such as {2}")]
     Address(&'static str, String, &'static str),
     #[error(
-        "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because API access grants root access to this host. Set --api-tls-ca, --api-tls-cert and --api-tls-key (the same files as for dockerd's --tlsverify), or omit --api-addr and forward the socket with ssh"
+        "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because API access \
+         grants root access to this host. Set --api-tls-ca, --api-tls-cert and --api-tls-key (the same files as \
+         for dockerd's --tlsverify), or omit --api-addr and forward the socket with ssh"
     )]
     ApiWithoutTls { missing: String },
     #[error(

@@ -226,7 +226,7 @@ mod tests {
 
     fn two_nodes() -> Vec<DevNode> {
         let node = |name: &str, manager, id: &str| {
-            let mut node = DevNode::new(Path::new("/d"), name.into(), manager, String::new()).expect("the socket path is short enough");
+            let mut node = DevNode::new(Path::new("/d"), name.into(), manager, String::new()).expect("short path");
             node.node_id = id.into();
             node
         };

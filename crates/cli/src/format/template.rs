@@ -317,7 +317,7 @@ mod tests {
         }
         let text = GoTemplate::new("{{printf \"%s\" .Spec.Data}}").unwrap();
         assert!(text.render(&config("/w==")).unwrap_err().0.contains("{{json .Spec.Data}} prints it in base64"));
-        assert_eq!(text.render(&json!({"Spec": {"Name": "db"}})).as_deref(), Ok(""), "a secret has no data, so it renders as empty");
+        assert_eq!(text.render(&json!({"Spec": {"Name": "db"}})).as_deref(), Ok(""), "a secret has no data");
         assert!(text.render(&json!({"Name": "a row"})).is_err());
     }
 
