@@ -1,4 +1,4 @@
-//! Sends one message to the webhook.
+//! Delivery of alerts to the swarm's webhook over HTTP or HTTPS.
 
 use crate::format::render;
 use bytes::Bytes;
@@ -38,7 +38,8 @@ pub async fn send_test(env: &Env, webhook: &Webhook) -> Result<(), DeliveryError
     Ok(())
 }
 
-/// Describes a rejection. The response's body is omitted, because error pages often quote the URL.
+/// Describes a rejection. The response's body is omitted, because error pages often quote the webhook's URL, which is a
+/// secret.
 fn describe(status: StatusCode, format: WebhookFormat) -> String {
     let advice = match status.as_u16() {
         300..400 => ": redirects are not followed, so put the final URL into the secret",

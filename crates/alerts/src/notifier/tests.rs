@@ -1,4 +1,5 @@
-//! Tests of the loops with virtual time, and with a store and a webhook that fail.
+//! Tests of the alert notifier's two loops, `run` and `watch_quorum`. The tests use virtual time. The store and the
+//! webhook fail at random.
 
 use super::*;
 use control::alerts::{DeliveryError, Webhook};
@@ -14,7 +15,7 @@ struct Fixture {
     started: Instant,
     random: Mutex<u64>,
     has_quorum: AtomicBool,
-    /// Whether the store has yet to record the latest attempt.
+    /// Set by each delivery attempt, and cleared by the next write to the store.
     is_unrecorded: AtomicBool,
     retry_at: Mutex<Instant>,
     received: Mutex<Vec<Alert>>,
@@ -37,14 +38,15 @@ impl Fixture {
         }
     }
 
+    /// Returns a pseudorandom number in `0..limit`.
     fn below(&self, limit: u64) -> u64 {
         let mut state = self.random.lock();
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (*state >> 33) % limit
     }
 
-    /// Runs the notifier as a new leader for `seconds`, and then until the store has recorded the latest delivery.
-    /// Stopping between a delivery and that write is the only case in which a message is sent twice.
+    /// Runs the notifier as a new leader for `seconds`. The term is extended until the store has recorded the latest
+    /// delivery, because the next leader would repeat an unrecorded delivery. Nothing else may cause a duplicate.
     async fn lead_for(&self, seconds: u64) {
         let term = async {
             sleep(Duration::from_secs(seconds)).await;

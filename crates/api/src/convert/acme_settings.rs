@@ -1,5 +1,5 @@
-//! The checks of DNS-01 and EAB settings that depend on the swarm's state. They apply only when a setting changes, so
-//! that they never block an unrelated update.
+//! Validates the ACME settings for DNS-01 challenges and external account binding against the swarm's managers and
+//! secrets. The checks run only when a setting changes, so that they never block an unrelated update.
 
 use super::backup_settings::{check_managers, is_new};
 use control::acme_settings::{AcmeSettings, LABELS};
@@ -7,8 +7,8 @@ use docker_api::Failure;
 use model::{Cluster, Data, Dependency, DependencyKind};
 use store::{Check, Kind, Snapshot, Transaction};
 
-/// Checks that every manager supports changed settings, and that their secrets are valid. Makes `transaction` fail if a
-/// secret changes before the commit.
+/// Checks changed ACME settings: every manager must support them, and the referenced secrets must be valid. Makes
+/// `transaction` fail if a secret changes before the commit.
 pub(crate) fn check_acme_settings(
     state: &Snapshot,
     cluster: &Cluster,

@@ -1,5 +1,5 @@
-//! The checks of alert settings that depend on the swarm's state. They apply only when a setting changes, so that they
-//! never block an unrelated update.
+//! Validates alert settings against the swarm's managers and secrets. The checks run only when a setting changes, so
+//! that they never block an unrelated update.
 
 use super::backup_settings::{check_managers, is_new};
 use control::alerts::{AlertSettings, LABELS, parse_url};

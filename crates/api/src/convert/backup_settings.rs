@@ -1,5 +1,5 @@
-//! The checks of backup settings that depend on the swarm's state. They apply only when a setting changes, so that they
-//! never block an unrelated update.
+//! Validates backup settings against the swarm's managers and secrets. The checks run only when a setting changes, so
+//! that they never block an unrelated update.
 
 use super::volume::node_with_hostname;
 use control::backup_settings::{Credentials, SERVICE_LABELS, STATE_SCHEDULE_LABEL, SWARM_LABELS, SwarmBackup};
@@ -67,6 +67,7 @@ fn check_state_key(settings: &SwarmBackup, credentials: Credentials) -> Result<(
     Ok(())
 }
 
+/// Returns whether `label` was added or changed between `before` and `labels`.
 pub(super) fn is_new(before: Option<&LabelMap>, labels: &LabelMap, label: &str) -> bool {
     labels.get(label).is_some_and(|value| before.and_then(|before| before.get(label)) != Some(value))
 }

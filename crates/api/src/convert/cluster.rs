@@ -65,8 +65,8 @@ pub(crate) fn swarm(c: &Cluster, tls: &TlsInfo) -> Swarm {
     }
 }
 
-/// Converts the CA settings. The key is never returned. Neither is the certificate, because a client that sent it back
-/// without the key would trigger a CA rotation.
+/// Converts the CA settings. The signing key is never returned. The signing certificate is omitted too: if a client
+/// sent the certificate back without the key, the update would trigger a CA rotation.
 fn ca_config(c: &Cluster) -> CaConfig {
     CaConfig {
         node_cert_expiry: c.spec.node_cert_expiry.into(),

@@ -60,8 +60,8 @@ pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, F
     Ok(spec)
 }
 
-/// Rejects settings that a Linux engine would reject on the node, with its messages (moby `daemon/daemon_unix.go`,
-/// `runconfig`).
+/// Rejects settings that a Linux engine would reject on the node. The messages match the engine's (moby
+/// `daemon/daemon_unix.go`, `runconfig`).
 fn check_linux(isolation: &str, oom_score_adj: i64) -> Result<(), Failure> {
     if !isolation.is_empty() && !isolation.eq_ignore_ascii_case("default") {
         let shown: String = isolation.chars().take(64).collect();

@@ -31,8 +31,8 @@ const DEVICES: &str = "swarmlite.devices";
 const SHM_SIZE: &str = "swarmlite.shm-size";
 const GPUS: &str = "swarmlite.gpus";
 const DOCKER_SOCKET: &str = "swarmlite.docker-socket";
-/// The values of the `docker-socket` labels of services and the swarm. They select which API a mounted Docker socket
-/// reaches.
+/// The valid values of the `docker-socket` label on a service or the swarm. The label selects the API that a container
+/// reaches through a mounted Docker socket.
 pub(super) const DOCKER_SOCKET_VALUES: [(&str, DockerSocket); 2] =
     [("swarm", DockerSocket::Swarm), ("engine", DockerSocket::Engine)];
 
@@ -270,7 +270,8 @@ fn is_permissions(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| "rwm".contains(c) && once(c))
 }
 
-/// Returns whether a path is absolute and normalized. This is required because the policy compares paths as text.
+/// Returns whether a path is absolute and normalized. Device paths must have this form, because the swarm's policy
+/// compares them with the allowed paths as plain strings.
 pub(super) fn is_normalized_path(path: &str) -> bool {
     path.len() <= limits::TARGET_PATH_BYTES_MAX
         && !path.contains('\0')
@@ -476,7 +477,7 @@ mod tests {
                 "invalid value \"5\" for the service label swarmlite.restart.backoff-max: expected a duration such as 90s or 1h30m"
             )
         );
-        let unknown = read(&JOB, &[("swarmlite.cron.shedule", "@daily")]).expect_err("a typo");
+        let unknown = read(&JOB, &[("swarmlite.cron.shedule", "@daily")]).expect_err("the label is misspelled");
         assert!(unknown.contains("unknown service label swarmlite.cron.shedule"), "{unknown}");
         assert!(unknown.contains(SCHEDULE) && unknown.contains(UpdateBy::LABEL), "{unknown}");
     }

@@ -4,13 +4,13 @@ use docker_api::{Failure, MountDriver};
 use model::{Mount, MountKind};
 
 const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
-/// The default propagation of a bind mount, which Docker displays when none is set (SwarmKit's zero value).
+/// The propagation that Docker displays for a bind mount that does not set one. It is SwarmKit's protobuf default.
 const PROPAGATION_DEFAULT: &str = "rprivate";
 
 /// Validates and converts a client's mount.
 pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     let kind = match m.kind.to_ascii_lowercase().as_str() {
-        // An empty type means a bind mount, which is SwarmKit's zero value.
+        // An empty type means a bind mount, which is SwarmKit's protobuf default.
         "" | "bind" => MountKind::Bind,
         "volume" => MountKind::Volume,
         "tmpfs" => MountKind::Tmpfs,

@@ -28,11 +28,11 @@ static PREDEFINED_NETWORKS: [(&str, &str, NetworkTarget); 3] = [
     ("none", "null", NetworkTarget::None),
 ];
 
-/// The label that marks the swarm-scoped entry of a predefined network in Docker.
+/// The label that Docker sets on a predefined network when it reports the network as swarm-scoped.
 const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
 
-/// Returns a predefined network as a swarm-scoped one, because clients look it up in that scope before they attach a
-/// service. Its name is also its ID.
+/// Returns the predefined network `name`, with the name as its ID. The network is reported as swarm-scoped, because
+/// clients search that scope before they attach a service to a network.
 pub(crate) fn predefined(name: &str) -> Option<docker_api::Network> {
     let (name, driver, _) = PREDEFINED_NETWORKS.iter().find(|(n, ..)| *n == name)?;
     Some(docker_api::Network {
@@ -77,7 +77,7 @@ fn options(n: &model::Network) -> BTreeMap<String, String> {
 }
 
 /// Converts a task's attachments to predefined networks. They have no addresses, because the swarm does not allocate
-/// any there.
+/// addresses on predefined networks.
 pub(super) fn predefined_attachments(networks: &[NetworkRequest]) -> impl Iterator<Item = NetworkAttachment> {
     let names = requests_out(networks).into_iter().map(|r| r.target);
     names.filter_map(|name| predefined(&name)).map(|n| {
@@ -201,7 +201,8 @@ pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[Networ
     requests_out(&new).iter().find_map(unsupported_in_attachment).map_or(Ok(()), |e| Err(Failure::bad_request(e)))
 }
 
-/// Returns a warning for each attachment that [`check_requests`] accepted although its options have no effect.
+/// Returns a warning for each attachment whose options have no effect. Call this after [`check_requests`], which
+/// accepts some such attachments.
 pub(crate) fn ignored_attachment_options(requests: &[NetworkRequest]) -> impl Iterator<Item = String> {
     let warning = |a| Some(format!("ignoring an option: {}", unsupported_in_attachment(&a)?));
     requests_out(requests).into_iter().filter_map(warning)
@@ -331,11 +332,11 @@ fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
         let invalid = || Failure::invalid(format_args!("ipam configuration: invalid {field} {text}"));
         if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(|_| invalid()) }
     }
-    let no_subnet = |_| {
+    let invalid_subnet = |_| {
         let text = &sent.subnet;
         Failure::bad_request(format_args!("Invalid subnet {text} : invalid CIDR address: {text}"))
     };
-    let subnet: Option<IpNet> = read("subnet", &sent.subnet).map_err(no_subnet)?;
+    let subnet: Option<IpNet> = read("subnet", &sent.subnet).map_err(invalid_subnet)?;
     let range: Option<IpNet> = read("range", &sent.ip_range)?;
     let gateway: Option<IpAddr> = read("gateway", &sent.gateway)?;
     let others = sent.auxiliary_addresses.iter();

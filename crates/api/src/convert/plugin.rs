@@ -1,13 +1,13 @@
 //! Conversion of plugin tasks between Docker's JSON and the model.
 //!
 //! Docker accepts plugin services only on daemons with `experimental` enabled. The error messages are Docker's (moby
-//! `daemon/cluster/convert`). Unlike Docker, this module immediately rejects specs that a node would reject, and
-//! settings that do not apply to plugins.
+//! `daemon/cluster/convert`). Unlike Docker, this module rejects an invalid spec before it reaches a node. It also
+//! rejects settings that do not apply to plugins.
 
 use docker_api::{Failure, Filters, NetworkAttachmentConfig, is_reference};
 use model::{HostAccess, PluginPrivilege, PluginSpec, RegistryAuth, TaskSpec};
 
-/// Returns the mode of a plugin service, which is global even if none is specified.
+/// Returns the mode of a plugin service. The mode is always global, even if the client omits it.
 pub(super) fn mode(mode: docker_api::ServiceMode) -> Result<docker_api::ServiceMode, Failure> {
     if mode.replicated.is_some() {
         return Err(Failure::bad_request("plugins must not use replicated mode"));
@@ -56,7 +56,7 @@ pub(super) fn check(
 ) -> Result<(), Failure> {
     if *access != HostAccess::default() {
         return Err(Failure::invalid(
-            "host access labels apply only to containers, not to plugins: remove the labels, and grant access in PluginSpec.Privileges",
+            "host access labels apply only to containers, not to plugins: remove labels such as swarmlite.privileged, and grant access in PluginSpec.Privileges",
         ));
     }
     if endpoint.is_some_and(|e| !e.ports.is_empty()) {
@@ -85,7 +85,7 @@ pub(super) fn plugin_out(p: &PluginSpec) -> docker_api::PluginSpec {
 }
 
 /// Returns whether a task spec matches the `runtime` filter. As in Docker, only containers match by default, because
-/// clients assume that there is an image.
+/// clients assume that every service and task has an image.
 pub(crate) fn matches_runtime(filters: &Filters, spec: &TaskSpec) -> bool {
     let runtime = spec.runtime.as_str();
     if filters.has("runtime") {

@@ -67,7 +67,8 @@ const ACME_SERVERS: [(&str, &str); 2] = [
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
 ];
 
-/// Parses the labels of the swarm. By default, access is denied and features are off.
+/// Parses the labels of the swarm. By default, host access (privileged mode, devices, GPUs) is denied and features are
+/// off.
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
     let all = labels;
     let labels = Labels::new("swarm", all);
@@ -254,8 +255,8 @@ mod tests {
             root_pem: None,
         });
         let balancers = vec!["10.0.0.5/32".parse().unwrap(), "10.1.0.0/24".parse().unwrap()];
-        let kept = "*.a.org".parse().unwrap();
-        let reserved = vec![ReservedHost { host: kept, label: "team".into(), value: "pay".into() }];
+        let reserved_host = "*.a.org".parse().unwrap();
+        let reserved = vec![ReservedHost { host: reserved_host, label: "team".into(), value: "pay".into() }];
         let trusted_proxies = vec!["2001:db8::/32".parse().unwrap()];
         let routes = RoutePolicy {
             ignores_traefik: true,

@@ -39,13 +39,14 @@ fn seccomp(s: SeccompOptions) -> Result<Seccomp, Failure> {
     Ok(plain)
 }
 
-/// Validates a custom profile. Otherwise the engine would reject invalid JSON only later, on the node.
+/// Checks that a custom seccomp profile is a JSON object. Without this check, an invalid profile would be noticed only
+/// when a task starts.
 fn custom_seccomp(profile: Data) -> Result<Seccomp, Failure> {
     let is_object = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&profile.0).is_ok();
     match String::from_utf8(profile.0) {
         Ok(profile) if is_object => Ok(Seccomp::Custom(profile)),
         _ => Err(Failure::bad_request(
-            "invalid Privileges.Seccomp: the mode custom needs a profile: a JSON object in the engine's format, in base64",
+            "invalid Privileges.Seccomp: the mode custom needs a profile: set Profile to a base64-encoded seccomp profile in JSON",
         )),
     }
 }

@@ -133,8 +133,8 @@ pub(super) fn log_driver(d: docker_api::Driver) -> LogDriver {
 }
 
 fn restart_policy(p: docker_api::RestartPolicy) -> Result<RestartPolicy, Failure> {
-    // The API returns omitted fields as their defaults (`any`, 0 attempts). Store those defaults as `None`, so that a
-    // spec that a client sends back equals the stored one.
+    // The API returns omitted fields as their defaults (`any`, 0 attempts). Store those defaults as `None`, so that the
+    // spec is unchanged when a client reads it and sends it back.
     let condition = match p.condition.as_str() {
         "" | "any" => None,
         "none" => Some(RestartCondition::None),
@@ -215,7 +215,8 @@ fn update_config(c: docker_api::UpdateConfig) -> Result<UpdateConfig, Failure> {
     })
 }
 
-/// Sets the ports' `host_ips` from the host IP label, and leaves the label unchanged.
+/// Sets each port's `host_ips` (the host addresses that it is published on) from the service label `HOST_IP_LABEL`. The
+/// label stays in the spec.
 fn apply_host_ip_label(spec: &mut docker_api::ServiceSpec) -> Result<(), Failure> {
     // Reject `HostIPs` in a spec. A client that does not know the field would drop it in its next update, which would
     // open the port on all addresses.
@@ -249,8 +250,8 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
             return Err(Failure::invalid("EndpointSpec: duplicate published ports provided"));
         }
     }
-    // A container with ingress ports uses the ingress network as its gateway. For such a container, the published port
-    // of a host-mode port is not assigned automatically, so the spec must specify it.
+    // A container with ingress ports uses the ingress network as its gateway. Host-mode ports of such a container get
+    // no automatic port number, so the spec must set `published_port`.
     let automatic = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
     if let Some(automatic) = automatic.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
         return Err(Failure::invalid(format_args!(

@@ -16,15 +16,14 @@ use std::time::Duration;
 /// Converts a service.
 pub(crate) fn service(s: &model::Service) -> Service {
     let spec = service_spec_out(&s.spec);
-    // A service without networks and published ports has no endpoint, so its endpoint spec is empty.
+    // A service with neither networks nor published ports has no endpoint, so its endpoint spec is empty.
     let is_on_network = !s.spec.task.networks.is_empty();
     let has_endpoint = |requested: &EndpointSpec| !requested.ports.is_empty() || is_on_network;
     let endpoint_spec = spec.endpoint_spec.clone().filter(has_endpoint).unwrap_or_default();
     let virtual_ip =
         |a: &model::VirtualIp| EndpointVirtualIp { network_id: a.network.to_string(), addr: a.address.to_string() };
-    // A service has no VIP on a predefined network, so `addresses` has no entry for such a network, and the response
-    // omits it. Docker does list such a network, without an address, and that entry makes Prometheus discover no
-    // services at all.
+    // Predefined networks such as `host` are omitted, because a service has no virtual IP on them. Docker lists them
+    // with an empty address, which breaks Prometheus's service discovery for all services.
     let virtual_ips = s.endpoint.addresses.iter().map(virtual_ip).collect();
     Service {
         id: s.id.to_string(),
@@ -161,7 +160,8 @@ fn container(c: &model::ContainerSpec) -> ContainerSpec {
         healthcheck: c.healthcheck.as_ref().map(healthcheck),
         hosts: c.hosts.clone(),
         dns_config: c.dns.as_ref().map(|d| DnsConfig {
-            // Earlier releases stored any text, and one invalid address makes a client reject the whole response.
+            // Skip invalid addresses, which earlier releases accepted. A single invalid address makes a client reject
+            // the whole response.
             nameservers: d.nameservers.iter().filter(|server| is_ip_address(server)).cloned().collect(),
             search: d.search.clone(),
             options: d.options.clone(),

@@ -27,7 +27,7 @@ pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
         job_iteration: t.job_iteration.map(version),
         status: status(&t.status, &t.host_ports),
         desired_state: t.desired.as_str().to_owned(),
-        networks_attachments: networks.map(|a| serde_json::to_value(a).expect("plain data")).collect(),
+        networks_attachments: networks.map(|a| serde_json::to_value(a).expect("a network attachment serializes to JSON")).collect(),
         ..Task::default()
     }
 }
@@ -36,6 +36,7 @@ fn status(s: &model::TaskStatus, requested: &[model::PortConfig]) -> TaskStatus 
     let requested: BTreeMap<_, _> =
         requested.iter().map(|p| ((p.protocol, p.target_port, p.published_port), &p.host_ips)).collect();
     let host_ips = |p: &model::PortStatus| {
+        // The requested port is 0 if the port number was assigned automatically.
         let found = [p.published_port, 0].into_iter().find_map(|n| requested.get(&(p.protocol, p.target_port, n)));
         found.map(|addresses| addresses.to_vec()).unwrap_or_default()
     };

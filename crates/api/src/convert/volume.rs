@@ -1,4 +1,5 @@
-//! Conversion of volume records and volume operations to JSON.
+//! Conversion of volume records and volume operations to JSON. A record lists the nodes that have a copy of a local
+//! volume. An operation is a job on volumes, such as a move, backup or restore.
 
 use super::time;
 use control::backup_health::{self, BackupHealth};
@@ -13,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The sizes that nodes have reported, in bytes, keyed by the node and the volume's name in that node's engine.
+/// The reported size of each copy of a volume, in bytes. The key is the node that has the copy, and the copy's name in
+/// that node's engine.
 pub(crate) type CopySizes = BTreeMap<(NodeId, VolumeName), u64>;
 
 /// Converts a volume record, with at most `recent_max` finished operations.
@@ -89,7 +91,7 @@ pub(crate) fn volume_backup(backup: &BackupInfo) -> VolumeBackup {
     VolumeBackup { id: backup.id.clone(), time: time(backup.time), swarm_id: backup.swarm.clone(), size: backup.bytes }
 }
 
-/// Converts an operation. `DoneBytes` is left empty, because only a node knows it.
+/// Converts an operation. `DoneBytes` is left empty, because only the node that copies the data knows the progress.
 pub(crate) fn volume_operation(
     state: &Snapshot,
     operation: &VolumeOperation,
@@ -156,7 +158,8 @@ pub(crate) fn outcome(operation: &VolumeOperation) -> (&'static str, &str) {
     }
 }
 
-/// Describes a node of an operation. The hostname of a removed node comes from the records of the operation's volumes.
+/// Describes a node that takes part in an operation. If the node was removed, its hostname comes from the volume
+/// records.
 pub(crate) fn operation_node(state: &Snapshot, operation: &VolumeOperation, id: &NodeId) -> VolumeNode {
     let records = operation.volumes.keys().filter_map(|name| state.volume(name));
     let recorded = records.flat_map(|volume| recorded_nodes(volume)).find(|(node, _)| *node == id);

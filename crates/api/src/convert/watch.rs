@@ -16,7 +16,7 @@ const ERROR_CHARS_MAX: usize = 200;
 pub(crate) struct ChangeSet {
     /// Whether any object may have changed.
     pub(crate) all: bool,
-    /// Whether the route faults of any service may have changed.
+    /// Whether the problems reported for any service's HTTP routes may have changed.
     pub(crate) routes: bool,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) services: BTreeSet<ServiceId>,
@@ -100,7 +100,8 @@ fn job_progress(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)>
         Mode::Replicated { .. } | Mode::Global => return None,
     };
     let iteration = s.progress.job.map(|job| job.iteration);
-    // Count each slot once, by its most successful task, because a failed task may have a live replacement.
+    // A slot can have several tasks, because failed tasks are replaced. Count only the highest-ranked task of each
+    // slot: 2 is completed, 1 is in progress, and 0 is failed.
     let mut slots = BTreeMap::new();
     for task in state.tasks_of_service(&s.id).filter(|task| task.job_iteration == iteration) {
         let rank = match task.status.state {

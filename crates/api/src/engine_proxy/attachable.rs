@@ -1,7 +1,7 @@
 //! Attaches standalone containers of the local engine to swarm networks.
 //!
-//! For each swarm network that its containers can join, the engine has a local *backing network* with the same name and
-//! a different ID. Clients use and see only the swarm's ID.
+//! In the engine, a swarm network is represented by a local *backing network* with the same name and a different ID.
+//! Clients use and see only the swarm network's ID.
 
 use crate::engine_proxy::proxy::rewrite_json;
 use crate::transport::reply::{Reply, full};
@@ -27,13 +27,13 @@ pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task.id";
 pub(crate) const SHORT_ID_LEN: usize = 12;
 /// How long an attach request waits for a new network to appear in this node's engine.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `network create` waits for the backing network. It normally appears immediately; otherwise the daemon logs
-/// the error.
+/// How long `network create` waits for the backing network. The network normally appears immediately. If it cannot be
+/// created, the daemon logs the error.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between checks for the backing network.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Finds a network by ID, then by name, then by unique ID prefix.
+/// Finds a network by exact ID or name, or else by unique ID prefix.
 pub(crate) fn find(networks: &[Arc<Network>], target: &str) -> Option<Arc<Network>> {
     let is_exact = |n: &&Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
     let mut by_prefix = networks.iter().filter(|n| !target.is_empty() && n.id.as_str().starts_with(target));
@@ -45,7 +45,7 @@ pub(crate) fn find(networks: &[Arc<Network>], target: &str) -> Option<Arc<Networ
 
 impl Api {
     /// Resolves a client's network reference to a swarm network, or to `None` for a local network. Never waits long for
-    /// the managers, because containers must also start without them.
+    /// the managers, because containers must start even when no manager is reachable.
     pub(crate) async fn resolve_swarm_network(&self, target: &str) -> Result<Option<Arc<Network>>, Failure> {
         let is_local =
             |target: &str| matches!(target, "" | "default" | "bridge" | "host" | "none") || target.contains(':');
@@ -84,8 +84,8 @@ impl Api {
         }
     }
 
-    /// Waits for the backing network of an attachable network and returns its engine ID. The node's agent creates it as
-    /// soon as it learns of the network.
+    /// Waits for the backing network of an attachable network and returns its engine ID. The node's agent creates the
+    /// backing network as soon as the managers send it the swarm network.
     async fn wait_until_attachable(&self, network: &Network) -> Result<String, Failure> {
         let name = &network.spec.name;
         if !network.spec.attachable {
@@ -114,8 +114,8 @@ impl Api {
         }
     }
 
-    /// Waits until this node's engine has a newly created network, so that a container started next through the
-    /// engine's own socket finds it.
+    /// Waits for the backing network of a newly created swarm network. The client can then use the network immediately,
+    /// even through the engine's own socket.
     pub(crate) async fn wait_for_backing_network(&self, id: &NetworkId) {
         let Ok(store) = self.store() else { return };
         let own = self.deps().swarm.local().node_id.and_then(|own| store.local().node(&own).cloned());
@@ -154,9 +154,9 @@ impl Api {
         matching.peek().is_some() && matching.all(|n| n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
-    /// Replaces the IDs of predefined networks with their names, as moby does (`daemon/cluster/networks.go`). A client
-    /// that looks such a network up in the network list sends the local engine's ID for it, which is not valid on other
-    /// nodes.
+    /// Replaces the IDs of predefined networks with their names, as moby does (`daemon/cluster/networks.go`). Some
+    /// clients take the ID of a network such as `host` from the network list. That ID belongs to the local engine and
+    /// is not valid on other nodes.
     pub(crate) async fn resolve_predefined_networks(&self, sent: &mut ServiceSpec) {
         // Old clients list the networks in the service spec instead of the task template.
         for endpoint in sent.task_template.networks.iter_mut().chain(&mut sent.networks) {
@@ -175,8 +175,8 @@ impl Api {
         Some(network.name)
     }
 
-    /// If a service change failed with "network not found" and this node's engine has a local network with that name or
-    /// ID, returns an error that explains that services need a swarm-scoped network.
+    /// Replaces the "network not found" error of a service change if the network exists only in the local engine. The
+    /// new error explains that services need a swarm-scoped network.
     pub(crate) async fn explain_local_network<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
         let Err(failure) = result else { return result };
         let named = failure.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
@@ -230,9 +230,9 @@ impl Api {
     }
 }
 
-/// Returns whether `name` is an engine's name for a backing network of `network`. That is the network's own name or, if
-/// it was taken, the name followed by a dot and a prefix of the network ID. For the ingress network, the suffix can
-/// also be a number.
+/// Returns whether `name` can be the name of a backing network of `network`. A backing network normally has the swarm
+/// network's name. If that name was taken, it is called `<name>.<network ID prefix>`. For the ingress network, the
+/// suffix can also be a number.
 fn is_backing_network_name(network: &Network, name: &str) -> bool {
     match name.strip_prefix(network.spec.name.as_str()) {
         Some("") => true,
@@ -298,8 +298,8 @@ async fn rewrite_network_references(api: &Api, sent: &mut Value) -> Result<bool,
     Ok(is_on_any)
 }
 
-/// Removes the fields of endpoint settings that describe an earlier run. Portainer and Watchtower recreate a container
-/// by sending back the settings that `inspect` returned.
+/// Removes the fields of endpoint settings that were assigned when the container last ran. Portainer and Watchtower
+/// recreate a container by sending back the settings that `inspect` returned.
 fn drop_operational_data(settings: &mut Value, network: &Network) {
     drop_generated_mac(settings, network);
     if let Some(settings) = settings.as_object_mut() {
@@ -361,7 +361,7 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
         drop_operational_data(&mut previous, &network);
         let restored = post("connect", &json!({ "Container": sent["Container"], "EndpointConfig": previous })).await;
         if !restored.is_ok_and(|reply| reply.status().is_success()) {
-            tracing::warn!(container = %sent["Container"], network = %network.spec.name, "failed to reconnect a container");
+            tracing::warn!(container = %sent["Container"], network = %network.spec.name, "a failed `network connect` left a stopped container disconnected from the network; connect it again");
         }
     }
     connected

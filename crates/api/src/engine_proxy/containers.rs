@@ -79,9 +79,9 @@ fn is_task(filters: &Filters) -> Result<bool, Failure> {
     }
 }
 
-/// Builds the URI for the engine, without the `is-task` filter. If `tasks` is set, a label filter selects the task
-/// containers. Otherwise the caller removes the task containers from the response and then applies `limit`, so the
-/// engine must not apply it first.
+/// Builds the URI for the engine, without the `is-task` filter. If `tasks` is set, adds a label filter that selects the
+/// task containers. If `limited` is set, removes the `limit` parameter: the caller applies the limit itself, after it
+/// has filtered the response.
 fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<Uri, Failure> {
     filters.remove(IS_TASK_FILTER);
     if tasks {
@@ -89,7 +89,8 @@ fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<U
     }
     let filters = filters.to_json();
     if limited {
-        // In Docker, `limit` implies that stopped containers are listed. Set `all` to get them without `limit`.
+        // In Docker, `limit` implies that stopped containers are listed. Set `all`, so that they are still listed when
+        // `limit` is removed.
         with_query(sent, &["limit"], &[("all", "1"), ("filters", filters.as_str())])
     } else {
         with_query(sent, &[], &[("filters", filters.as_str())])

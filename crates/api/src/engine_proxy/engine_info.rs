@@ -90,9 +90,9 @@ impl Api {
         info
     }
 
-    /// Returns the engine information, and refreshes it first if the engine's API version has changed. This pings the
-    /// engine, because an upgrade does not always cause a connection error: with systemd socket activation, the socket
-    /// accepts connections even while the engine restarts.
+    /// Returns the engine information, and refreshes it first if the engine's API version has changed. Each call pings
+    /// the engine to read its version. Connection errors would not reveal every upgrade: with systemd socket
+    /// activation, the socket accepts connections even while the engine restarts.
     pub(crate) async fn fresh_engine_info(&self) -> Option<EngineApiInfo> {
         let info = self.engine_info().await?;
         let headers = tokio::time::timeout(QUERY_TIMEOUT, self.ping_engine()).await.ok().flatten().unwrap_or_default();
@@ -125,8 +125,8 @@ impl Api {
         })
     }
 
-    /// Returns the API version to advertise: the newest that the engine also supports, because requests are proxied to
-    /// it.
+    /// Returns the API version to advertise. Requests are proxied to the engine, so this is the newest version that
+    /// both this server and the engine support.
     pub(crate) async fn api_version(&self) -> ApiVersion {
         self.engine_info().await.map_or(API_MAX, |f| f.api_version())
     }

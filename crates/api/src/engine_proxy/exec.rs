@@ -62,7 +62,7 @@ pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Res
     if exec.privileged && !may_be_privileged(api) {
         return Err(Failure::new(
             403,
-            "the swarm's policy does not allow privileged commands on other nodes: remove --privileged, or set the swarm label swarmlite.policy.privileged=allow",
+            "the swarm's policy does not allow `exec --privileged` in containers on other nodes: remove --privileged, or set the swarm label swarmlite.policy.privileged=allow",
         ));
     }
     match api.exec(node.clone(), ExecCall::Create { container, exec }).await? {
@@ -138,7 +138,7 @@ pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<
     let number = |name: &str| {
         request.query.get(name).parse::<u16>().map_err(|_| {
             let shown: String = request.query.get(name).chars().take(64).collect();
-            Failure::bad_request(format_args!("invalid {name} {shown:?}: it must be a number of characters"))
+            Failure::bad_request(format_args!("invalid terminal size {name}={shown:?}: use a number up to 65535"))
         })
     };
     let size = TerminalSize { height: number("h")?, width: number("w")? };
@@ -180,8 +180,8 @@ fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, F
     }
     let has_prefix = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|c| c.id.starts_with(target));
     let by_prefix: BTreeSet<_> = snapshot.tasks().filter(has_prefix).filter_map(container).collect();
-    // Container IDs are reported by nodes and are not trusted. Prefer an exact match, so that a longer ID cannot shadow
-    // another container.
+    // Container IDs are reported by nodes and are not trusted. A node could make a lookup ambiguous by reporting an ID
+    // that starts with another container's full ID. Preferring an exact match prevents that.
     let exact: Vec<_> = by_prefix.iter().filter(|(_, id)| id == target).collect();
     let found = if exact.is_empty() { by_prefix.iter().collect() } else { exact };
     match found[..] {

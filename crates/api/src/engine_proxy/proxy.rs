@@ -1,5 +1,5 @@
-//! Proxies requests that the swarm does not handle to the local engine. Bodies are streamed in both directions, and
-//! upgraded connections (exec, attach, build) are supported.
+//! A reverse proxy to the local container engine, for requests that the swarm does not handle. Bodies are streamed in
+//! both directions, and upgraded connections (exec, attach, build) are supported.
 
 use crate::Api;
 use crate::transport::reply::{Body, Reply, full, with_permit};
@@ -96,7 +96,7 @@ impl Api {
         };
         let prefix = version.map(|v| format!("/v{v}")).unwrap_or_default();
         let uri = format!("{prefix}{}{query}", request.path.rest);
-        uri.parse().map_err(|_| Failure::bad_request("the path is not a valid URI"))
+        uri.parse().map_err(|_| Failure::bad_request("cannot forward the request to the container engine: invalid URL"))
     }
 
     pub(crate) async fn nearest_engine_version(&self, requested: ApiVersion) -> ApiVersion {
@@ -202,7 +202,7 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::UPGRADE) && connection.split(',').any(|t| t.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// Removes hop-by-hop headers (RFC 9110 §7.6.1). Hyper frames the body itself.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1). Hyper sets `Transfer-Encoding` again if the body needs it.
 fn remove_hop_by_hop_headers(headers: &mut HeaderMap, keep_upgrade: bool) {
     for name in
         ["keep-alive", "proxy-connection", "proxy-authorization", "te", "trailer", "transfer-encoding", "expect"]

@@ -1,7 +1,7 @@
 //! `docker stats` for a task container on any node.
 //!
-//! The manager requests single samples from the node's agent and pairs each with the one before, as the engine does. An
-//! open stream therefore holds none of the agent's limited call slots.
+//! A node's agent serves a limited number of concurrent calls, so the manager polls it for single samples instead of
+//! keeping a call open. Like the engine, the manager adds the previous sample's time and CPU counters to each sample.
 
 use crate::Api;
 use crate::engine_proxy::exec::{find_remote_container, unexpected_response};

@@ -1,4 +1,6 @@
-//! `GET /swarmlite/routes/logs`: reads the access logs of all proxy nodes page by page, and merges them by time.
+//! `GET /swarmlite/routes/logs`: reads the access logs of all proxy nodes page by page, and merges them by time. A
+//! *pass* reads and sends the new entries of every node. A request with `follow` repeats the pass until the client
+//! disconnects.
 
 use crate::handlers::logs::tail;
 use crate::state::lookup;
@@ -17,9 +19,9 @@ use store::Snapshot;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The maximum number of nodes in one request. The manager holds one page for each.
+/// The maximum number of nodes in one request. The manager buffers one page per node.
 const MAX_NODES: usize = 100;
-/// The maximum `tail`, because the manager holds that many entries.
+/// The maximum value of the `tail` parameter. The manager buffers that many entries in memory.
 const MAX_TAIL: u64 = 10_000;
 /// The maximum number of pages read from a node per pass. This is enough for a full log. The limit ensures that a pass
 /// ends even if the log grows faster than it is read.
@@ -40,7 +42,8 @@ struct LogMerger {
     query: AccessLogQuery,
     out: mpsc::Sender<Bytes>,
     logs: BTreeMap<NodeId, NodeLog>,
-    /// The next unread sequence number of each proxy process. The nodes of a development cluster share one process.
+    /// The next unread sequence number of each log, by log ID. This prevents duplicates in a development cluster, whose
+    /// nodes share one proxy process and return the same log.
     positions: BTreeMap<u64, u64>,
 }
 
@@ -117,7 +120,7 @@ fn proxy_nodes(snapshot: &Snapshot, only: Option<&NodeId>) -> Result<Vec<Arc<Nod
     let selected = snapshot.nodes().filter(|node| only.is_none_or(|id| *id == node.id) && policy.is_route_node(node));
     let nodes: Vec<Arc<Node>> = selected.cloned().collect();
     let reason = match nodes.len() {
-        0 if only.is_some() => "the node runs no proxy: select another node".to_owned(),
+        0 if only.is_some() => "the selected node runs no proxy: select another node".to_owned(),
         0 => "no node runs the proxy: run `swarm update --route-nodes managers`".to_owned(),
         1..=MAX_NODES => return Ok(nodes),
         _ => format!("more than {MAX_NODES} nodes run the proxy: select one with --node"),
@@ -195,8 +198,8 @@ impl LogMerger {
     }
 
     async fn read(&self, node: NodeId, cursor: Option<AccessLogCursor>) -> (NodeId, PageResult) {
-        // Apply `since` only until there is a cursor. The cursor already points past `since` and, unlike a time filter,
-        // skips no entries if the node's clock is behind.
+        // Apply `since` only to the first page. Later pages continue from the cursor. Filtering them by time could skip
+        // entries if the node's clock is behind.
         let since = self.query.since.filter(|_| cursor.is_none());
         let page = (self.read_page)(node.clone(), AccessLogQuery { cursor, since, ..self.query.clone() });
         let page = tokio::time::timeout(PAGE_TIMEOUT, page).await;
@@ -214,7 +217,7 @@ impl LogMerger {
                 (log.cursor, log.retry_at) = (Some(page.cursor), None);
                 log.pages_left = if page.has_more { log.pages_left.saturating_sub(1) } else { 0 };
                 let (missed, hostname) = (page.missed, &log.hostname);
-                (missed > 0).then(|| format!("node {hostname} discarded {missed} entries before they were read"))
+                (missed > 0).then(|| format!("the access log of node {hostname} overflowed: {missed} entries were lost"))
             }
             Err(error) => {
                 log.pages_left = 0;
@@ -232,7 +235,7 @@ impl LogMerger {
     }
 
     async fn send(&self, message: &AccessLogMessage) {
-        // Plain data always encodes.
+        // Serializing this type cannot fail.
         let mut line = serde_json::to_vec(message).unwrap_or_default();
         line.push(b'\n');
         let _disconnected = self.out.send(line.into()).await;

@@ -48,8 +48,8 @@ pub(crate) fn gossip(api: &Api) -> Result<Reply, Failure> {
     })
 }
 
-/// `POST /swarmlite/gossip/rotate`: the leader generates a new key as soon as no other rotation is in progress. Returns
-/// the ID of the key to be replaced; `GET /swarmlite/gossip` shows the progress.
+/// `POST /swarmlite/gossip/rotate`: requests a new gossip encryption key. The leader generates the key as soon as no
+/// other rotation is in progress. The response has the ID of the old key. `GET /swarmlite/gossip` shows the progress.
 pub(crate) async fn rotate(api: &Api) -> Result<Reply, Failure> {
     let mut newest = 0;
     tokens::change_cluster(api, |cluster, now| {

@@ -1,4 +1,5 @@
-//! The endpoints that report on a canary deployment and promote it.
+//! The endpoints that report on a canary deployment and promote it. A canary deployment runs a few tasks (the canaries)
+//! with a service's new spec. Promotion rolls that spec out to all tasks.
 
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;

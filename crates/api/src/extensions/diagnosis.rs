@@ -46,7 +46,8 @@ pub(crate) async fn network_path(api: &Api, request: &Request, target: &str) -> 
     }
     let snapshot = api.read(request).await?;
     let from = lookup::service(&snapshot, target)?.clone();
-    // Names that the source's containers resolve, such as aliases, take precedence over service names and IDs.
+    // First resolve the destination as a container of `from` would, which also finds network aliases. Fall back to a
+    // lookup by service name or ID.
     let known = why::resolve_service(&snapshot, &from, &name).cloned();
     let (to, name) = match known {
         Some(to) => (to, name),

@@ -1,5 +1,5 @@
-//! Dry runs: `?plan=1` on a route that changes state. The usual handler validates the request, but its transactions are
-//! recorded instead of proposed, and the response predicts their effect. Nothing is changed.
+//! Dry runs: `?plan=1` on a route that changes state. The usual handler runs, but its transactions are recorded instead
+//! of proposed to Raft. The response predicts their effect. Nothing is changed.
 
 use crate::extensions::volumes::plan;
 use crate::transport::reply::{Reply, json};
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use store::{Snapshot, Transaction};
 use tokio::sync::Semaphore;
 
-/// The maximum number of concurrent dry runs and diagnoses per manager. Each does as much work as the control loops
-/// would for the change, plus a scan of all tasks.
+/// The maximum number of concurrent dry runs and diagnoses per manager. They are expensive: a dry run scans all tasks
+/// and simulates how the control loops react to the change.
 pub(crate) const COMPUTATIONS_MAX: usize = 2;
 
 /// Records the transactions of a dry run, which are validated against a snapshot but never proposed.
@@ -35,7 +35,7 @@ impl ChangeRecorder {
         if change.is_empty() {
             return Ok(());
         }
-        // A real proposal that is too large for the log would also be rejected.
+        // Reject a transaction that is too large for the Raft log, as the real request would.
         change.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
         self.changes.lock().push(change);
         Ok(())
@@ -123,7 +123,7 @@ mod tests {
         });
         tokio::select! {
             biased;
-            _ = first => panic!("the work is still blocked"),
+            _ = first => panic!("the work finished before it was unblocked"),
             begun = &mut begun => begun.expect("the work started"),
         }
         // The caller's future has been dropped, as when a client disconnects.

@@ -1,4 +1,5 @@
-//! `/swarmlite/images`: push, list and remove images, and resolve their names for Docker's clients.
+//! `/swarmlite/images`: endpoints for pushed images, which the managers store so that the swarm needs no registry.
+//! Clients can push, list and remove such images, and resolve their names to digests.
 
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;

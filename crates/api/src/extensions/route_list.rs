@@ -1,5 +1,5 @@
-//! `GET /swarmlite/routes` lists the routes of the built-in proxy, and `POST /swarmlite/routes/check` compares them
-//! with a Traefik service.
+//! `GET /swarmlite/routes` lists the routes of the built-in proxy. `POST /swarmlite/routes/check` reports whether the
+//! built-in proxy can replace an existing Traefik service.
 
 use crate::handlers::secrets::certificate_scope;
 use crate::transport::reply::{Reply, json};

@@ -15,7 +15,7 @@ pub(crate) async fn simulate(api: &Api, mut request: Request) -> Result<Reply, F
     let sent: SimulateRequest = request.json().await?;
     if sent.kill.is_empty() && sent.drain.is_empty() && sent.scale.is_empty() {
         return Err(Failure::bad_request(
-            "there is nothing to simulate: name nodes to Kill or Drain, or services to Scale",
+            "there is nothing to simulate: list nodes in the field Kill or Drain, or services in Scale",
         ));
     }
     let snapshot = api.read(&request).await?;

@@ -1,7 +1,8 @@
 //! `POST /swarmlite/stacks/{name}/deploy`: deploys a stack for a client that cannot run the CLI, such as the dashboard.
 //!
-//! A deployment is a sequence of API requests, which only the CLI implements. The binary installs that implementation
-//! here, and the handler gives it in-memory connections with the caller's identity.
+//! A deployment is a sequence of API requests. The code that sends them belongs to the CLI, and the binary registers it
+//! with [`install_stack_deployer`]. The handler runs this deployer over in-memory API connections that have the
+//! client's identity.
 
 use crate::Api;
 use crate::extensions::dry_run::run_bounded;
@@ -25,8 +26,8 @@ pub type ApiConnector = Box<dyn Fn() -> BoxStream + Send + Sync>;
 /// Deploys the named stack. It runs on the blocking pool.
 pub type StackDeployer = fn(&str, StackDeployRequest, ApiConnector) -> StackDeployResponse;
 
-/// The process's deployer, and a semaphore that allows one deployment at a time. It is separate from the semaphore that
-/// limits dry runs and other computations, because the deployer's own API requests need permits from that semaphore.
+/// The process's deployer, and a semaphore that allows one deployment at a time. Sharing the dry-run semaphore could
+/// cause a deadlock, because the deployer itself sends dry-run requests.
 static DEPLOYER: OnceLock<(StackDeployer, Arc<Semaphore>)> = OnceLock::new();
 
 /// Installs the deployer for all APIs of this process. Later calls have no effect.

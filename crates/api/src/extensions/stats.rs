@@ -1,4 +1,5 @@
-//! The usage endpoints: the current load, its history, and Prometheus metrics that name services and nodes.
+//! The usage endpoints: the current load (resource usage and HTTP traffic), its history, and Prometheus metrics for
+//! each service and node.
 
 mod current;
 mod prometheus;
@@ -33,7 +34,7 @@ pub(crate) async fn history(api: &Api, request: &Request) -> Result<Reply, Failu
     let range = match request.query.get("range") {
         "" | "1h" => HistoryRange::Hour,
         "24h" => HistoryRange::Day,
-        _ => return Err(Failure::bad_request("invalid range: use 1h or 24h")),
+        _ => return Err(Failure::bad_request("invalid time range: use 1h or 24h")),
     };
     let snapshot = api.read(request).await?;
     let subject = match ["node", "service", "route"].map(|name| request.query.get(name)) {
@@ -44,7 +45,8 @@ pub(crate) async fn history(api: &Api, request: &Request) -> Result<Reply, Failu
             Subject::Route(lookup::service(&snapshot, service)?.id.clone(), route.to_owned())
         }
         _ => {
-            return Err(Failure::bad_request("invalid selection: specify a node, a service, or a service and a route"));
+            let message = "invalid query for the usage history: specify a node, a service, or a service and a route";
+            return Err(Failure::bad_request(message));
         }
     };
     with_load(api, move |load, now| json(&history_of(load, &snapshot, &subject, range, now))).await
@@ -59,7 +61,7 @@ pub(crate) async fn metrics(api: &Api) -> Result<Reply, Failure> {
     Ok(reply)
 }
 
-/// Reads the load on the blocking pool, because the work may cover all tasks.
+/// Reads the load on the blocking pool, because `read` may iterate over all tasks.
 async fn with_load<T: Send + 'static>(
     api: &Api,
     read: impl FnOnce(&Load, Timestamp) -> T + Send + 'static,

@@ -68,8 +68,9 @@ fn parse_request(sent: TokenCreateRequest) -> Result<NewToken, Failure> {
         Failure::invalid(format_args!("unknown role {shown:?}: must be worker or manager"))
     })?;
     let ttl = ttl(sent.ttl, "token")?;
-    let uses = u32::try_from(sent.uses)
-        .map_err(|_| Failure::invalid(format_args!("Uses must be at most {}; omit it for unlimited uses", u32::MAX)))?;
+    let uses = u32::try_from(sent.uses).map_err(|_| {
+        Failure::invalid(format_args!("a join token's Uses must be at most {}; omit it for unlimited uses", u32::MAX))
+    })?;
     check_labels(&sent.labels)?;
     Ok(NewToken { role, ttl, uses: Some(uses).filter(|n| *n > 0), labels: sent.labels })
 }
@@ -120,8 +121,8 @@ pub(crate) async fn issue(
     Ok((id, Secret(text)))
 }
 
-/// Changes the cluster object. The caller supplies no version, so a persistent conflict is reported as "unavailable"
-/// instead of "out of sequence".
+/// Changes the cluster object. If the change keeps conflicting with other writes, the error is "unavailable". The usual
+/// "out of sequence" error would blame an outdated object version, but the client sent no version.
 pub(crate) async fn change_cluster(
     api: &Api,
     mut build: impl FnMut(&Cluster, Timestamp) -> Result<Transaction, ChangeError>,

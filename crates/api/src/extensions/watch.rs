@@ -56,7 +56,8 @@ impl WatchSubscription {
         let mut changed = ChangeSet { all: true, ..ChangeSet::default() };
         let mut state = Some(state);
         loop {
-            // Hold the store only briefly, because its change stream closes only when the last reference is dropped.
+            // Do not keep a reference to the store. It would prevent the change stream from closing when this node
+            // stops being a manager.
             let now = state.take().or_else(|| Some(self.swarm.store().ok()?.local()))?;
             let raft = self.swarm.raft().unwrap_or_default();
             let at = Timestamp::from_unix(self.clock.unix_now());
@@ -99,7 +100,8 @@ fn record_event(changed: &mut ChangeSet, event: &Event) -> Option<()> {
                 for object in [&delta.before, &delta.after].into_iter().flatten() {
                     if let Object::Task(task) = object {
                         changed.nodes.extend(task.node_id.clone());
-                        // A job's progress and a service's route faults are derived from its tasks.
+                        // Mark the service too if its summary depends on this task. A job's progress comes from task
+                        // states, and route problems come from the ports that tasks listen on.
                         changed.services.extend(task.job_iteration.map(|_| task.service_id.clone()));
                         changed.services.extend(task.status.listeners.as_ref().map(|_| task.service_id.clone()));
                     }

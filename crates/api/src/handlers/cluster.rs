@@ -1,4 +1,5 @@
-//! `/swarm`: init, join, leave, inspect, update, tokens.
+//! Handlers of Docker's `/swarm` endpoints: init, join, leave, inspect and update. An update can also rotate the join
+//! tokens.
 
 use crate::state::rejection::no_cluster;
 use crate::swarm::{InitOptions, JoinOptions, LocalState};
@@ -14,7 +15,8 @@ use http::header;
 use model::{Availability, ClusterSpec};
 use store::Transaction;
 
-/// The maximum number of manager addresses in a join request, so that a mistake cannot make it retry for hours.
+/// The maximum number of manager addresses in a join request. Without a limit, the node could spend hours trying a long
+/// list of wrong addresses.
 const REMOTE_ADDRS_MAX: usize = 64;
 
 /// `POST /swarm/init`
@@ -77,7 +79,8 @@ async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failu
 }
 
 /// Returns the listen address as the user typed it, or an empty string for the daemon's default. Docker rejects an
-/// empty address (moby daemon/cluster/swarm.go `validateAddr`), but early Swarmlite CLIs send one to mean "not set".
+/// empty address (moby daemon/cluster/swarm.go `validateAddr`), and so does this function. The Swarmlite CLI is exempt,
+/// because its early releases send an empty address to mean "not set".
 fn listen_addr(sent: Option<String>, request: &Request) -> Result<String, Failure> {
     let agent = request.headers.get(header::USER_AGENT);
     let is_swarmlite_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"swarmlite/"));
@@ -173,7 +176,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request) -> Result<Reply, Failu
     let cluster = snapshot.cluster().ok_or_else(no_cluster)?;
     let mut shown = convert::swarm(cluster, &api.tls());
     if request.caller.is_viewer() {
-        // A join token would let a viewer add a node, even a manager.
+        // Hide the join tokens from read-only users, who could use them to add a worker or manager.
         shown.join_tokens = docker_api::JoinTokens::default();
     }
     Ok(json(&shown))

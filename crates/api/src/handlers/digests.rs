@@ -1,5 +1,5 @@
 //! Pins images to their digest. Since API 1.30 clients resolve the digest themselves; the daemon does it for older
-//! ones.
+//! clients.
 
 use crate::Api;
 use crate::transport::request::{ApiVersion, Request};
@@ -25,7 +25,7 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
         return None;
     }
     if api.store().is_ok_and(|store| control::change::image::find(&store.local(), &container.image).is_some()) {
-        // The conversion of the spec pins a pushed image.
+        // The image was pushed to the managers, not to a registry. `convert::service_spec` pins it later.
         return None;
     }
     let lookup = resolve_digest(api, &container.image, request.headers.get(REGISTRY_AUTH_HEADER));

@@ -69,7 +69,7 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
     let now = api.now().0;
     let engine = api.deps().engine_api.is_some() && filters.any("scope", |s| s == "local");
     let engine = engine.then(|| EngineEvents::new(api, request, &filters));
-    // Subscribe before responding, so that a client that has received the headers misses no later event.
+    // Subscribe before responding, so that the client sees every event that occurs after the response headers.
     let store = api.deps().swarm.store().ok();
     if store.is_some() {
         api.0.event_history.wait_until_recording().await;
@@ -117,8 +117,8 @@ async fn sleep_until(left: Option<Duration>) {
 // === impl EventSubscription ===
 
 impl EventSubscription {
-    /// Sends the requested past events, then live ones. The stream ends when the engine's does, so that the client
-    /// reconnects instead of silently missing local events.
+    /// Sends the requested past events, then live ones. If the engine closes its event stream, this stream ends too.
+    /// The client then reconnects instead of silently missing local events.
     async fn run(mut self, lines: &LineSender) -> Result<(), mpsc::error::SendError<Bytes>> {
         if let Some(since) = self.since {
             let until = self.until.map_or(self.now, |until| until.min(self.now));

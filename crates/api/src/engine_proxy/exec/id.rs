@@ -1,5 +1,5 @@
-//! IDs of exec instances on any node of the swarm. Like Docker's, they consist only of hexadecimal digits, because some
-//! clients (Portainer's terminal) check that.
+//! IDs of exec instances on any node of the swarm. An ID is the hex-encoded node ID followed by the exec ID from that
+//! node's engine. Some clients, such as Portainer's terminal, accept only hexadecimal exec IDs.
 
 use model::NodeId;
 use std::fmt;
@@ -11,7 +11,7 @@ const ENGINE_ID_MAX: usize = 128;
 /// valid node ID, so the two kinds of ID can be told apart.
 const NODE_DIGITS: usize = 50;
 
-/// The node of an exec instance, and its ID in that node's engine.
+/// Identifies an exec instance by its node and by the ID that the node's engine assigned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExecId {
     pub(super) node: NodeId,

@@ -1,4 +1,4 @@
-//! Connects a client to the streams of a command on another node.
+//! Connects a `docker exec` client to the standard streams of a command that runs on another node.
 
 use crate::Api;
 use crate::swarm::exec::{ExecError, ExecInput, ExecTunnel};
@@ -23,7 +23,8 @@ const OUTPUT_BACKLOG: usize = 8;
 /// How long to wait for the remaining output to reach the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Upgrades the client's connection to a tunnel to the command. The tunnel and `permit` last until the output ends.
+/// Upgrades the client's connection and relays the command's input and output over it. `permit` counts against the
+/// limit on open streams, and is held until the relay ends.
 pub(super) fn hijacked(
     api: &Api,
     client: OnUpgrade,

@@ -1,4 +1,4 @@
-//! Converts the current load to its JSON form.
+//! Builds the response of `GET /swarmlite/stats`: the current resource usage and HTTP traffic.
 
 use control::load::{Gauges, Load, TrafficRates};
 use docker_api::{
@@ -7,7 +7,8 @@ use docker_api::{
 use model::{Limits, Node, NodeState, ResourceSample, Resources, Service, ServiceId, Task, Timestamp};
 use store::Snapshot;
 
-/// Describes the swarm, its nodes, and either all services or the selected one with its tasks.
+/// Returns the statistics of the swarm, its nodes and its services. If a service is `selected`, only that service is
+/// listed, together with its tasks.
 pub(super) fn stats(load: &Load, snapshot: &Snapshot, selected: Option<&ServiceId>, now: Timestamp) -> Stats {
     let (mut total, mut swarm, mut nodes) = (Gauges::default(), SwarmStats::default(), Vec::new());
     for node in snapshot.nodes() {

@@ -1,4 +1,4 @@
-//! Renders the load in the Prometheus text format 0.0.4.
+//! Renders the resource usage and HTTP traffic of nodes and services in the Prometheus text format 0.0.4.
 
 use super::current;
 use control::load::Load;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use store::Snapshot;
 
-/// Collects samples by family, because the format requires the lines of a family to be adjacent.
+/// Collects samples by metric family, because the format requires the lines of a family to be adjacent.
 #[derive(Default)]
 struct FamilyWriter {
     families: BTreeMap<String, String>,
@@ -38,7 +38,7 @@ pub(super) fn render(load: &Load, snapshot: &Snapshot, now: Timestamp) -> String
         }
         if service.traffic.is_some() {
             out.value("requests_in_flight", "Average number of requests in flight.", service.in_flight);
-            out.value("requests_waiting", "Requests that wait for a ready task.", service.waiting);
+            out.value("requests_waiting", "HTTP requests queued until a task is ready.", service.waiting);
         }
         for (route, meter) in counters.into_iter().flat_map(|counters| &counters.routes) {
             out.select("service", &[("service", &service.name), ("route", route)]);
@@ -91,7 +91,7 @@ impl FamilyWriter {
         self.value("requests_total", "HTTP responses.", counts.requests);
         self.value("request_errors_total", "HTTP responses with a 5xx status.", counts.errors);
         let (name, labels, text) =
-            self.family("request_duration_seconds", "histogram", "Time until the response headers.");
+            self.family("request_duration_seconds", "histogram", "Time from an HTTP request to its response headers.");
         let bounds = LatencyHistogram::BOUNDS_MS.map(|millis| (millis as f64 / 1000.0).to_string());
         let mut total = 0_u64;
         for (bound, count) in bounds.iter().map(String::as_str).chain(["+Inf"]).zip(counts.latency.0) {

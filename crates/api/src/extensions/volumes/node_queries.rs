@@ -1,5 +1,5 @@
-//! Asks nodes for what the store does not have: the sizes of copies and the progress of operations. A node that does not
-//! respond in time leaves a value unknown, and never fails the request.
+//! Queries nodes for volume sizes and for the progress of volume operations, which are not in the Raft store. If a node
+//! does not respond in time, its sizes and progress are omitted, and the API request still succeeds.
 
 use crate::Api;
 use crate::convert::{self, CopySizes};
@@ -16,9 +16,9 @@ use std::time::Duration;
 use store::Snapshot;
 use tokio::time::{sleep, timeout};
 
-/// The time that all nodes together have to report sizes.
+/// The overall timeout for collecting sizes from the nodes.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time that all nodes together have to report progress.
+/// The overall timeout for collecting progress from the nodes.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent calls to nodes for one API request.
 pub(super) const CONCURRENT_CALLS_MAX: usize = 64;

@@ -100,7 +100,7 @@ async fn start(
     api: &Api,
     build: impl Fn(&Snapshot, VolumeOperationId, Timestamp) -> Result<Started, Failure>,
 ) -> Result<Reply, Failure> {
-    let id: VolumeOperationId = api.deps().env.rand.id25().parse().expect("id25 makes ids");
+    let id: VolumeOperationId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
     let mut shown = None;
     api.change(|state, now| {
         let Started { mut operation, transaction } = build(state, id.clone(), now)?;
@@ -117,7 +117,8 @@ fn optional_node(state: &Snapshot, target: &str) -> Result<Option<NodeId>, Failu
     (!target.is_empty()).then(|| lookup::node(state, target).map(|node| node.id.clone())).transpose()
 }
 
-/// Like [`optional_node`], but first searches the volume's record, which also has nodes that were removed.
+/// Like [`optional_node`], but first searches the nodes that have a copy of the volume. This also finds nodes that were
+/// removed from the swarm.
 fn optional_copy_node(state: &Snapshot, volume: &VolumeName, target: &str) -> Result<Option<NodeId>, Failure> {
     let is_named = |(id, recorded): &(&NodeId, &str)| {
         id.as_str() == target || convert::node_with_hostname(state, id, recorded).hostname == target

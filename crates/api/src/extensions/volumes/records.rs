@@ -1,4 +1,4 @@
-//! `GET /swarmlite/volumes`: the swarm's volume records, and a volume's backups in the repository.
+//! `GET /swarmlite/volumes`: the swarm's volume records, and a volume's backups in the restic repository.
 
 use super::node_queries;
 use crate::transport::reply::{Reply, json};
@@ -30,7 +30,8 @@ pub(crate) async fn inspect(api: &Api, request: &Request, name: &str) -> Result<
     Ok(json(&describe(api, request, &state, &[volume], RECENT_OPERATIONS_MAX).await?.pop()))
 }
 
-/// Converts the records, and adds the progress of their operations and, if the request asks for them, their sizes.
+/// Converts the records and adds the progress of running operations. Adds the volumes' sizes if the request sets
+/// `size`.
 async fn describe(
     api: &Api,
     request: &Request,
@@ -50,7 +51,7 @@ async fn describe(
 }
 
 /// `GET /swarmlite/volumes/{id}/backups`: works even if the swarm has no record of the volume, so that a new swarm can
-/// list the backups that a lost swarm made.
+/// list its predecessor's backups during disaster recovery.
 pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
     let volume = lookup::volume_name(&state, name)?;

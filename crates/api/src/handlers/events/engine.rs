@@ -18,7 +18,8 @@ use tokio::sync::mpsc::error::SendError;
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to an unreachable engine.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// An event may be delivered shortly after its timestamp, so the live stream overlaps the replay by this much.
+/// How far the live stream overlaps the replay of past events. The engine may deliver an event shortly after the
+/// event's timestamp. Without the overlap, such an event could be missing from both.
 const OVERLAP_NS: u64 = 1_000_000_000;
 
 /// One client's subscription to the local engine's events.

@@ -1,5 +1,5 @@
-//! A bounded history of the swarm events that this manager has seen since it started, each once and in log order. All
-//! subscribers read from it, so they see the same events in the same order.
+//! A bounded history of the swarm events that this manager has seen since it started. Each event is stored once, in
+//! Raft log order. All `/events` subscribers read from this history, so they see the same events in the same order.
 
 mod archive;
 
@@ -72,15 +72,17 @@ pub(super) struct HistoryEntry {
     index: u64,
 }
 
-/// A cursor into the history.
+/// One `/events` request's cursor into the history. It returns every live event. It returns a past event only if
+/// `since_unix_ns` is set and the event is not older than that time.
 pub(super) struct HistoryReader {
     history: EventHistory,
     next: u64,
-    /// The sequence number of the first event recorded after the request. An event precedes the request if its number
-    /// is lower than this, or if it was committed at or before `index` in the same `epoch`. Such events are returned
-    /// only if `since_unix_ns` includes them.
+    /// The sequence number of the first event recorded after the request. Events with a lower number are past events.
     replay_end: u64,
+    /// The history's epoch at the time of the request.
     epoch: u64,
+    /// The log index at the time of the request. Events committed up to this index in the same epoch are also past
+    /// events, even if they are recorded after the request.
     index: u64,
     since_unix_ns: Option<u64>,
 }
@@ -158,7 +160,8 @@ impl EventHistory {
             (ring.cluster, ring.latest_unix_ns) = (cluster, 0);
         }
         ring.epoch += 1;
-        // Start from the newest object's time, so that timestamps match those on managers that saw the earlier changes.
+        // On managers that were already recording, no new event can be older than the latest object update. Apply the
+        // same lower bound here, so that all managers give an event the same timestamp.
         ring.latest_unix_ns = tracked.latest_unix_ns().max(ring.latest_unix_ns);
         drop(ring);
         self.0.recording.send_replace(true);
@@ -316,7 +319,8 @@ impl TrackedObjects {
         self.objects.values().map(|o| o.meta().updated_at.0).max().unwrap_or(0)
     }
 
-    /// Returns the changes from `self` to `now`, in log order as far as it is known, with removals last.
+    /// Returns the changes from `self` to `now`. Creations and updates are in log order. Removals come last, because
+    /// their log index is unknown.
     fn difference(&self, now: &TrackedObjects) -> Vec<Delta> {
         let mut changed: Vec<Delta> = now
             .objects
@@ -391,7 +395,7 @@ mod tests {
         let history = EventHistory::default();
         history.add(&Snapshot::default(), 5, 100, Author::default(), &[created(5)]);
         let mut reader = history.reader(Some(6), Some(1_000));
-        // Committed before the request, recorded after it.
+        // Event 6 was committed before the request but is recorded after it. Only event 7 is live.
         history.add(&Snapshot::default(), 6, 110, Author::default(), &[created(6)]);
         history.add(&Snapshot::default(), 7, 120, Author::default(), &[created(7)]);
         assert!(reader.next_replayed().is_none());
@@ -402,7 +406,7 @@ mod tests {
     async fn slow_reader_skips_to_oldest_retained_event() {
         let history = EventHistory::default();
         let mut slow = history.reader(Some(0), None);
-        let all = u64::try_from(EVENTS_MAX).expect("it fits") + 10;
+        let all = u64::try_from(EVENTS_MAX).expect("EVENTS_MAX fits in u64") + 10;
         for n in 1..=all {
             history.add(&Snapshot::default(), n, n, Author::default(), &[created(n)]);
         }

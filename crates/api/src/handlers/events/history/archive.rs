@@ -24,7 +24,7 @@ pub(super) struct LineArchive {
 }
 
 impl LineArchive {
-    /// Appends a line, which must end with a line feed and contain no other. At least the last `keep` lines stay
+    /// Appends a line, which must contain exactly one line feed, at its end. At least the last `keep` lines stay
     /// available.
     pub(super) fn push(&mut self, line: Bytes, keep: usize) {
         if self.recent.len() == BLOCK_LINES {
