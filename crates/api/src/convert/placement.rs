@@ -98,7 +98,7 @@ fn generic_in(
             }
             (Some(d), _) => counted.push(GenericRequest { kind: d.kind, amount: d.value }),
             (None, Some(n)) => named.push(GenericResource::Named { kind: n.kind, value: n.value }),
-            (None, None) => return Err(Failure::invalid("invalid generic-resource request: the entry is empty: set DiscreteResourceSpec")),
+            (None, None) => return Err(Failure::invalid("empty generic-resource request: set DiscreteResourceSpec")),
         }
     }
     Ok((counted, named))

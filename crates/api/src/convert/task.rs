@@ -27,7 +27,7 @@ pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
         job_iteration: t.job_iteration.map(version),
         status: status(&t.status, &t.host_ports),
         desired_state: t.desired.as_str().to_owned(),
-        networks_attachments: networks.map(|a| serde_json::to_value(a).expect("a network attachment serializes to JSON")).collect(),
+        networks_attachments: networks.map(|a| serde_json::to_value(a).expect("attachments serialize")).collect(),
         ..Task::default()
     }
 }

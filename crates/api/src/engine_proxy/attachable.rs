@@ -361,7 +361,11 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
         drop_operational_data(&mut previous, &network);
         let restored = post("connect", &json!({ "Container": sent["Container"], "EndpointConfig": previous })).await;
         if !restored.is_ok_and(|reply| reply.status().is_success()) {
-            tracing::warn!(container = %sent["Container"], network = %network.spec.name, "a failed `network connect` left a stopped container disconnected from the network; connect it again");
+            tracing::warn!(
+                container = %sent["Container"],
+                network = %network.spec.name,
+                "a failed `network connect` left a stopped container disconnected from the network; connect it again"
+            );
         }
     }
     connected

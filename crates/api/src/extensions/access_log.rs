@@ -217,7 +217,7 @@ impl LogMerger {
                 (log.cursor, log.retry_at) = (Some(page.cursor), None);
                 log.pages_left = if page.has_more { log.pages_left.saturating_sub(1) } else { 0 };
                 let (missed, hostname) = (page.missed, &log.hostname);
-                (missed > 0).then(|| format!("the access log of node {hostname} overflowed: {missed} entries were lost"))
+                (missed > 0).then(|| format!("the access log of node {hostname} overflowed: {missed} entries are lost"))
             }
             Err(error) => {
                 log.pages_left = 0;
