@@ -1,4 +1,4 @@
-//! Removes the DNS records of orders that have ended, including those of earlier leaders.
+//! Removes the DNS-01 challenge records of finished ACME orders, including records that an earlier leader created.
 
 use crate::order::OrderDriver;
 use control::certificates::unused_records;
@@ -14,7 +14,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 /// is harmless.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The backoff of failed removals.
+/// Removes unused challenge records and tracks when to retry failed removals.
 #[derive(Default)]
 pub(crate) struct RecordCleanup {
     /// When to retry the removal of each record, keyed by the record's TXT value.
@@ -40,7 +40,7 @@ impl RecordCleanup {
                     Err(error) => Err(error.to_string()),
                 };
                 if let Err(reason) = &result {
-                    tracing::warn!(record = record.name, "failed to remove a challenge's TXT record: {reason}");
+                    tracing::warn!(record = record.name, "failed to remove an ACME challenge's TXT record: {reason}");
                 }
                 self.retry_at.insert(record.value.clone(), began + RETRY_DELAY);
                 if result.is_ok() || now.since(record.created_at) > RECORD_AGE_MAX {

@@ -19,7 +19,7 @@ pub(crate) struct AcmeHttpClient {
 }
 
 impl AcmeHttpClient {
-    /// Creates a client that trusts the policy's root in addition to the system trust store.
+    /// Creates a client that trusts the policy's root CA certificate in addition to the system trust store.
     pub(crate) async fn new(policy: &AcmePolicy, seams: &Env, retry_after: RetryAfter) -> AcmeHttpClient {
         let client = WebClient::new(seams, policy.root_pem.as_deref()).await;
         AcmeHttpClient { client, clock: seams.clock.clone(), retry_after }
@@ -44,9 +44,9 @@ impl HttpClient for AcmeHttpClient {
             };
             let mut response = response.map_err(|reason| Error::Other(format!("{url}: {reason}").into()))?;
             retry_after.record(&mut response, clock.unix_now());
-            // Turn the status of a busy server (429 or 503) into an error here, unless the response is a JSON reply to
-            // a POST. `instant-acme` would otherwise report a misleading parse error, both for a load balancer's error
-            // page and for an error response to any other request, such as fetching the directory.
+            // Report a busy server (429 or 503) here, because `instant-acme` understands an error response only if it
+            // is a JSON reply to a POST. It reports a misleading parse error for anything else, such as a load
+            // balancer's error page or a failed GET of the directory.
             if is_busy(response.status()) && !(is_post && response.body().trim_ascii_start().starts_with(b"{")) {
                 return Err(Error::Other(format!("{url}: {}", response.status()).into()));
             }

@@ -1,10 +1,10 @@
-//! Obtains TLS certificates for route hosts from a public CA (ACME, RFC 8555).
+//! Obtains TLS certificates for the host names of HTTP routes from a public CA (ACME, RFC 8555).
 //!
 //! **Owns** the exchange with the ACME server and the DNS provider, and the persistence of its progress. Each step is
 //! stored before the next one starts, so a new leader resumes its predecessor's certificate orders.
 //!
-//! **Must never** decide which hosts need a certificate, which `control::certificates` does, or respond to HTTP and TLS
-//! challenges, which the route nodes do.
+//! **Must never** decide which hosts need a certificate or respond to HTTP and TLS challenges. `control::certificates`
+//! selects the hosts, and the nodes that serve the routes respond to the challenges.
 
 #![forbid(unsafe_code)]
 
@@ -33,11 +33,11 @@ use std::time::Duration;
 use store::{Kind, Snapshot, StoreClient};
 use tokio::time::{Instant, timeout_at};
 
-/// The minimum interval between passes, however often the state changes.
+/// The minimum interval between passes of the loop in `run`, however often the state changes.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between passes while the store cannot be written.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The maximum interval between passes, because the clock may be changed.
+/// The maximum interval between passes. It limits how long a change of the system clock goes unnoticed.
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 /// A cache of parsed certificates, so that each is parsed only once.
@@ -68,8 +68,8 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         let existing: Vec<_> = cache.values().cloned().collect();
         let orders = OrderDriver { store, seams, existing: &existing, dns_lock: Default::default() };
         let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
-        // Prune only when no renewal information query is pending, because its response may show that an order is still
-        // needed.
+        // Do not prune the stored orders while a query for a certificate's renewal window is pending. The response may
+        // show that an order is still needed.
         if renewal_queries.is_empty()
             && let Some(change) = prune(&state, &existing, now)
         {
@@ -97,7 +97,8 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
     }
 }
 
-/// Returns a value that changes when the DNS-01 or EAB settings or the data of their secrets change.
+/// Returns a value for detecting changes to the settings for DNS-01 and external account binding (EAB). It also covers
+/// the data of the secrets that those settings name.
 fn settings_version(state: &Snapshot) -> (AcmeSettings, Vec<PayloadId>) {
     let settings = AcmeSettings::of(state);
     let secrets = settings.secrets().filter_map(|(name, _)| state.named(Kind::Secret, name)?.dependency());

@@ -31,8 +31,9 @@ const WRITE_RETRIES_MAX: u32 = 10;
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 /// The error type of a server that requires external account binding.
 const EAB_REQUIRED: &str = "urn:ietf:params:acme:error:externalAccountRequired";
-/// The error type for a rate limit (RFC 8555, 6.7), and the backoff if it has no `Retry-After`.
+/// The error type for a rate limit (RFC 8555, 6.7).
 const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
+/// The backoff after a rate limit error without a `Retry-After` header.
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(3 * 3600);
 /// The error types that are transient and say nothing about the order.
 const TRANSIENT_ERRORS: [&str; 3] =
@@ -66,7 +67,7 @@ pub(crate) enum OrderError {
     /// The order became invalid without an error.
     #[error("the ACME server ended the order without giving a reason")]
     Invalidated,
-    /// The server asked to be polled again after the attempt's timeout.
+    /// The order is not finished, and the server's `Retry-After` delay exceeds the polling timeout.
     #[error("the ACME server is still processing the order")]
     Processing,
     /// An error that did not come from the ACME server.
@@ -77,8 +78,7 @@ pub(crate) enum OrderError {
     StoreWrite(#[from] ProposeError),
 }
 
-/// Formats a server error. Prefers the detail of the first subproblem, which is specific to the host, over the detail
-/// about the order as a whole.
+/// Formats a server error. Prefers the first subproblem, because it describes the host rather than the whole order.
 fn describe_problem(problem: &Problem) -> String {
     let of_host = problem.subproblems.first().and_then(|sub| sub.detail.as_ref());
     let detail = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
@@ -99,9 +99,9 @@ impl From<instant_acme::Error> for OrderError {
     }
 }
 
-/// Returns true if an order can continue, given the result of fetching it again after an error. The order may have
-/// completed despite that error (RFC 8555, 7.4). If the fetch fails permanently, the server no longer knows the order
-/// or the account.
+/// Returns true if an order can continue after one of its requests failed. The order may have completed despite the
+/// failure (RFC 8555, 7.4), so the caller fetches it again and passes the `result`. A permanent error in `result` means
+/// that the server no longer knows the order or the account.
 fn can_continue(result: &Result<&OrderState, instant_acme::Error>) -> bool {
     match result {
         Ok(state) => state.status != OrderStatus::Invalid,
@@ -130,7 +130,7 @@ fn select_challenge<'a>(
     authorization.challenge(kind)
 }
 
-/// Parses a certificate ID into the library's type.
+/// Parses a certificate ID of the form `KEY_ID.SERIAL` (RFC 9773).
 pub(crate) fn parse_identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
     let (key_id, serial) = id.split_once('.')?;
     Some(CertificateIdentifier { authority_key_identifier: key_id.into(), serial: serial.into() })
@@ -144,9 +144,9 @@ impl OrderDriver<'_> {
         let retry_after = RetryAfter::default();
         let mut result = self.order(host, false, &retry_after).await;
         let mut context = String::new();
-        // DNS-01 is only the fallback, for two reasons. The DNS provider may not manage this host's zone. Also, while a
-        // challenge record exists under the host's name, a wildcard address record no longer matches the host (RFC
-        // 4592, 2.2.2).
+        // DNS-01 is only the fallback, for two reasons. The DNS provider may not manage this host's zone. Also, the
+        // host may resolve only through a wildcard DNS record, and the wildcard stops matching while
+        // `_acme-challenge.HOST` exists (RFC 4592, 2.2.2).
         if let Err(OrderError::Unreachable(reason)) = &result {
             context = format!("{reason}; DNS-01 also failed: ");
             result = self.order(host, true, &retry_after).await;
@@ -188,7 +188,7 @@ impl OrderDriver<'_> {
             cluster
         });
         if let Err(error) = note.await {
-            tracing::debug!(host, %error, "failed to record the order's failure");
+            tracing::debug!(host, %error, "failed to store the error of a failed certificate order");
         }
     }
 
@@ -244,7 +244,7 @@ impl OrderDriver<'_> {
             pem => pem?,
         };
         let data = Data::of_secret(pem.into_bytes()).map_err(|error| OrderError::Other(error.to_string()))?;
-        let secret: SecretId = self.seams.rand.id25().parse().expect("id25 makes ids");
+        let secret: SecretId = self.seams.rand.id25().parse().expect("id25 returns a valid ID");
         let kept = |state: &Snapshot, now| {
             store_certificate(state, host, &policy.directory, data.clone(), secret.clone(), now)
         };
@@ -324,7 +324,8 @@ impl OrderDriver<'_> {
         Ok(account)
     }
 
-    /// Opens an order and stores its challenge response, for the route nodes to serve or for the leader to publish.
+    /// Opens an order and stores its challenge response. The nodes that serve routes use the stored response for
+    /// HTTP-01 and TLS-ALPN-01. For DNS-01, the leader publishes it.
     async fn begin(
         &self,
         account: &Account,
@@ -380,8 +381,8 @@ impl OrderDriver<'_> {
         Ok((order, open))
     }
 
-    /// Creates an order that names the certificate it replaces, if any. Some servers exempt such orders from rate
-    /// limits (RFC 9773, 5).
+    /// Creates an order. For a renewal, sets the `replaces` field to the old certificate. Some servers exempt such
+    /// orders from rate limits (RFC 9773, 5).
     async fn new_order(
         &self,
         account: &Account,
@@ -397,7 +398,7 @@ impl OrderDriver<'_> {
                 Err(error) if retry_after.when_busy().is_some() => return Err(error),
                 // The server does not support the `replaces` field, does not know the old certificate, or has already
                 // replaced that certificate.
-                Err(error) => tracing::debug!(host, %error, "ordering without naming the replaced certificate"),
+                Err(error) => tracing::debug!(host, %error, "ACME renewal order failed; retrying as a new order"),
             }
         }
         account.new_order(&NewOrder::new(&hosts)).await
@@ -445,7 +446,7 @@ impl OrderDriver<'_> {
     ) -> Result<(), OrderError> {
         let updated = |state: &Snapshot, now| {
             let mut tx = Transaction::new(now);
-            tx.update(change(state.cluster().ok_or("there is no cluster")?, now));
+            tx.update(change(state.cluster().ok_or("the swarm is not initialized")?, now));
             Ok(tx)
         };
         self.write(updated).await

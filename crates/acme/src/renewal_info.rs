@@ -11,8 +11,8 @@ use std::time::Duration;
 // === impl OrderDriver ===
 
 impl OrderDriver<'_> {
-    /// Fetches the renewal information of certificates. A server that fails or lacks ARI leaves their windows
-    /// unchanged.
+    /// Fetches the renewal information of certificates. If the request fails or the server does not support ARI, the
+    /// certificate keeps its current renewal window.
     pub(crate) async fn fetch_renewal_info(&self, renewals: Vec<RenewalInfo>) -> Vec<RenewalInfo> {
         let account = match self.policy() {
             Ok(policy) => self.account(&policy, &RetryAfter::default()).await,
@@ -42,7 +42,11 @@ async fn suggestion(account: &Account, id: &str) -> Result<RenewalSuggestion, Er
     let window = [info.suggested_window.start, info.suggested_window.end]
         .map(|time| Timestamp::from_unix(Duration::from_secs(time.unix_timestamp().try_into().unwrap_or_default())));
     if let Some(reason) = info.explanation_url {
-        tracing::info!(certificate = %id, why = reason, "the ACME server explained its suggested renewal window");
+        tracing::info!(
+            certificate = %id,
+            why = reason,
+            "the ACME server suggested when to renew the certificate; see the URL for its reason"
+        );
     }
     Ok(RenewalSuggestion { window: window.into(), retry_after: ask_after })
 }

@@ -1,4 +1,5 @@
-//! The `Retry-After` header of an ACME server (RFC 8555, 6.6), which `instant-acme` does not pass on with an error.
+//! Records the `Retry-After` headers of an ACME server (RFC 8555, 6.6), because the errors of `instant-acme` do not
+//! include them.
 
 use control::certificates::MAX_RETRY_AFTER;
 use http::header::{DATE, RETRY_AFTER};
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The delays that the server requested during one attempt.
+/// The delays that the server requested during one attempt to obtain a certificate.
 #[derive(Clone, Default)]
 pub(crate) struct RetryAfter(Arc<Mutex<Delays>>);
 
@@ -68,7 +69,7 @@ pub fn parse(headers: &HeaderMap, unix_now: Duration) -> Option<Duration> {
     if value.bytes().all(|byte| byte.is_ascii_digit()) {
         return Some(value.parse().map_or(Duration::MAX, Duration::from_secs));
     }
-    // The server's clock may differ from this node's.
+    // Measure from the response's `Date` header, because the server's clock may differ from this node's.
     Some(date(value)?.saturating_sub(text(DATE).and_then(date).unwrap_or(unix_now)))
 }
 

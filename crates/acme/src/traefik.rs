@@ -30,7 +30,7 @@ impl StoredCertificate {
     }
 }
 
-/// Returns each certificate of each resolver, or the reason why that entry is unusable.
+/// Reads the certificates of all Traefik certificate resolvers in the file. An unusable entry yields an inner `Err`.
 ///
 /// # Errors
 /// Fails if the file is not JSON or has no entries.

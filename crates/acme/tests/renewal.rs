@@ -1,5 +1,5 @@
-//! Tests of ordering and renewal against an in-memory ACME server that issues to any client and suggests renewal
-//! windows.
+//! Tests of ordering and renewal against an in-memory ACME server. The server issues certificates without a challenge
+//! and can suggest renewal windows.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use bytes::Bytes;
@@ -279,7 +279,11 @@ async fn certificate_is_renewed_in_suggested_window() {
     let replaced: Vec<_> = state.orders.iter().map(|order| order.replaces.as_ref()).collect();
     let names: Vec<_> = state.orders.iter().map(|order| order.issued.as_ref().map(|(_, id)| id)).collect();
     assert_eq!((replaced, state.rejected), (vec![None, None, names[1], names[2]], 1));
-    assert!((300..=410).contains(&state.ari_requests), "four a day: {}", state.ari_requests);
+    assert!(
+        (300..=410).contains(&state.ari_requests),
+        "expected about 4 requests a day; total: {}",
+        state.ari_requests
+    );
 }
 
 // Promise: certificate-renewed

@@ -1,8 +1,8 @@
 //! The kinds of assignment that managers send to a node, and how each is decoded.
 //!
 //! To add a kind, add an [`Assignment`] variant and its message fields. Assignment sets, their versions and the state
-//! file need no change: only tasks are persisted, and the manager resends any other assignment that the agent does not
-//! report having.
+//! file need no change, because only tasks are persisted. For all other kinds, the agent reports what it has, and the
+//! manager sends what is missing.
 //!
 //! Network state can be large and changes often, so it has its own format and file (`networks`).
 
@@ -16,8 +16,8 @@ pub(crate) const MAX_TASKS: usize = 10_000;
 /// Maximum total size of the secrets and configs that a node holds in memory.
 pub(crate) const MAX_PAYLOAD_BYTES: usize = 512 << 20;
 
-/// Maximum number of service, container and node records in one update: ten times what a 1,000-node swarm has on one
-/// network.
+/// Maximum number of service, container and node records in one update. This is ten times the number of records for one
+/// network in a 1,000-node swarm.
 pub(crate) const MAX_NETWORK_RECORDS: usize = 1_000_000;
 
 /// An object that a manager sent because this node needs it.
@@ -41,7 +41,7 @@ pub(crate) enum AssignmentId {
 pub(crate) enum InvalidUpdate {
     #[error("the manager sent assignments without a version")]
     NoPosition,
-    #[error("the manager sent assignment changes without the version that they apply to")]
+    #[error("the manager sent an incremental update of this node's assignments without a base version")]
     NoPredecessor,
     #[error("the manager sent a task that this node cannot decode: {0}")]
     BadTask(String),

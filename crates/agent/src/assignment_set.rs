@@ -1,4 +1,5 @@
-//! The node's assignment set and its version. This module does no I/O.
+//! The node's assignment set: the tasks, secrets and configs that the managers have sent to it. The set has a version,
+//! called its position, which is used to reject stale updates. This module does no I/O.
 
 use crate::assignment::{self, Assignment, AssignmentId, InvalidUpdate};
 use crate::networks::NetworksDelta;
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The version of an assignment set: the Raft term that its sender knew, and the log index that it reflects.
+/// The version of an assignment set: the sending manager's Raft term, and the log index at which the set was computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Position {
     /// Raft term.
@@ -17,7 +18,7 @@ pub struct Position {
     pub index: u64,
 }
 
-/// The current assignments and their position, which is `None` before the first set.
+/// The current assignments and their position, which is `None` until the first update arrives.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct AssignmentSet {
     pub(crate) position: Option<Position>,
@@ -152,8 +153,8 @@ impl AssignmentSet {
         payloads.map(|p| (p.id.clone(), p.data.clone())).collect()
     }
 
-    /// Applies an update, or rejects it without changing anything. If `accept_stale` is set, an update that is older
-    /// than the current set is not rejected as stale. That is a deliberate bug, which the simulation must detect.
+    /// Applies an update, or rejects it without changing anything. `accept_stale` disables the check for stale updates.
+    /// It injects a bug that the simulation tests must detect.
     pub(crate) fn apply(&mut self, update: AssignmentUpdate, accept_stale: bool) -> ApplyOutcome {
         let stale = self.position.is_some_and(|have| !update.position.may_replace(have));
         if stale && !accept_stale {

@@ -1,6 +1,6 @@
 //! Manages swarm networks on the engine: creates a task's networks before its container, and removes them when no task
 //! on the node needs them. Also defines [`NodeNetworks`], the networking state that the agent shares with the data path
-//! and the proxy.
+//! (which forwards container traffic) and the HTTP proxy.
 
 use crate::names::TaskEndpoint;
 use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
-/// The label with the swarm network's ID, set on each engine network created for one. `NODE_LABEL` identifies the node
-/// that created it.
+/// The label that links an engine network to its swarm network. The value is the swarm network's ID. `NODE_LABEL`
+/// identifies the node that created the engine network.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
 /// The label on an engine network that represents a subnet added to the ingress network. Its value is the subnet's
 /// number, starting at 2.
@@ -40,14 +40,14 @@ const CONCURRENT_CREATE_POLL: Duration = Duration::from_millis(50);
 pub struct NodeNetworks {
     /// The desired state for the data path. `None` until it is known.
     pub desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
-    /// Whether a manager has sent network state since the daemon started, so that `desired` is no longer only the saved
-    /// copy.
+    /// Whether a manager has sent network state since the daemon started. Until then, `desired` comes from the state
+    /// saved on disk.
     pub synced: watch::Sender<bool>,
     /// Whether this node serves HTTP routes.
     pub routing: watch::Sender<Routing>,
     /// Counts of the routed HTTP requests served here, by status class. `None` if this node serves no routes.
     pub route_requests: watch::Sender<Option<[u64; 5]>>,
-    /// The proxy's traffic that the agent has yet to report.
+    /// The proxy's traffic statistics that the agent has yet to report.
     pub traffic: crate::traffic::TrafficInbox,
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<String>>,
@@ -100,13 +100,13 @@ pub enum Routing {
 /// A service with HTTP routing labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutedService {
-    /// Its id.
+    /// The service ID.
     pub id: ServiceId,
-    /// Its name.
+    /// The service name.
     pub name: String,
-    /// Its routing labels.
+    /// The service's routing labels.
     pub labels: BTreeMap<String, String>,
-    /// Its canaries.
+    /// The tasks of the service's canary deployment.
     pub canary_tasks: BTreeSet<model::TaskId>,
     /// The percentage of the service's requests that the canaries receive.
     pub canary_percent: u8,
@@ -119,7 +119,8 @@ pub(crate) struct EngineNetworks {
     change_lock: Mutex<()>,
     /// Whether the engine may have networks that this agent created.
     may_have_networks: AtomicBool,
-    /// The engine's name for each requested network, which differs if the preferred name was taken.
+    /// The engine's name for each requested network, keyed by `engine_network_key`. The name has a suffix if the
+    /// preferred name was taken.
     names: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), String>>,
 }
 
@@ -130,7 +131,7 @@ enum NetworkAction {
     Create,
     /// Replace the engine network with this ID, which is left over from an earlier swarm network with the same name.
     Replace(String),
-    /// A network that this agent does not own has the name.
+    /// The name is taken by a network that this agent does not own.
     NameConflict,
 }
 
@@ -262,7 +263,9 @@ fn endpoints(
                 requested.insert(id);
                 let at = task.attachments.iter().find(|at| at.network == *id);
                 let found = at.and_then(on_network).ok_or_else(|| {
-                    EngineError::Rejected(format!("the task has no address on network {id}: update its service"))
+                    EngineError::Rejected(format!(
+                        "the task has no address on network {id}: run `swarmlite service update --force SERVICE`"
+                    ))
                 });
                 let (endpoint, network) = found?;
                 (NetworkEndpoint { options: request.options.clone(), ..endpoint }, network)
@@ -273,8 +276,8 @@ fn endpoints(
     Ok(endpoints)
 }
 
-/// Returns the network as the engine should see it for this attachment: with only the IPv4 subnet that holds the task's
-/// address, plus any IPv6 subnets. A network that cannot gain subnets is returned unchanged.
+/// Returns a copy of the network for the engine. The copy keeps the IPv6 subnets, but only the IPv4 subnet that
+/// contains the attachment's address. If the swarm cannot add subnets to this network, returns it unchanged.
 ///
 /// An engine cannot add a subnet to a network that is in use, and rejects addresses outside a network's subnets. So
 /// each subnet that the swarm adds to the ingress network gets a separate engine network. The driver treats them all as
@@ -296,8 +299,8 @@ fn engine_network_key(network: &Network) -> (NetworkId, Option<String>) {
     (network.id.clone(), network.spec.labels.get(SUBNET_LABEL).cloned())
 }
 
-/// Returns the preferred name of the engine network for a result of [`narrow`]: `ingress`, `ingress.2` and so on. These
-/// cannot collide, because no swarm network has a dot in its name.
+/// Returns the preferred name of the engine network for a result of [`narrow`]: `ingress`, `ingress.2` and so on. The
+/// numbered names cannot collide with the name of a swarm network, which never contains a dot.
 fn engine_network_name(network: &Network) -> String {
     let number = network.spec.labels.get(SUBNET_LABEL).filter(|_| network.spec.ingress);
     number.map_or_else(|| network.spec.name.to_string(), |number| format!("{}.{number}", network.spec.name))
@@ -380,8 +383,8 @@ async fn create_if_missing(
         NetworkAction::Replace(id) => {
             let removed = match try_remove(&**engine, &id).await {
                 // The old network's containers may take minutes to exit, so give the new network another name where
-                // possible. That is not possible for attachable networks, which standalone containers find by name, or
-                // for ingress, where both networks would have the same addresses.
+                // possible. There are two exceptions. An attachable network must keep its name, because standalone
+                // containers find it by name. A new ingress network would have the same addresses as the old one.
                 Err(EngineError::Busy(_)) if !network.spec.attachable && !network.spec.ingress => false,
                 removed => removed?,
             };
@@ -395,7 +398,8 @@ async fn create_if_missing(
         }
         NetworkAction::NameConflict => {
             return Err(EngineError::Rejected(format!(
-                "this node's engine already has a local network named {name}: remove it on that node with `docker network rm {name}`, or give the swarm network another name"
+                "this node's engine already has a local network named {name}: remove it on that node with \
+                 `docker network rm {name}`, or give the swarm network another name"
             )));
         }
     }

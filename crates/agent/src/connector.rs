@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// Selects a manager and connects to it. The node implements this trait, because it has the addresses and the
-/// certificate.
+/// Selects a manager and connects to it. The `node` crate implements this trait, because it holds the managers'
+/// addresses and the node's TLS certificate.
 ///
 /// The channel should use HTTP/2 keep-alive, even while idle, with an interval and a timeout of about a second. The
 /// agent relies on that to detect a manager whose host disappeared without closing the connection.
@@ -36,12 +36,13 @@ pub trait ManagerConnector: Send + Sync + 'static {
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
         None
     }
-    /// Opens a new connection to the manager that the `DataChannel` names, which relays volume data between the
-    /// returned stream and the other node. Shutting down the stream must deliver everything that was written before.
+    /// Opens a stream for transferring volume data to or from another node. The `DataChannel` names the manager that
+    /// relays the data, and each call opens a new connection to that manager. Shutting down the stream must deliver all
+    /// data already written.
     async fn connect_volume_data(&self, _channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {
-        Err(VolumeFailure::permanent("this node cannot transfer volume data"))
+        Err(VolumeFailure::permanent("this node does not support transferring volume data"))
     }
-    /// Returns the managers from which to download a pushed image, in order of preference.
+    /// Returns the managers that serve the images pushed to the swarm, in order of preference.
     fn image_peers(&self) -> Vec<Arc<dyn ImagePeer>> {
         Vec::new()
     }
@@ -89,7 +90,7 @@ pub struct SessionInfo {
     pub gossips: bool,
     /// The node's availability; active if the manager did not send it.
     pub availability: Availability,
-    /// When the last session ended; `None` while there is one, and before the first.
+    /// When the last session ended; `None` during a session and before the first session.
     pub ended: Option<Instant>,
 }
 
@@ -105,8 +106,8 @@ impl SessionInfo {
         was_connected
     }
 
-    /// Returns how long the agent has been without a manager that can reach the leader, or `None` before the first
-    /// session. Managers close their sessions when they lose the leader.
+    /// Returns how long the agent has been without a session, or `None` before the first session. A manager closes its
+    /// sessions when it loses contact with the leader, so this also covers the time without a leader.
     pub fn disconnected_for(&self) -> Option<Duration> {
         if self.connected { Some(Duration::ZERO) } else { self.ended.map(|at| at.elapsed()) }
     }

@@ -29,7 +29,7 @@ fn is_low(disk: DiskSpace) -> bool {
     disk.free_bytes < 3 * reserve(disk)
 }
 
-/// Measures the disks, and returns whether any of them is under pressure.
+/// Measures the disks, and returns whether any of them is low on space (see `is_low`).
 pub(crate) async fn is_under_pressure(context: &AgentContext) -> bool {
     context.engine.disk_space().await.is_ok_and(|disks| disks.into_iter().any(is_low))
 }

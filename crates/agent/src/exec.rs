@@ -1,6 +1,7 @@
-//! Handles managers' inspect and exec calls for the containers of this node's tasks, and their network probe requests.
-//! Any other container is reported as not found, even if the engine has it. Volume calls arrive on the same stream, and
-//! are passed to `volumes`. Access log queries are passed to the proxy.
+//! Serves the calls that managers send to this node: container inspect, stats and exec, network probes, volume
+//! operations and access log queries. Volume operations are passed to `volumes`, and access log queries to the HTTP
+//! proxy. Managers can reach only the containers of this node's tasks. Any other container is reported as not found,
+//! even if the engine has it.
 //!
 //! Commands and their input and output are never logged.
 
@@ -51,9 +52,9 @@ pub(crate) fn new_limiter() -> RequestLimiter {
 
 /// Serves calls for as long as the manager sends them.
 ///
-/// Running calls survive a session change while their connection lasts, so that renewing a certificate does not close a
-/// user's terminal. They end when the root CA changes: CA rotation must lock out a compromised manager, which would
-/// never close its terminals voluntarily.
+/// A running call outlives the agent's session for as long as the call's connection stays open. Renewing the node's
+/// certificate therefore does not close a user's terminal. Rotating the root CA does end all running calls, because the
+/// rotation must lock out a compromised manager.
 pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = rpc::exec_client(node.channel.clone());
     let calls = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
@@ -107,7 +108,7 @@ async fn serve_volume_call(
 ) -> Result<(), CallError> {
     let encode =
         |message: &VolumeMessage| rmp_serde::to_vec_named(message).map_err(|e| call_error(500, &e.to_string()));
-    // A progress message is skipped while the manager is not reading, because the next one replaces it.
+    // Drop a progress message if the buffer is full. The next progress message supersedes it anyway.
     let report = |progress| {
         if let Ok(encoded) = encode(&VolumeMessage::Progress(progress)) {
             let _ = messages.try_send(message(Body::VolumeProgress(encoded)));
@@ -201,7 +202,7 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
         .connector
         .probe(probe_request)
         .await
-        .ok_or_else(|| call_error(501, "this node cannot probe other nodes"))?;
+        .ok_or_else(|| call_error(501, "this node does not support network checks"))?;
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
 }
 
@@ -210,8 +211,9 @@ async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>,
     let query = persisted::decode(query)
         .map_err(|error| call_error(400, &format!("this node failed to decode the access log query: {error}")))?;
     let reader =
-        node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "this node has no proxy"))?;
-    let page = reader.read(query).await.map_err(|e| call_error(503, &format!("its proxy does not respond: {e}")))?;
+        node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "this node has no HTTP proxy"))?;
+    let page =
+        reader.read(query).await.map_err(|e| call_error(503, &format!("the node's proxy does not respond: {e}")))?;
     rmp_serde::to_vec_named(&page).map_err(|error| call_error(500, &error.to_string()))
 }
 

@@ -1,4 +1,6 @@
-//! The handle and messages through which the agent's other components reach the worker.
+//! The handle and messages through which the agent's other components reach the worker. Here, "worker" is not the node
+//! role but the agent's central loop, which owns the node's assignments and saves them to disk. A `Position` is the
+//! version of those assignments.
 
 use crate::assignment_set::{ApplyOutcome, AssignmentSet, AssignmentUpdate, Position};
 use crate::networks::ReceivedNetworks;
@@ -31,11 +33,11 @@ pub(crate) enum WorkerMessage {
     ContainersListed(Vec<ContainerSummary>),
     /// An attempt to remove an orphaned container finished, successfully or not.
     OrphanDone(String),
-    /// The tasks that have files on this host.
+    /// The tasks that have secret or config files on this host.
     FilesListed(Vec<String>),
     /// A task claims a plugin name before installing the plugin. The worker replies once the claim is on disk.
     Claim(PluginClaim, oneshot::Sender<ClaimOutcome>),
-    /// The plugin ID that a task found after trying to install it.
+    /// A task tried to install a plugin. `id` is the ID of the plugin that now has this name, if any.
     PluginFound { name: String, task: TaskId, id: Option<String> },
     /// An attempt to remove an unneeded plugin has finished.
     PluginRemovalDone { name: String, removed: bool },
@@ -140,7 +142,7 @@ impl WorkerHandle {
         live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect()
     }
 
-    /// Returns the keys of the images of all tasks, including those that have ended.
+    /// Returns the `model::image_key` of every task's image, including tasks that have ended.
     pub(crate) fn image_keys(&self) -> BTreeSet<String> {
         self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect()
     }
@@ -160,8 +162,8 @@ impl WorkerHandle {
     }
 }
 
-/// Returns whether `other` is active and newer than `task`, which belongs to the same service. The spec version
-/// decides, and the creation time only breaks ties, because the clocks of successive leaders may differ.
+/// Returns whether `other` is active and newer than `task`. Both must belong to the same service. Compares spec
+/// versions first, and creation times only on a tie, because the clocks of successive leaders may differ.
 pub(crate) fn is_newer(other: &Task, task: &Task) -> bool {
     let age = |t: &Task| (t.spec_version, t.meta.created_at, t.id.clone());
     other.is_active() && age(other) > age(task)

@@ -1,4 +1,5 @@
-//! Pulls images, records those that are new to the node, and removes them once the swarm no longer needs them.
+//! Pulls images, records those that are new to the node, and removes them once the swarm no longer needs them. Images
+//! come from a registry, except for pushed images, which a user has uploaded to the managers.
 //!
 //! An image is removed only after a manager has confirmed that it is not needed. A node therefore removes nothing while
 //! it has no session, or while its manager runs a release without that check. Losing the records is safe, because an
@@ -48,7 +49,7 @@ fn file_path(state_file: &Path) -> PathBuf {
     state_file.with_extension("images")
 }
 
-/// Deletes the records, so that a swarm that the node joins later does not remove the images.
+/// Deletes the records. If the node later joins another swarm, that swarm's cleanup then leaves the images alone.
 pub(crate) async fn forget_all(disk: &dyn Disk, state_file: &Path) -> std::io::Result<()> {
     disk.remove(&file_path(state_file)).await
 }
@@ -62,7 +63,10 @@ impl PulledImages {
                 .map_or(Ok(Records::default()), |bytes| model::persisted::decode(&bytes).map_err(std::io::Error::other))
         });
         let records = read.unwrap_or_else(|error| {
-            tracing::warn!("failed to read {}, so the images in it will not be cleaned up: {error}", path.display());
+            tracing::warn!(
+                "failed to read the list of pulled images in {}: {error}; those images will not be cleaned up",
+                path.display()
+            );
             Records::default()
         });
         PulledImages {
@@ -87,7 +91,7 @@ async fn save(context: &AgentContext) {
 
 // === Pulls ===
 
-/// Pulls an image from its registry or, if `reference` is the engine's name of a pushed image, from the managers.
+/// Pulls an image. A pushed image comes from the managers, and any other image from its registry.
 pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
     match image_key(reference).parse() {
         Ok(id) if reference.starts_with(PUSHED_IMAGE_PREFIX) => pull_from_managers(context, &id, reference).await,
@@ -130,7 +134,7 @@ async fn pull_from_registry(context: &AgentContext, reference: &str, auth: Optio
         // The pull reports an invalid reference itself.
         Err(_) => None,
         // The reference already names an image that the swarm did not pull. The pull may move the reference to another
-        // image. Do not record the result, so that cleanup never removes the image under this reference.
+        // image. Do not record that image, or cleanup could later remove a reference that the user created.
         Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
         // Pulling a digest always yields the same image, so there is no need to list the engine's other images.
         Ok(Some(image)) if reference.contains('@') => Some([(image.id, image.references)].into()),
@@ -178,7 +182,7 @@ pub(crate) async fn clean_up(
         let request = CheckImagesRequest { session_id: session_id.to_owned(), keys: keys.iter().cloned().collect() };
         (checked_keys, checked_at, grace) = (keys, Instant::now(), None);
         let Ok(Ok(response)) = timeout(CHECK_TIMEOUT, client.check_images(request)).await else {
-            tracing::debug!("keeping all images, because no manager confirmed which are needed");
+            tracing::debug!("skipping image cleanup: no manager confirmed which images are still needed");
             continue;
         };
         let response = response.into_inner();
@@ -203,7 +207,7 @@ async fn remove_due(context: &AgentContext, worker: &WorkerHandle, grace: Durati
         // would delay all new pulls.
         let Ok(_removing) = images.engine_access.try_write() else { return };
         let is_gone = remove(context, worker, &id).await.unwrap_or_else(|error| {
-            tracing::info!(image = id, "keeping an image that the swarm no longer needs: {error}");
+            tracing::info!(image = id, "cannot remove an image that the swarm no longer needs: {error}");
             false
         });
         if is_gone {

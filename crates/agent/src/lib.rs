@@ -1,17 +1,17 @@
 //! The agent of one node. It makes the node's containers match the tasks that the managers assigned to it.
 //!
-//! This crate covers the path from assignments to engine containers and plugins: the session with a manager
-//! ([`ManagerConnector`]), the assignment set and its version ([`Position`]), each task's state machine ([`step`]),
-//! container adoption and cleanup, status reports that are resent until acknowledged, log streaming, and `exec` in the
-//! containers of this node's own tasks (and no others).
+//! The agent keeps a session with a manager ([`ManagerConnector`]) and receives a versioned set of assignments
+//! ([`Position`]). A state machine ([`step`]) drives each task's container or plugin. The agent resends status reports
+//! until a manager acknowledges them. It also streams logs and serves `exec`, but only for the containers of its own
+//! tasks.
 //!
 //! The agent also stores the swarm's network state for the node's data path ([`Agent::networks`]), and keeps it across
 //! restarts. It holds secrets and configs only in process memory and on a tmpfs (`runner::files`), for as long as a
 //! task needs them.
 //!
-//! It must never need a manager's permission to keep running. Assignments are on disk, so the agent continues without
-//! managers, and after a restart it adopts its containers instead of restarting them. It never touches a container that
-//! lacks its node's label ([`NODE_LABEL`]).
+//! The agent must never need a manager's permission to keep running. Assignments are on disk, so the agent continues
+//! without managers, and after a restart it adopts its containers instead of restarting them. It never touches a
+//! container that lacks its node's label ([`NODE_LABEL`]).
 //!
 //! # Components
 //! - `worker` holds the assignment set and every task's status, and writes them to disk before acting on them.
@@ -84,8 +84,8 @@ pub struct AgentConfig {
     pub state_file: PathBuf,
     /// The hostname to report instead of the engine's. Required when several nodes share one engine.
     pub hostname: Option<String>,
-    /// The address at which this node receives overlay traffic. Its port is replaced by the cluster's data path port
-    /// once a manager reports that. If `None`, the node receives no network state and its containers cannot join swarm
+    /// The address at which this node receives overlay traffic. The port applies only until a manager sends the
+    /// cluster's data path port. If `None`, the node receives no network state and its containers cannot join swarm
     /// networks.
     pub data_path: Option<SocketAddr>,
     /// The reason why this node's containers cannot join swarm networks.
@@ -128,7 +128,7 @@ pub(crate) struct AgentContext {
     pub(crate) engine_losses: AtomicU64,
     /// Whether the engine's disk is nearly full.
     pub(crate) disk_full: watch::Sender<bool>,
-    /// The latest measurement of the engine's disk with the least free space.
+    /// The size and free space of whichever engine disk had the least free space when last measured.
     pub(crate) fullest_disk: Mutex<Option<engine::DiskSpace>>,
     pub(crate) images: images::PulledImages,
     pub(crate) connector: Arc<dyn ManagerConnector>,
@@ -155,8 +155,8 @@ impl AgentConfig {
         }
     }
 
-    /// Returns whether other nodes of the cluster may share this engine. That is assumed for a node with an explicit
-    /// hostname and a loopback data path address, which only nodes on the same host can reach.
+    /// Returns whether other nodes of the cluster may share this engine. This is assumed if the node has both an
+    /// explicit hostname and a loopback data path address. Only nodes on the same host can reach such an address.
     pub(crate) fn shares_engine(&self) -> bool {
         self.hostname.is_some() && self.data_path.is_some_and(|at| at.ip().is_loopback())
     }
@@ -293,7 +293,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     let cleared = cleared.and(images::forget_all(disk, file).await);
     // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
-        tracing::warn!("failed to clear the assignments in {}: {error}", file.display());
+        tracing::warn!("failed to delete this node's saved task assignments in {}: {error}", file.display());
     }
     let mut first_error = None;
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);

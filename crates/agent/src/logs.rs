@@ -22,8 +22,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum number of concurrent subscriptions.
 const MAX_SUBSCRIPTIONS: usize = 64;
-/// Maximum number of subscriptions beyond `MAX_SUBSCRIPTIONS` that can be sent an error response concurrently. This is
-/// enough for all the subscriptions that a manager can have open.
+/// Maximum number of concurrent rejections. A subscription beyond `MAX_SUBSCRIPTIONS` is rejected with an error
+/// response. This limit is high enough to reject every subscription that a manager can have open.
 const MAX_REJECTIONS: usize = 1_000;
 /// Batches buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const BATCH_BUFFER: usize = 4;

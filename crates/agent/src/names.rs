@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The label on every task container. Its value is empty.
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
 /// The label with the ID of the container's node. It is specific to Swarmlite, where several nodes may share an engine.
-/// The agent never touches a container without its own node's ID.
+/// The agent manages a container only if this label has the ID of the agent's node.
 pub const NODE_LABEL: &str = "com.swarmlite.node";
 /// The task's id.
 pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
@@ -71,7 +71,8 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
 }
 
 /// Sets the container's network endpoints and DNS server. The service's names are not added as aliases, because the
-/// engine would resolve them to its local containers only, whereas the network's DNS server knows all tasks.
+/// engine would resolve an alias to local containers only. The swarm network's DNS server resolves those names instead,
+/// and knows the tasks on all nodes.
 pub(crate) fn set_networks(container: &mut NewContainer, mut endpoints: Vec<TaskEndpoint>) {
     // The ingress network has no DNS names.
     let mut networks = endpoints.iter().filter_map(|(_, network)| network.as_ref()).filter(|n| !n.spec.ingress);

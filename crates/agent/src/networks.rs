@@ -1,7 +1,7 @@
 //! The swarm network state that this node received from the managers.
 //!
-//! Every change is passed to the data path. The state is also saved in its own file, so that a node that starts without
-//! managers continues with the last known state.
+//! Every change is passed to the data path, which forwards container traffic. The state is also saved in its own file,
+//! so that a node that starts without managers continues with the last known state.
 
 use crate::assignment::{InvalidUpdate, MAX_NETWORK_RECORDS};
 use bytes::Bytes;
@@ -21,14 +21,15 @@ use tokio::time::Instant;
 
 /// The file is written immediately after a change, and then at most once per this interval.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between writes is also at least this many times the duration of the last write, because the file is
-/// tens of megabytes for a large network.
+/// After a write, the next write waits at least this factor times the write's duration. This limits the time spent on
+/// writing, because the file can reach tens of megabytes.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
 /// A state with more endpoints than this is encoded into a buffer of [`LARGE_BUFFER_BYTES`].
 const LARGE_STATE_ENDPOINTS: usize = 1000;
-/// The initial capacity for encoding a large state. Only the pages that are written occupy memory. The value exceeds
-/// glibc's maximum `M_MMAP_THRESHOLD` of 32 MiB: after freeing a smaller buffer, glibc would keep up to twice its size
-/// in free memory instead of returning it to the kernel (see `man 3 mallopt`).
+/// The initial capacity for encoding a large state. Only the pages that are written occupy memory. The value exceeds 32
+/// MiB, glibc's maximum `M_MMAP_THRESHOLD`, so that freeing the buffer returns its memory to the kernel. Freeing a
+/// smaller buffer would raise glibc's thresholds, and glibc would then retain up to twice the buffer's size (see `man 3
+/// mallopt`).
 const LARGE_BUFFER_BYTES: usize = 33 << 20;
 
 /// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,
@@ -152,7 +153,11 @@ fn record<T: DeserializeOwned>(
     network_of: impl Fn(&T) -> &NetworkId,
 ) -> Result<T, InvalidUpdate> {
     let record: T = persisted::decode(bytes).map_err(invalid)?;
-    if network_of(&record) == network { Ok(record) } else { Err(invalid("a record belongs to a different network")) }
+    if network_of(&record) == network {
+        Ok(record)
+    } else {
+        Err(invalid("the update for one network contains a record of another network"))
+    }
 }
 
 // === impl ReceivedNetworks ===

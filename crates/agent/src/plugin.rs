@@ -1,8 +1,8 @@
 //! Runs tasks that are engine plugins. A service's plugin passes from one task to the next and stays installed in
 //! between. It is removed when the service has no tasks left on this node.
 //!
-//! Plugins have no labels by which the agent could recognize its own, so [`crate::plugin_owners`] records ownership
-//! alongside the assignments. A manually installed plugin is never touched.
+//! Plugins have no labels, so the agent cannot mark the plugins that it installed. Instead, [`crate::plugin_owners`]
+//! records them, and the agent saves those records with its assignments. A manually installed plugin is never touched.
 
 pub(crate) mod step;
 
@@ -40,7 +40,8 @@ pub(crate) struct PluginRunner {
     observed: ObservedPlugin,
     /// Whether the plugin is installed as this task specifies.
     prepared: bool,
-    /// The last failed action and its consecutive failures. The inspections in between do not reset the count.
+    /// The action that failed last, and how often it has failed in a row. A successful `Inspect` between two attempts
+    /// does not reset the count.
     failing: Option<(Action, FailureCounts)>,
 }
 
@@ -183,7 +184,7 @@ impl PluginRunner {
                 match (self.classify(task, name, found.as_ref()), action == Action::Start && !spec.disabled) {
                     (ObservedPlugin::Present { enabled: false }, true) => engine.plugin_enable(name).await?,
                     (ObservedPlugin::Present { enabled: true }, false) => engine.plugin_disable(name).await?,
-                    // Already in the desired state, which the engine would report as an error.
+                    // Nothing to change. The engine would reject a redundant enable or disable call.
                     _ => {}
                 }
             }
@@ -235,7 +236,7 @@ impl PluginRunner {
         let mut directives = self.directives.clone();
         tokio::select! {
             biased;
-            // Cancel if the task is stopped, because a pull can take an hour. An error means that the agent is
+            // Cancel if the task is stopped, because a pull can take an hour. `wait_for` fails only when the agent is
             // stopping.
             _ = directives.wait_for(|o| !o.goal.is_live()) => {
                 self.observed = ObservedPlugin::Unknown;
@@ -331,7 +332,8 @@ pub(crate) async fn remove(engine: &dyn engine::Engine, name: &str, owned: &Owne
     }
 }
 
-/// Waits forever if the worker is gone. The runner is then dropped with the agent.
+/// Waits forever if `orphaned` is set, which means that the agent's worker loop has exited. The runner is then dropped
+/// with the agent.
 async fn park_if(orphaned: bool) {
     if orphaned {
         std::future::pending::<()>().await;

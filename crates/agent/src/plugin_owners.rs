@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 /// A plugin that was installed for a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnedPlugin {
-    /// Its service.
+    /// The service that owns the plugin.
     pub(crate) service: ServiceId,
-    /// The last of the service's tasks that installed or upgraded it.
+    /// The task that most recently installed or upgraded the plugin.
     pub(crate) task: TaskId,
     /// The engine's plugin ID; `None` while it is unknown whether the installation succeeded.
     pub(crate) id: Option<String>,
@@ -73,7 +73,7 @@ impl OwnedPlugins {
         ClaimOutcome::Granted
     }
 
-    /// Records the ID that the claiming task found after the installation, or `None` if the plugin was not installed.
+    /// Records the result of a task's installation attempt. `id` is the plugin's ID, or `None` if it was not installed.
     pub(crate) fn record_install(&mut self, name: &str, task: &TaskId, id: Option<String>) {
         let Some(owned) = self.0.get_mut(name).filter(|o| o.task == *task) else { return };
         if id.is_some() || owned.id.is_some() {

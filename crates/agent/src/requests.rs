@@ -29,8 +29,8 @@ pub(crate) struct RequestLimiter {
 // === impl RequestLimiter ===
 
 impl RequestLimiter {
-    /// Allows `max_requests` concurrent requests. Up to `max_rejections` further requests are handled concurrently only
-    /// to send an error response.
+    /// Allows `max_requests` concurrent requests. Further requests are rejected, and at most `max_rejections` error
+    /// responses are sent concurrently.
     pub(crate) fn new(max_requests: usize, max_rejections: usize) -> RequestLimiter {
         RequestLimiter {
             requests: Arc::new(Semaphore::new(max_requests)),
@@ -38,9 +38,9 @@ impl RequestLimiter {
         }
     }
 
-    /// Serves requests for as long as the manager sends them. Each stream item is a request ID with the request, or
-    /// with `None` to cancel it. The second argument of `handler` is `true` if the request is over the limit and must
-    /// be rejected.
+    /// Serves requests for as long as the manager sends them. The stream item `(id, Some(request))` starts a request,
+    /// and `(id, None)` cancels it. The second argument of `handler` is `true` if the request is over the limit and
+    /// must be rejected.
     pub(crate) async fn serve<R, A>(
         &self,
         incoming: impl Stream<Item = Result<(String, Option<R>), Status>>,

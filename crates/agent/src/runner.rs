@@ -1,4 +1,5 @@
-//! The runner of one container task. It executes the actions that [`step`] decides on.
+//! The runner of one container task. It executes the actions that [`step`] decides on. The agent's central loop, the
+//! worker, sends the runner directives and receives its status updates.
 
 mod files;
 mod interrupted;
@@ -34,7 +35,7 @@ pub(crate) use files::TaskPayloads;
 /// Maximum number of concurrent container creations and starts per node. The engine serializes much of that work
 /// anyway.
 pub(crate) const MAX_CONCURRENT_CHANGES: usize = 16;
-/// A create or start call releases its concurrency permit after this long. A call that slow is waiting for something,
+/// A create or start call releases its concurrency permit after this long. Such a slow call is waiting for something,
 /// such as a mount or a volume copy, and must not block other tasks.
 const PERMIT_HOLD_LIMIT: Duration = Duration::from_secs(10);
 /// After this long, the task's status reports that the engine is still working.
@@ -75,8 +76,8 @@ pub(crate) struct Runner {
 // === impl Runner ===
 
 impl Runner {
-    /// Creates a runner. It skips the search for an existing container if the task was never accepted, or if the
-    /// `adopt_nothing` bug is injected.
+    /// Creates a runner. The runner first searches for an existing container, unless the task was never accepted.
+    /// Simulation tests can disable the search with the injected bug `adopt_nothing`.
     pub(crate) fn new(
         context: Arc<AgentContext>,
         directives: watch::Receiver<TaskDirective>,
@@ -115,7 +116,8 @@ impl Runner {
     pub(crate) async fn run(mut self) {
         loop {
             let directive = self.directives.borrow_and_update().clone();
-            // The managers' status may be ahead: they marked the task orphaned, or this agent lost its disk.
+            // The managers may report a later state than the local one, for example if they marked the task orphaned or
+            // this agent lost its saved state.
             if directive.task.status.state > self.status.state {
                 self.status = directive.task.status.clone();
             }
@@ -127,7 +129,8 @@ impl Runner {
                 NextStep::Do(Action::Wait) => match self.refresh_mounts(&directive).await {
                     Ok(()) => self.wait_and_report_listeners(&directive).await,
                     Err(error) => {
-                        // The signal may have failed because the container has exited.
+                        // A refresh can signal the container, which fails if the container has exited. Inspect it
+                        // again.
                         self.observed = ObservedContainer::Unknown;
                         self.handle_failure(&directive, Action::Wait, error).await;
                     }
@@ -229,7 +232,8 @@ impl Runner {
     /// Awaits a long-running engine call. If the call is slow, reports that in the task's status.
     ///
     /// If the task is stopped meanwhile, cancels the call and returns `None`, because a pull can take an hour. A call
-    /// with a `permit` is usually short, so it is not canceled until the permit is released after `PERMIT_HOLD_LIMIT`.
+    /// that holds a `permit` is usually short and is allowed to finish. It can be canceled only after
+    /// `PERMIT_HOLD_LIMIT`, when the permit is released.
     async fn await_slow_call<T>(
         &mut self,
         directive: &TaskDirective,
@@ -238,7 +242,7 @@ impl Runner {
         call: impl Future<Output = Result<T, EngineError>>,
     ) -> Result<Option<T>, EngineError> {
         let mut directives = self.directives.clone();
-        // An error means that the agent is stopping.
+        // `wait_for` fails only when the agent is stopping.
         let mut stopped = pin!(async { drop(directives.wait_for(|o| !o.goal.is_live()).await) });
         let mut call = pin!(call);
         let (mut permit, mut reported) = (permit, false);
@@ -371,15 +375,16 @@ impl Runner {
                 let (name, phase) = (container.name, ContainerPhase::Created);
                 ContainerState { id, name, phase, ..ContainerState::default() }
             }
-            // The container was created by an attempt whose response was lost, or before this agent lost its disk.
+            // The container already exists. Either the response to an earlier attempt was lost, or this agent lost its
+            // saved state.
             Err(conflict @ EngineError::Conflict(_)) => self.find(&directive.task).await?.ok_or(conflict)?,
             // The image or a network was pruned during this attempt. The next attempt pulls or creates it again.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => return Ok(()),
             Err(e) => return Err(e),
         };
         self.container = Some(created.id.clone());
-        // The worker matches engine events to tasks by the container ID in the status, so update it for a recreated
-        // container.
+        // The worker matches engine events to tasks by the container ID in the status, so update that ID if the
+        // container was recreated.
         if container_of(&self.status).is_some_and(|id| id != created.id) {
             let container = Some(ContainerStatus { id: created.id.clone(), ..ContainerStatus::default() });
             self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;

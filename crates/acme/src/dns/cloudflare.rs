@@ -1,4 +1,4 @@
-//! The client for version 4 of Cloudflare's API.
+//! Adds and removes DNS-01 challenge records through version 4 of Cloudflare's API.
 
 use super::{Change, DnsSolver, ZONE_REMEDY, printable};
 use control::acme_credentials::CloudflareConfig;

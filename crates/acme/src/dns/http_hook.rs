@@ -1,4 +1,5 @@
-//! The protocol of lego's `httpreq` provider, through which a user's server can reach any DNS provider.
+//! Adds and removes DNS-01 challenge records by calling a webhook that the user runs. The webhook can support any DNS
+//! provider. The protocol is that of the `httpreq` provider in the lego ACME client.
 
 use super::{Change, DnsSolver};
 use base64::prelude::{BASE64_STANDARD, Engine as _};

@@ -80,7 +80,7 @@ pub(super) fn fields(values: &[u16]) -> Vec<u8> {
     values.iter().flat_map(|value| value.to_be_bytes()).collect()
 }
 
-/// Prefixes data, which is always far shorter than 64 KiB, with its length.
+/// Prefixes `data` with its 16-bit length. All callers pass far less than 64 KiB.
 pub(super) fn with_length(data: &[u8]) -> Vec<u8> {
     [&fields(&[data.len() as u16])[..], data].concat()
 }

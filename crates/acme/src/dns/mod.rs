@@ -1,7 +1,8 @@
 //! DNS-01 challenges (RFC 8555, 8.4): finding the record's zone, changing the record, and waiting for its propagation.
 //!
-//! A domain and its wildcard use the same record name, and so may other ACME clients. Every provider therefore adds or
-//! removes a single value and keeps the others. Both operations are idempotent.
+//! One TXT record can hold several challenge values: a domain and its wildcard share the record name, and other ACME
+//! clients may use that name too. Every provider therefore adds or removes a single value and keeps the others. Both
+//! operations are idempotent.
 
 mod cloudflare;
 mod http_hook;
@@ -32,8 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// The maximum length of a provider's message in an error.
 const MESSAGE_CHARS_MAX: usize = 300;
-/// The advice in the error for a zone that the provider does not know. The zone is found through DNS resolvers, and a
-/// resolver that serves an internal view of the domain often reports the wrong zone.
+/// Advice that is appended to the error when the provider does not know the zone. The zone is found through DNS
+/// resolvers, and a resolver that serves an internal view of the domain often reports the wrong zone.
 const ZONE_REMEDY: &str = "if that is not your public zone, set --acme-dns-resolvers to public resolvers";
 
 /// A change to one value of a TXT record.
@@ -67,8 +68,8 @@ impl DnsSolver {
         Ok((name, zone))
     }
 
-    /// Adds a record and waits until the zone's name servers have it. Holds `lock` during the change, because some
-    /// providers can only replace all values of a name at once, so concurrent changes could overwrite each other.
+    /// Adds a record and waits until the zone's name servers have it. Holds `lock` during the change. Some providers
+    /// can only replace all values of a name at once, so concurrent changes could overwrite each other.
     pub(crate) async fn publish(&self, record: &ChallengeRecord, lock: &Mutex<()>) -> Result<(), String> {
         let failed = |reason: String| format!("failed to create the TXT record {}: {reason}", record.name);
         let guard = lock.lock().await;
@@ -100,7 +101,9 @@ impl DnsSolver {
 
     async fn send(&self, provider: &str, request: request::Builder, body: String) -> Result<Response<Bytes>, String> {
         let request = request.header("user-agent", "swarmlite").body(Full::from(body));
-        let request = request.map_err(|error| format!("invalid request to {provider}: {error}; check the secret"))?;
+        let request = request.map_err(|error| {
+            format!("failed to build the request to {provider}: {error}; check the DNS provider's secret")
+        })?;
         self.web.send(request).await.map_err(|reason| format!("the request to {provider} failed: {reason}"))
     }
 }

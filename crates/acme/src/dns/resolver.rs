@@ -70,7 +70,7 @@ impl Resolver {
     }
 
     /// Waits until all name servers of the zone have the record. If a server never responds, this waits for the whole
-    /// `limit` but does not fail, because a firewall may block this host while the ACME server can still get through.
+    /// `limit` and then ignores that server. A firewall may be blocking this host but not the ACME server.
     pub(super) async fn wait_for(&self, record: &ChallengeRecord, limit: Duration) -> Result<(), String> {
         let deadline = Instant::now() + limit;
         let servers = self.lookup(&record.zone, TYPE::NS).await?;
@@ -93,7 +93,10 @@ impl Resolver {
             }
             if Instant::now() >= deadline {
                 let Some(server) = outdated else {
-                    tracing::warn!(servers = ?pending, "starting a DNS-01 challenge although name servers do not respond");
+                    tracing::warn!(
+                        servers = ?pending,
+                        "cannot verify the TXT record on unresponsive name servers; trying the DNS-01 challenge anyway"
+                    );
                     return Ok(());
                 };
                 return Err(format!(

@@ -1,4 +1,4 @@
-//! Dynamic updates (RFC 2136) with TSIG signatures (RFC 8945).
+//! Adds and removes DNS-01 challenge records through dynamic updates (RFC 2136) with TSIG signatures (RFC 8945).
 
 use super::message::{
     CLASS_IN, NO_ERROR, encode_name, field_at, fields, response_code, skip_name, split_last_record, with_length,
@@ -18,7 +18,7 @@ const OPCODE_UPDATE: u16 = 5 << 11;
 const CLASS_NONE: u16 = 254;
 const CLASS_ANY: u16 = 255;
 const TYPE_TSIG: u16 = 250;
-/// The errors in a TSIG record.
+/// The error codes in a TSIG record.
 const BAD_SIGNATURE: u16 = 16;
 const BAD_KEY: u16 = 17;
 const BAD_TIME: u16 = 18;

@@ -1,4 +1,4 @@
-//! The client for version 2013-04-01 of the Amazon Route 53 API.
+//! Adds and removes DNS-01 challenge records through version 2013-04-01 of the Amazon Route 53 API.
 
 use super::sigv4::signed_request;
 use super::{Change, DnsSolver, POLL_INTERVAL, ZONE_REMEDY, printable};
@@ -49,7 +49,7 @@ async fn hosted_zone(solver: &DnsSolver, config: &Route53Config, zone: &str) -> 
     match zones[..] {
         [found] => Ok(element(found, "Id").to_owned()),
         [] => Err(format!("Route 53 has no public hosted zone {zone}: check the access key's account; {ZONE_REMEDY}")),
-        _ => Err(format!("Route 53 has several hosted zones {zone}: set AWS_HOSTED_ZONE_ID in the secret")),
+        _ => Err(format!("Route 53 has several hosted zones named {zone}: set AWS_HOSTED_ZONE_ID in the secret")),
     }
 }
 
@@ -100,9 +100,9 @@ async fn call(solver: &DnsSolver, config: &Route53Config, path: &str, body: &str
         let code = element(&xml, "Code");
         let is_transient = status.is_server_error() || matches!(code, "Throttling" | "PriorRequestNotComplete");
         if !is_transient || retries == RETRIES_MAX {
-            // The message about a wrong signature can quote the request, including its session token.
+            // Omit AWS's message for a signature error, because it can quote the request's session token.
             let message = if code.contains("Signature") {
-                "check the access key and the clock"
+                "check the AWS access key and the managers' clocks"
             } else {
                 element(&xml, "Message")
             };
@@ -113,8 +113,8 @@ async fn call(solver: &DnsSolver, config: &Route53Config, path: &str, body: &str
     }
 }
 
-/// Returns the content, still escaped, of all elements with this name. The elements that this client reads have no
-/// attributes and do not contain themselves.
+/// Returns the content, still escaped, of all elements with this name. A string search is enough: the elements that
+/// this client reads have no attributes and are never nested in an element of the same name.
 fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
     let (open, close) = (format!("<{name}>"), format!("</{name}>"));
     xml.split(open.as_str()).skip(1).filter_map(|rest| Some(rest.split_once(close.as_str())?.0.trim())).collect()

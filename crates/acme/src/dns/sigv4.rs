@@ -1,4 +1,4 @@
-//! AWS Signature Version 4.
+//! Signs Route 53 requests with AWS Signature Version 4.
 
 use control::acme_credentials::Route53Config;
 use http::{Method, Request, Uri, request};
@@ -8,7 +8,8 @@ use std::time::Duration;
 /// The region with which requests to global services are signed.
 const REGION: &str = "us-east-1";
 
-/// Starts a signed request. The URL's path segments and parameters must need no percent-encoding.
+/// Returns a request builder with the signature headers set. The URL's path and query must not contain characters that
+/// need percent-encoding.
 pub(super) fn signed_request(
     keys: &Route53Config,
     service: &str,

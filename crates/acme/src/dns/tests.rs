@@ -194,7 +194,7 @@ async fn new_leader_removes_only_unused_records() {
     let (env, mut cleanup) = (servers.env(), RecordCleanup::default());
     let orders = OrderDriver { store: &store, seams: &env, existing: &[], dns_lock: Mutex::new(()) };
     servers.script(&[(500, ""), (200, "")]);
-    let delay = cleanup.run(&orders, now).await.expect("a retry");
+    let delay = cleanup.run(&orders, now).await.expect("the failed removal should be retried");
     assert_eq!((cleanup.run(&orders, now).await, servers.requests().len()), (Some(delay), 1));
     tokio::time::sleep(delay).await;
     assert_eq!((cleanup.run(&orders, now).await, servers.requests().len()), (None, 2));
@@ -310,7 +310,7 @@ fn update_needs_a_signed_confirmation() {
         aG1hYy1zaGEyNTYAAABV4viwASwAIJ9wDSAcgUo96gKcOqfwNuD3dYwe0uWj7v4GJLtB7+3EAAcAAAAA";
     let response = BASE64_STANDARD.decode(response).unwrap();
     assert_eq!(check(Change::Add, &response), Ok(()));
-    assert!(check(Change::Remove, &response).is_err(), "it confirms another request");
+    assert!(check(Change::Remove, &response).is_err(), "the response to a different request must be rejected");
     assert!((0..response.len()).all(|length| check(Change::Add, &response[..length]).is_err()));
     let unsigned = fields(&[7, 0xa800, 0, 0, 0, 0]);
     assert!(check(Change::Add, &unsigned).unwrap_err().contains("without a valid TSIG signature"));

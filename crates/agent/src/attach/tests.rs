@@ -1,3 +1,5 @@
+//! Tests of how swarm networks map to engine networks and container endpoints.
+
 use super::*;
 use crate::testing::test_task;
 use model::{NetworkRequest, TaskSpec};

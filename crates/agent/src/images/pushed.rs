@@ -1,4 +1,5 @@
-//! Downloads a pushed image from the managers and loads it into the engine.
+//! Downloads a pushed image from the managers and loads it into the engine. A pushed image is one that a user uploaded
+//! to the swarm instead of a registry.
 
 use engine::{Engine, EngineError};
 use futures::TryFutureExt as _;
@@ -22,8 +23,8 @@ pub(super) async fn load(
     let manifest = downloader.manifest(id).await.map_err(download_failed)?;
     let reusable = reusable_layers(engine, &manifest, name).await?;
     match load_archive(engine, &mut downloader, &manifest, name, reusable).await {
-        // Retry with all layers. The layers that were to be reused may have been pruned meanwhile, or the engine's
-        // containerd image store may hold them with a different compression.
+        // Retry with all layers. The omitted layers may have been pruned meanwhile, or the engine's containerd image
+        // store may hold them with a different compression.
         Err(error) if reusable > 0 && !error.is_unavailable() => {
             tracing::info!(
                 image = name,
@@ -54,7 +55,7 @@ async fn load_archive(
     }
 }
 
-/// Returns how many of the image's layers, counted from the base layer, the engine already has.
+/// Returns the number of consecutive layers that the engine already has, starting at the image's base layer.
 async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -> Result<usize, EngineError> {
     let references = engine.images().await?.into_values().flatten();
     let mut candidates: Vec<String> =

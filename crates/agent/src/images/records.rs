@@ -1,4 +1,5 @@
-//! The records of the images that the swarm pulled, and the decision which of them to remove. This module does no I/O.
+//! Tracks the images that the swarm pulled, and decides which to remove. An image is removed after it has been unused
+//! for a grace period. This module does no I/O.
 
 use engine::ImageState;
 use model::image_key;
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 
 /// Maximum number of recorded images. Further images are not recorded, and therefore never removed.
 const MAX_IMAGES: usize = 4096;
-/// The grace period under disk pressure, unless the policy's is shorter.
+/// The grace period under disk pressure, unless the configured grace period is shorter.
 pub(super) const PRESSURE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The images that the swarm pulled, by image ID.
@@ -20,9 +21,9 @@ pub(super) struct Records(BTreeMap<String, Record>);
 struct Record {
     /// The references that the swarm's pulls gave to the image. Any other reference was added by a user.
     references: BTreeSet<String>,
-    /// The tags whose latest pull returned this image, normalized by `image_key`. They are tracked separately because
-    /// the engine does not store the tag when it pulls `name:tag@digest`, while a stack's record can refer to the image
-    /// as just `name:tag`.
+    /// The tags whose latest pull returned this image, normalized by `image_key`. `references` may lack these tags,
+    /// because the engine does not store the tag when it pulls `name:tag@digest`. A deployed stack can still refer to
+    /// such an image as `name:tag`.
     tags: BTreeSet<String>,
     /// When a manager first confirmed that nothing needs the image. The grace period starts again after a restart.
     #[serde(skip)]
@@ -50,7 +51,7 @@ impl Records {
     }
 
     /// Records that pulling `reference` resulted in `image`. `before` has the references that the image had before the
-    /// pull, and is `None` if the engine did not have it. Returns whether the records must be saved.
+    /// pull, and is `None` if the engine did not have the image. Returns whether the records must be saved.
     pub(super) fn add(&mut self, reference: &str, image: &ImageState, before: Option<&BTreeSet<String>>) -> bool {
         let tag = image_key(reference.split('@').next().unwrap_or(reference));
         let mut changed = false;
@@ -162,7 +163,7 @@ mod tests {
         records.add("app", &image("new", &["app:latest", "app@sha256:2"]), None);
         mark(&mut records, &["app:latest"], Instant::now());
         assert!(records.may_remove(&image("old", &["app@sha256:1"])));
-        assert!(!records.may_remove(&image("old", &["app@sha256:1", "mine:1"])), "a user tagged it");
+        assert!(!records.may_remove(&image("old", &["app@sha256:1", "mine:1"])), "a user's tag must keep the image");
         assert!(!records.may_remove(&image("new", &["app:latest", "app@sha256:2"])));
     }
 

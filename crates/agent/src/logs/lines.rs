@@ -56,8 +56,8 @@ fn join_fragments((first, data): (LogChunk, BytesMut)) -> LogChunk {
     LogChunk { data: data.freeze(), ..first }
 }
 
-/// Returns the last `count` lines. The engine's `tail` counts fragments of both streams, so this repeats the request
-/// with a larger `tail` until it has enough lines.
+/// Returns the last `count` lines. The engine's `tail` counts fragments instead of lines, and includes both stdout and
+/// stderr. This function therefore repeats the request with a larger `tail` until it has enough lines.
 pub(super) async fn tail<'a>(
     fetch: impl Fn(LogOptions) -> BoxFuture<'a, Result<LogStream, EngineError>>,
     options: LogOptions,

@@ -1,3 +1,5 @@
+//! Tests of applying, validating and saving the network state that managers send.
+
 use super::*;
 use crate::AgentConfig;
 use engine::embedded::{EmbeddedEngine, EmbeddedOptions};
@@ -123,7 +125,7 @@ fn delta_changes_only_the_named_records() {
     assert_eq!(ids(&state), [1], "a removed network's keys are removed too");
     assert!(
         state.apply(NetworksDelta::default(), 13).is_none(),
-        "a manager of an earlier release sends no network state"
+        "an empty delta, as sent by an older manager, must change nothing"
     );
 }
 
@@ -133,7 +135,7 @@ fn invalid_or_oversized_delta_is_rejected() {
     let good = || complete_update(&front, &[5]);
     for (case, change) in [
         ("invalid network ID", proto::NetworkChange { network_id: "../x".into(), ..good() }),
-        ("noise", proto::NetworkChange { endpoints: vec![Bytes::from_static(b"\xc1")], ..good() }),
+        ("malformed endpoint", proto::NetworkChange { endpoints: vec![Bytes::from_static(b"\xc1")], ..good() }),
         ("endpoint of another network", proto::NetworkChange { endpoints: vec![bytes(&endpoint(5, &back))], ..good() }),
         ("another network", proto::NetworkChange { network: bytes(&back), ..good() }),
         ("keys of another network", proto::NetworkChange { keys: bytes(&keys(&back, 1)), ..good() }),

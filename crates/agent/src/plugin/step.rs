@@ -12,7 +12,7 @@ pub(crate) enum ObservedPlugin {
     Unknown,
     /// The plugin is not installed.
     Absent,
-    /// A plugin has the name, but does not belong to this service.
+    /// A plugin with this name is installed, but it does not belong to the task's service.
     Foreign,
     /// Another task of the service owns the plugin, so this task must leave it alone.
     Superseded,

@@ -10,7 +10,7 @@ use model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The secret and config payloads that a task needs.
+/// The secret and config payloads that a task needs. A payload is the data of one version of a secret or config.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct TaskPayloads {
     /// The payloads that the node has.
@@ -46,7 +46,7 @@ fn version_note(task: &Task) -> String {
     task.spec.payloads().map(|p| format!("{p}\n")).collect()
 }
 
-/// Returns the signals for the files whose version differs from the one in the `before` note.
+/// Returns the signals to send to the container for its changed files. `before` is the previous version note.
 fn signals(before: &str, task: &Task) -> BTreeSet<Signal> {
     let previous: BTreeSet<&str> = before.lines().collect();
     let files = task.spec.dependency_files();
@@ -129,7 +129,7 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
         if bytes < end {
             Ok(inserted)
         } else {
-            Err(ContentError::Template(format!("the rendered template has {end} bytes or more")))
+            Err(ContentError::Template(format!("the rendered template is too large ({end} bytes or more)")))
         }
     })?;
     let bytes = rendered.len();
@@ -218,7 +218,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Removes the task's files, once.
+    /// Removes the task's files, unless they were already removed.
     pub(crate) async fn remove_files(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         if self.files.removed || directive.task.spec.dependencies().next().is_none() {
             return Ok(());

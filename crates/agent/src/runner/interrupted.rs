@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering;
 /// Tracks whether a container's exit coincided with an engine outage.
 #[derive(Debug, Default)]
 pub(crate) struct ExitTracker {
-    /// The value of `engine_losses` (how often the agent lost contact with the engine) when the container was last seen
-    /// running or was about to start. If it has not changed since, the engine was up when the container exited.
+    /// A copy of `engine_losses`, which counts how often the agent lost contact with the engine. The copy is taken
+    /// before the container starts and whenever it is seen running. If the counter is unchanged after the container
+    /// exits, no engine outage caused the exit.
     pub(super) losses_while_running: Option<u64>,
     /// Whether the container exited with code 0 because the engine stopped it, as far as is known.
     pub(super) was_interrupted: bool,

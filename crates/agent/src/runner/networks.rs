@@ -50,8 +50,9 @@ impl Runner {
         Ok(true)
     }
 
-    /// Waits until the managers have sent all networks on which the task has an address. A node without swarm
-    /// networking runs the task without its implicit ingress attachment, and other nodes serve its published ports.
+    /// Waits until the managers have sent all networks on which the task has an address. Returns an empty list if this
+    /// node does not support swarm networks. The task then runs without joining the ingress network, and other nodes
+    /// serve the service's published ports.
     async fn wait_for_networks(&mut self, task: &Task) -> Option<Vec<Arc<Network>>> {
         if self.context.networks.node.unavailable.is_some() {
             return Some(Vec::new());

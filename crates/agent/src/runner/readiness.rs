@@ -1,5 +1,6 @@
-//! Readiness and connection draining for tasks that receive connections. It delays reporting a task as running until
-//! its container listens, and delays stopping it until clients stop connecting.
+//! Readiness and connection draining for tasks that receive connections. The runner waits for the container to listen
+//! on a port before it reports the task as running. It waits for new connections to cease before it stops the
+//! container. Both waits have a time limit.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 /// Poll interval for a container's sockets.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for a container without a health check to listen. Many never do.
+/// How long to wait for a container to listen on a port, if it has no health check. Many containers never listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Replaces `LISTEN_TIMEOUT` for a service that has ingress ports or HTTP routes, and is therefore expected to listen.
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,8 +21,8 @@ const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// routes to the container. A gap this long rarely occurs by chance, even if four containers share only 50 connections
 /// per second.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Upper limit on the wait for connections to stop, equal to Docker's fixed delay. A client that still connects after
-/// that got the container's address from another source.
+/// Upper limit on the wait for connections to stop, equal to Docker's fixed delay. If a client connects even later, it
+/// did not get the container's address from the swarm.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The state of a container's readiness wait and draining.

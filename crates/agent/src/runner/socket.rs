@@ -1,5 +1,5 @@
-//! Substitutes the Swarmlite API socket in containers that mount Docker's socket, because they expect it to serve the
-//! swarm API.
+//! Mounts the Swarmlite API socket in place of Docker's socket. Containers that mount Docker's socket expect it to
+//! serve the swarm API.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -35,7 +35,8 @@ impl Runner {
                 Err(error) if error.is_unavailable() => return Err(error),
                 Err(error) => tracing::warn!(
                     task = %directive.task.id,
-                    "failed to remount the API socket, so the container still has the previous daemon's dead socket: {error}; restart the task, or let systemd hold the socket (swarmlite.socket)"
+                    "failed to remount the API socket in the container after a daemon restart: {error}; restart the \
+                     task to restore its API access, and enable the systemd unit swarmlite.socket to prevent this"
                 ),
                 Ok(()) => {}
             }

@@ -27,7 +27,7 @@ impl StartAttempts {
             return false;
         }
         self.recreations += 1;
-        tracing::info!(task = %task.id, "creating the container again: {error}");
+        tracing::info!(task = %task.id, "recreating the container because an engine object is missing: {error}");
         true
     }
 }
@@ -35,7 +35,8 @@ impl StartAttempts {
 // === impl Runner ===
 
 impl Runner {
-    /// Starts the container, or waits for a prerequisite and leaves the retry to the caller.
+    /// Starts the container. If its files, volumes or networks are not ready, this may wait and then return `Ok`
+    /// without starting it. The caller then tries again.
     pub(super) async fn start(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let Some(id) = self.container.clone() else { return Ok(()) };
         match self.start_container(directive, &id).await {

@@ -2,9 +2,10 @@
 //! missing. It is not started while the container of a stopped or removed task still writes to one of the same named
 //! volumes.
 //!
-//! Managers sequence the tasks within a slot, but not the tasks of a removed service and the service that replaces it.
-//! The engine is the source of truth here, because a restarted agent has no record of removed tasks. A task waits only
-//! for containers that are being stopped, so tasks cannot deadlock.
+//! Within one replica slot, the managers order the old task's stop and the new task's start. They do not do so when a
+//! service is removed and created again, so the agent has to check. It queries the engine for a volume's writers,
+//! because a restarted agent has no record of removed tasks. A task waits only for containers that are being stopped,
+//! so tasks cannot deadlock.
 
 use super::{Runner, TaskDirective};
 use crate::{names, step};
@@ -30,9 +31,8 @@ impl Runner {
     /// Returns whether the task's required volumes exist. If not, reports the reason in the task's status and waits
     /// briefly. `mounts` are the container's mounts, with templates expanded.
     ///
-    /// # Errors
-    /// Rejects a job's task instead of making it wait for the volume. A restore does not stop a job's task but waits
-    /// for it to end, so the task and the restore would wait for each other.
+    /// # Errors Fails instead of waiting if the task belongs to a job. A volume restore waits for job tasks to end, so
+    /// a job task that waited for the restore would deadlock.
     pub(super) async fn required_volumes_exist(
         &mut self,
         directive: &TaskDirective,

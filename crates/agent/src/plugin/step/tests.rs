@@ -1,3 +1,5 @@
+//! Tests of the state machine for plugin tasks.
+
 use super::*;
 use proptest::prelude::*;
 
@@ -105,9 +107,8 @@ fn errors_are_retried_or_terminal() {
 }
 
 proptest! {
-    /// Every transition is one that the agent may make (invariants S13, S14 and S16 in
-    /// `docs/internals/specification.md`), and with a cooperative engine every task converges in a bounded number of
-    /// steps.
+    /// Every task converges in a bounded number of steps if all engine calls succeed. Each state change must also
+    /// satisfy `TaskState::agent_may_move` (invariants S13, S14 and S16 in `docs/internals/specification.md`).
     // Promise: plugin-life
     #[test]
     fn every_task_converges(

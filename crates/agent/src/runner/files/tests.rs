@@ -1,3 +1,5 @@
+//! Tests of building a task's secret and config files: templates, missing data and update signals.
+
 use super::*;
 use crate::step::TaskGoal;
 use crate::testing::test_task;
@@ -11,7 +13,8 @@ fn payload(n: u8, version: u64) -> PayloadId {
     PayloadId { of: DependencyId::Secret(testing::id(n.into())), version }
 }
 
-/// Returns a directive for a task with these secrets, numbered from 0.
+/// Returns a directive for a task with the secrets `s0`, `s1` and so on. `given` has each secret's version and update
+/// signal. `have` lists the payloads on the node, and `complete` means that no more will arrive.
 fn directive_with(given: &[(u64, Option<&str>)], have: &[PayloadId], complete: bool) -> TaskDirective {
     let mut task = test_task(1);
     let secret = |(n, (version, signal)): (usize, &(u64, Option<&str>))| SecretReference {
