@@ -1,4 +1,4 @@
-//! The `swarmlite node` command.
+//! The `swarmlite node` commands, which list, inspect and manage the nodes of a swarm.
 
 pub(super) mod add;
 pub(super) mod add_plan;
@@ -187,7 +187,7 @@ async fn resolve(ctx: &Context, name: &str) -> Result<String, CliError> {
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
     if info.swarm.node_id.is_empty() {
-        // Make a swarm request first, because the daemon's error explains why the node is not in a swarm.
+        // This request is expected to fail. The daemon's error is more specific than the fallback below.
         let _: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
         return Err(CliError::text("this node is not part of a swarm"));
     }
@@ -244,7 +244,7 @@ fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> S
     let quorum = managers / 2 + 1;
     let count = format!("{managers} manager{}, {reachable} reachable", if managers == 1 { "" } else { "s" });
     match reachable.checked_sub(quorum) {
-        // This manager has just started and has no status for its peers yet.
+        // The manager that responded has just started and has no status for its peers yet.
         None if reachable + unknown >= quorum => {
             format!("{count}, {unknown} with unknown status: try again in a moment.")
         }
@@ -279,8 +279,8 @@ async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     if missing.is_empty() { Ok(()) } else { Err(CliError::text(missing.join("\n"))) }
 }
 
-/// Reads a node, modifies its spec, and writes it back or prints the plan for doing so. `change` returns whether there
-/// is anything to write.
+/// Applies `change` to a node's spec and sends the update. With `--plan`, prints the effect of the update instead. If
+/// `change` returns `false`, sends nothing and returns `false`.
 async fn modify_node(
     ctx: &Context,
     name: &str,
@@ -304,16 +304,17 @@ async fn modify_node(
     Ok(true)
 }
 
-/// Warns that a drained node still has the data of services, so that it is not shut down before the data has moved.
+/// Warns if a drained node still stores volumes that services use. The node must stay up until the data has moved.
 async fn note_volumes(ctx: &Context, node: &Node) {
-    // The drain has succeeded, so ignore an error. A daemon of an earlier release does not have this route.
+    // The drain has succeeded, so ignore an error. A daemon of an earlier release does not have this endpoint.
     let volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &[]).await.unwrap_or_default();
     let is_on_node = |volume: &&SwarmVolume| volume.copies.iter().any(|copy| copy.node.id == node.id);
     let in_use = volumes.iter().filter(is_on_node).filter(|volume| !volume.services.is_empty());
     let names: Vec<&str> = in_use.map(|volume| volume.name.as_str()).collect();
     if !names.is_empty() {
         ctx.note(format_args!(
-            "This node has the data of these volumes: {}. Before you shut it down, check with `swarmlite volume ls` that they have moved.",
+            "The drained node still stores these volumes: {}. Before you shut it down, check with \
+             `swarmlite volume ls` that they have moved to other nodes.",
             names.join(", ")
         ));
     }

@@ -60,10 +60,10 @@ pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) 
     Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
-/// Merges the plan of another change into `merged`. Each plan covers only its own change, so the result omits the final
-/// placement and keeps only the notes that all plans share.
+/// Merges the plan of another change into `merged`. The daemon computes each plan independently of the others. The
+/// result therefore omits the final task placement, and keeps a note only if every plan contains it.
 pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
-    // An empty `ends` means that this is the first merge, so `merged` has no notes to intersect with yet.
+    // `ends` is the predicted outcome. It is empty until the first plan has been merged.
     if merged.ends.is_empty() {
         merged.notes = other.notes;
     } else {
@@ -249,7 +249,8 @@ fn format_outcome(ends: &str) -> String {
         "" => "This is a plan; nothing was changed.\n".to_owned(),
         "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
         "waiting" => {
-            "Some tasks would still be waiting for a node, a delay or a promotion. This is a plan; nothing was changed.\n"
+            "Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
+             This is a plan; nothing was changed.\n"
                 .to_owned()
         }
         other => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
@@ -301,7 +302,8 @@ NODE      TASKS IN THE END
 host1     -
 host2     1 agent, 3 web
 
-Some tasks would still be waiting for a node, a delay or a promotion. This is a plan; nothing was changed.
+Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
+This is a plan; nothing was changed.
 
 Note: health checks are taken to pass
 ";

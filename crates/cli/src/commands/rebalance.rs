@@ -1,5 +1,5 @@
-//! The `node rebalance` command, which moves tasks to less loaded nodes. The swarm rebalances only on request or by
-//! policy.
+//! The `node rebalance` command, which moves tasks to less loaded nodes. Without this command, the swarm rebalances
+//! only if automatic rebalancing is enabled.
 
 use crate::client::decode;
 use crate::commands::plan::{self, PlanFlag};

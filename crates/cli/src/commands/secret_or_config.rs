@@ -1,5 +1,5 @@
-//! The implementation shared by the `secret` and `config` commands. No message here quotes the content that was read,
-//! because it may be a secret.
+//! The implementation shared by the `secret` and `config` commands. Error messages never quote the input file's
+//! content, because it may be a secret.
 
 use super::LsArgs;
 use super::inspect::{self, InspectFlags};
@@ -17,11 +17,11 @@ use std::fmt::{self, Write as _};
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
-/// The most content that the CLI reads. It is higher than the daemon's limits for secrets and configs, so that
-/// oversized content normally gets the daemon's error message.
+/// The maximum content size that the CLI reads. This is deliberately above the daemon's limits for secrets and configs,
+/// so that users normally see the daemon's size error.
 const MAX_CONTENT_BYTES: u64 = 2 << 20;
 
-/// The differences between secrets and configs.
+/// The settings that adapt the shared commands to either secrets or configs.
 pub(crate) struct ObjectType {
     /// `secret` or `config`.
     pub(crate) name: &'static str,

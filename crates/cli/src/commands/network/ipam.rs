@@ -28,8 +28,8 @@ struct Cidr {
     length: u32,
 }
 
-/// Assigns ranges, gateways and auxiliary addresses to the subnets that contain them. As in `docker`, a single subnet
-/// with nothing to assign is not parsed here, and the daemon validates it.
+/// Assigns ranges, gateways and auxiliary addresses to the subnets that contain them. If the flags consist of a single
+/// `--subnet`, validation is left to the daemon, as in the Docker CLI.
 pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
     let (subnets, ranges) = (opts::non_empty(flags.subnet), opts::non_empty(flags.ip_range));
     let gateways = opts::non_empty(flags.gateway);

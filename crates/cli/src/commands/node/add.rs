@@ -1,7 +1,7 @@
 //! The `node add` command, which sets up machines over SSH and joins them to a swarm.
 //!
-//! It checks all machines before it changes any. Each step is derived from a machine's current state, so repeating the
-//! command completes an interrupted one.
+//! The command checks all machines before it changes any. It skips the steps that are already complete on a machine, so
+//! you can resume an interrupted run by repeating the command.
 
 use super::add_plan::{Setup, Target};
 use super::facts::Facts;
@@ -27,7 +27,7 @@ use std::path::Path;
 
 /// The limit on machines in one command. Each has an open SSH connection.
 const MAX_MACHINES: usize = 100;
-/// The name of a new swarm's context, unless `--new-swarm` gives another.
+/// The default name of the Docker context that is saved for a new swarm. `--new-swarm` overrides it.
 pub(crate) const CONTEXT_NAME: &str = "swarmlite";
 /// The default port of the control plane.
 const CONTROL_PORT: u16 = 2377;
@@ -37,7 +37,7 @@ const MEMBERSHIP_FILE: &str = "/var/lib/swarmlite/node.json";
 /// Arguments of `node add`.
 #[derive(Args, Debug)]
 pub(crate) struct AddArgs {
-    /// Interface or, for a single machine, IP address at which other nodes reach the machine
+    /// Address to advertise to other nodes: an interface name, or an IP address if you add only one machine
     #[arg(long, value_name = "string")]
     advertise_addr: Option<String>,
     /// Add the machines as managers instead of workers
@@ -75,7 +75,10 @@ struct Job<'a> {
 /// Parses the value of `--new-swarm`.
 pub(crate) fn context_name(name: &str) -> Result<String, &'static str> {
     let is_valid = contexts::is_valid_name(name);
-    is_valid.then(|| name.to_owned()).ok_or("use at least two letters or digits, and a name other than `default`")
+    is_valid.then(|| name.to_owned()).ok_or(
+        "a context name must have at least two characters (letters, digits or _.+-), start with a letter or digit, \
+         and not be `default`",
+    )
 }
 
 /// Runs the command.
@@ -135,7 +138,10 @@ async fn selected_swarm(ctx: &Context) -> Result<Option<Vec<Node>>, CliError> {
     }
     match Store::of_user().saved_names().await.as_slice() {
         [] => Ok(None),
-        names => Err(advice(CliError::text(format!("you already have these contexts: {}", names.join(", "))))),
+        names => Err(advice(CliError::text(format!(
+            "no swarm is selected, but you have Docker contexts for existing swarms: {}",
+            names.join(", ")
+        )))),
     }
 }
 
@@ -161,8 +167,8 @@ fn plan<'a>(
     if errors.is_empty() { Ok(jobs) } else { Err(CliError::text(errors.join("\n"))) }
 }
 
-/// Chooses the address of each new node, and checks that it can reach the swarm. By default, a joining node advertises
-/// the address from which it reaches a manager.
+/// Chooses the address of each new node, and checks that the node can reach the swarm. By default, a joining node
+/// advertises the address from which it reaches a manager.
 async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target) -> Result<(), CliError> {
     for job in jobs.iter_mut().filter(|job| job.facts.membership().is_none()) {
         let address = match &args.advertise_addr {
@@ -191,8 +197,8 @@ pub(crate) async fn managers_of(name: &str) -> Option<Vec<Destination>> {
     Some(endpoint.host.parse().into_iter().chain(endpoint.fallbacks).collect())
 }
 
-/// Fails if a context with this name already exists, unless one of the machines in `jobs` is a swarm member that the
-/// context lists as a manager. Saving the context would otherwise overwrite an unrelated context.
+/// Fails if saving the context `name` would overwrite an unrelated context. An existing context may be reused only if
+/// it lists one of the machines in `jobs` as a manager, and that machine is already in a swarm.
 async fn check_context_is_free(name: &str, jobs: &[Job<'_>]) -> Result<(), CliError> {
     let Some(managers) = managers_of(name).await else { return Ok(()) };
     if jobs.iter().any(|job| job.facts.membership().is_some() && managers.contains(&job.machine.destination)) {
@@ -238,13 +244,14 @@ async fn apply(
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
             first.machine.report(ctx, "creating a new swarm")?;
-            // Run both commands in one script, which keeps running if `node add` is interrupted. A repeated `node add`
-            // skips this step once the swarm exists, so it would never set the route nodes.
+            // Run both commands in one script, which keeps running if `node add` is interrupted. If only `init` ran,
+            // the next `node add` would find the swarm and skip this step, leaving `--route-nodes` unset.
             let script = r#"swarmlite init "$1" >/dev/null; swarmlite swarm update --route-nodes "$2""#;
             first.machine.run("create the swarm", script, &[first.address_flag().as_str(), route_nodes], b"").await?;
         }
         let destination = &first.machine.destination;
-        // This logs in again, because the user's new group applies only to new logins.
+        // Open a new SSH connection. The setup may have added the user to the `swarmlite` group, and group changes
+        // apply only to new logins.
         client = Client::new(Host::Ssh(Box::new(destination.clone())), None, seams::real::env().net, tasks.clone());
         add_to_context(&client, name, destination).await?;
         ctx.line(format!("Saved the swarm as context {name}."))?;
@@ -315,7 +322,8 @@ impl Job<'_> {
         machine.report(ctx, format!("{state} a {}", self.role()))
     }
 
-    /// Stores the SSH destination in the node's label. Fails if the node is not healthy yet, or has changed meanwhile.
+    /// Stores the SSH destination in the node's label. Fails if the node is not healthy yet, or if another update of
+    /// the node conflicts with this write.
     async fn register(&self, ctx: &Context, id: &str) -> Result<(), CliError> {
         let path = format!("/nodes/{}", escape(id));
         let mut node: Node = ctx.client.get(&path, &[]).await?;

@@ -1,4 +1,5 @@
-//! Decides which swarm `node add` uses, and what it does on each machine.
+//! Decides which swarm `node add` uses, and what the command installs on each machine. The decisions are based on
+//! [`Facts`], the state of a machine as inspected over SSH.
 
 use super::facts::Facts;
 use super::software::Software;
@@ -22,16 +23,17 @@ pub(crate) enum Target {
 pub(crate) struct Setup<'a> {
     /// Whether to install Docker Engine and nftables.
     pub(super) prerequisites: bool,
-    /// The file to install.
+    /// The Swarmlite binary or package to install.
     pub(super) software: Option<&'a Software>,
-    /// The user to add to the group of the API socket.
+    /// The user to add to the group that has access to the API socket.
     pub(super) user: Option<String>,
 }
 
 // === impl Target ===
 
 impl Target {
-    /// Chooses the swarm if the CLI is not connected to one.
+    /// Chooses the swarm of the first manager among `machines`, or a new swarm if there is no manager. Used when the
+    /// CLI is not connected to a swarm.
     pub(super) fn among(machines: &[Facts]) -> Target {
         let mut members = machines.iter().enumerate().filter_map(|(index, facts)| Some((index, facts.membership()?)));
         match members.find(|(_, swarm)| swarm.control_available) {

@@ -7,16 +7,17 @@ use std::net::IpAddr;
 /// Name prefixes of the interfaces that lead only to containers or virtual machines on the same host.
 const LOCAL_INTERFACES: [&str; 7] = ["docker", "br-", "veth", "virbr", "lxcbr", "lxdbr", "cni"];
 
-/// Resolves `--advertise-addr`, which is an IP address or an interface. The address need not be one of the machine's,
-/// because the machine may be behind NAT.
+/// Resolves `--advertise-addr`, which is an IP address or an interface. An IP address does not have to be assigned to
+/// an interface, because the machine may be behind NAT.
 pub(super) fn requested(facts: &Facts, value: &str) -> Result<IpAddr, String> {
     let on_interface = facts.addresses.iter().filter(|(interface, _)| interface == value).map(|(_, address)| *address);
     let address = value.parse().ok().or_else(|| on_interface.min_by_key(IpAddr::is_ipv6));
     address.ok_or_else(|| format!("--advertise-addr {value:?} is not an IP address or an interface that has one"))
 }
 
-/// Chooses the address of a swarm's first node. IPv4 is preferred to IPv6, and then a private address to a public one.
-/// Only the first address of an interface counts, because cloud providers add internal ones to the public interface.
+/// Chooses the address of a swarm's first node. IPv4 is preferred to IPv6. Within an address family, private addresses
+/// are preferred to public addresses. An interface's secondary addresses are ignored, because cloud providers add
+/// provider-internal addresses to the public interface.
 pub(super) fn of_first_node(facts: &Facts) -> Result<IpAddr, String> {
     let mut seen = BTreeSet::new();
     let candidates: Vec<&(String, IpAddr)> = (facts.addresses.iter())

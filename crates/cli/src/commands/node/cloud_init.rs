@@ -1,4 +1,5 @@
-//! `node add --print-cloud-init`, which prints a script with which new machines join the swarm as workers.
+//! `node add --print-cloud-init`, which prints a cloud-init script. A new machine runs the script to install Swarmlite
+//! and join the swarm as a worker.
 
 use super::add_plan::manager_addresses;
 use super::machine::{COMMON, INSTALL, PREREQUISITES, ROUTE};
@@ -18,13 +19,13 @@ const DEFAULT_TTL: GoDuration = GoDuration(30 * 24 * 3_600_000_000_000);
 /// The flags of `node add` for cloud-init.
 #[derive(Args, Debug)]
 pub(super) struct CloudInitFlags {
-    /// Print user data with which new machines install Swarmlite and join as workers
+    /// Print a cloud-init script that installs Swarmlite on a new machine and joins it as a worker
     #[arg(long, conflicts_with_all = ["machines", "manager", "new_swarm", "advertise_addr", "plan"])]
     pub(super) print_cloud_init: bool,
     /// With --print-cloud-init, the URL at which you serve this binary or the --package file
     #[arg(long, value_name = "URL", conflicts_with = "machines")]
     package_url: Option<String>,
-    /// With --print-cloud-init, how long machines can join (ns|us|ms|s|m|h) (default 720h)
+    /// With --print-cloud-init, how long the script's join token is valid (ns|us|ms|s|m|h) (default 720h)
     #[arg(long, value_name = "duration", value_parser = join_token::ttl, conflicts_with = "machines")]
     token_ttl: Option<GoDuration>,
 }
@@ -65,7 +66,7 @@ fn user_data(software: &Software, url: &str, managers: &[SocketAddr], token: &st
     ];
     let variables = variables.map(|(name, value)| format!("{name}={}\n", quote(value))).concat();
     let arguments = software.install_arguments().into_iter().map(quote).collect::<Vec<_>>().join(" ");
-    // `set -f` is needed because the brackets of an IPv6 address are also a file name pattern.
+    // `set -f` disables globbing, so that the shell does not treat the brackets of an IPv6 address as a pattern.
     format!("#!/bin/sh\nset -euf\n{variables}set -- {arguments}\n{}", include_str!("scripts/cloud-init.sh"))
 }
 
@@ -89,6 +90,6 @@ managers='10.0.0.1:2377 [fd00::1]:2377'
 token='SWMTKN-1-a-b'
 ";
         assert!(script.starts_with(want), "{script}");
-        assert!(script.len() < 15 << 10, "{} bytes leave too little of the 16 KiB", script.len());
+        assert!(script.len() < 15 << 10, "{} bytes is too close to EC2's user data limit of 16 KiB", script.len());
     }
 }

@@ -1,4 +1,5 @@
-//! The facts that `scripts/inspect.sh` reports about a machine, and the checks that depend only on them.
+//! Preflight checks for installing Swarmlite on a remote machine. `scripts/inspect.sh` runs on the machine and prints
+//! `key=value` lines, which this module parses into [`Facts`].
 
 use super::software::{Software, major_minor};
 use docker_api::SwarmInfo;
@@ -18,7 +19,7 @@ const PORTS: [&str; 4] = ["2377/tcp", "7946/udp", "4789/udp", "4790/udp"];
 /// The state of a machine.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// The distribution's ID, followed by those of the distributions that it derives from.
+    /// The IDs of the Linux distribution and its parent distributions, such as `ubuntu debian`.
     system: String,
     /// The output of `uname -m`.
     architecture: String,
@@ -33,9 +34,9 @@ pub(crate) struct Facts {
     pub(super) addresses: Vec<(String, IpAddr)>,
     /// The ports in use, such as `22/tcp`.
     ports: BTreeSet<String>,
-    /// The version of Docker Engine and the state of its own swarm mode, if it responds.
+    /// Docker Engine's version and its swarm mode state. `None` if the engine does not respond.
     engine: Option<(String, String)>,
-    /// The SSH user, if it is neither root nor in the group of the API socket.
+    /// The name of the SSH user, if that user lacks access to the API socket. Root and the socket's group have access.
     pub(super) user_without_access: Option<String>,
     /// The status of the Swarmlite daemon, if it responds.
     pub(super) swarm: Option<SwarmInfo>,
@@ -135,7 +136,8 @@ impl Facts {
             let seconds = self.clock_skew.as_secs();
             problems.push(format!("its clock differs from this computer's by {seconds} s: synchronize both with NTP"));
         }
-        // The scripts do not find the snap's programs, so they would install a second engine on the same socket.
+        // The setup scripts cannot find the binaries of a Docker snap. They would install a second engine, which would
+        // compete for the same socket.
         if self.has("docker-snap") && !self.has("dockerd") {
             problems.push("its Docker Engine is a snap: replace it with the package docker.io".into());
         }
@@ -167,11 +169,12 @@ impl Facts {
         let chosen =
             chosen.ok_or_else(|| format!("its architecture is {architecture}: pass a build for it with --package"))?;
         if self.has("package") && !chosen.is_package {
-            return Err("Swarmlite is installed from a Debian package: pass a package with --package".into());
+            return Err("Swarmlite is installed from a Debian package: pass a .deb file with --package".into());
         }
         if self.has("swarmlite") && !self.has("package") && chosen.is_package {
             return Err(
-                "Swarmlite is installed as a binary, which overrides a package: pass a binary with --package".into()
+                "Swarmlite is installed as a binary, which a .deb file would not replace: pass a binary with --package"
+                    .into(),
             );
         }
         if let Some((major, minor)) = chosen.glibc.filter(|_| self.glibc < chosen.glibc) {
@@ -179,7 +182,7 @@ impl Facts {
                 "the binary needs glibc {major}.{minor} or later: pass a build for this system with --package"
             ));
         }
-        // A package takes space as the uploaded file, and more when it is unpacked.
+        // Allow five times a package's size, to hold both the uploaded file and its unpacked contents.
         let own_bytes = chosen.content.len() as u64 * if chosen.is_package { 5 } else { 1 };
         let needed = SPARE_BYTES + own_bytes + if self.has("dockerd") { 0 } else { ENGINE_BYTES };
         match self.free_bytes.filter(|free| *free < needed) {
@@ -193,7 +196,7 @@ impl Facts {
 
 #[cfg(test)]
 impl Facts {
-    /// Returns the facts of a fresh Debian machine, with further lines of the script's output.
+    /// Returns the facts of a fresh Debian machine. `lines` is appended to the simulated script output.
     pub(super) fn sample(lines: &str) -> Facts {
         let fresh = "Welcome\nsystem=debian \narchitecture=x86_64\nlibc=glibc 2.36\nhas=systemd\nhas=ip\n\
                      free-kib=9000000\nport=22/tcp\ntime=1000";

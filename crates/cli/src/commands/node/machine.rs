@@ -16,10 +16,10 @@ use std::time::Duration;
 
 /// The node label that stores the node's SSH destination for `node upgrade`.
 pub(crate) const SSH_LABEL: &str = "swarmlite.ssh";
-/// The number of machines that are worked on at the same time.
+/// The maximum number of machines to inspect or set up concurrently.
 pub(crate) const MAX_PARALLEL: usize = 16;
-/// The number of logins that are in progress at the same time. They may all pass through one jump host, whose `sshd`
-/// by default drops connections at random once ten are unauthenticated (`MaxStartups`).
+/// The maximum number of concurrent SSH logins. All logins may pass through one jump host. By default, `sshd` starts
+/// dropping connections when ten are waiting for authentication (`MaxStartups`).
 const MAX_PARALLEL_LOGINS: usize = 8;
 /// How long a node may take to become healthy after it has joined or restarted.
 pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -98,7 +98,7 @@ impl Machine {
         self.run("add the user to the group swarmlite", GRANT, &[user], b"").await.map(drop)
     }
 
-    /// Runs the machine's own `swarmlite` command. `purpose` completes the phrase "failed to".
+    /// Runs `swarmlite` on the machine. An error is reported as `failed to {purpose}`.
     pub(crate) async fn swarmlite(&self, purpose: &str, arguments: &[&str], input: &str) -> Result<String, CliError> {
         self.run(purpose, "swarmlite \"$@\"", arguments, input.as_bytes()).await
     }
@@ -132,7 +132,7 @@ impl Machine {
         arguments.extend(flags.iter().map(String::as_str));
         let joined = self.swarmlite("join the swarm", &arguments, &token.token.0).await;
         if joined.is_err() {
-            // If this fails too, the token expires.
+            // Revoke the token. A failure to revoke is ignored, because the token expires after `TOKEN_TTL`.
             let _ = ctx.client.delete(&format!("/swarmlite/tokens/{}", escape(&token.id)), &[]).await;
         }
         joined.map(drop)
@@ -168,7 +168,7 @@ pub(crate) fn parallel_logins() -> usize {
     if std::io::stdin().is_terminal() { 1 } else { MAX_PARALLEL_LOGINS }
 }
 
-/// Runs all `jobs` to their end, at most `limit` at a time. Returns their results in order, or all errors.
+/// Runs all `jobs` to completion, at most `limit` at a time. Returns their results in order, or all errors.
 pub(crate) async fn run_all<T>(
     limit: usize,
     jobs: impl Iterator<Item = impl Future<Output = Result<T, CliError>>>,
@@ -198,8 +198,8 @@ mod tests {
 
     #[tokio::test]
     async fn package_tools_are_retried_only_while_locked() {
-        // The fake tool prints the message and fails. The fake `sleep` makes it succeed, so the script succeeds only if
-        // it retries.
+        // The fake package tool prints the message, and fails until the script calls `sleep` before a retry. A
+        // successful exit therefore shows that the script retried.
         let scenario = r#"sleep() { code=0; }; tool() { echo "$1"; return $code; }; code=2; package_tool tool "$1""#;
         let script = format!("{}{scenario}", COMMON.replace("/run/swarmlite-setup.lock", "lock"));
         for (message, is_retried) in [

@@ -61,7 +61,7 @@ impl PackageFlag {
                 .iter()
                 .any(|other| (other.architecture, other.is_package) == (software.architecture, software.is_package))
             {
-                return Err(unusable("--package accepts only one .deb file and one binary per architecture"));
+                return Err(unusable("for each architecture, --package accepts only one .deb file and one binary"));
             }
             all.push(software);
         }
@@ -81,7 +81,7 @@ impl Software {
             // The package's own metadata is compressed, so rely on the conventional file name.
             let name = path.to_string_lossy();
             let known = ARCHITECTURES.iter().find(|(_, debian, _)| name.ends_with(&format!("_{debian}.deb")));
-            (known.ok_or("the name of a package must end with its architecture, as in _amd64.deb")?.0, None)
+            (known.ok_or("the package's file name must end with its architecture, as in _amd64.deb")?.0, None)
         } else {
             let is_elf = content.starts_with(b"\x7fELF\x02\x01");
             let known = ARCHITECTURES.iter().find(|known| is_elf && number(&content, 18, 2) == Some(known.2));
@@ -138,6 +138,7 @@ mod tests {
         let mut elf = b"\x7fELF\x02\x01".to_vec();
         elf.resize(128, 0);
         let size = u8::try_from(names.len()).unwrap();
+        // The fields are e_machine, e_shoff, e_shnum, sh_type, sh_flags, sh_offset and sh_size.
         for (offset, value) in [(18, 183), (40, 64), (60, 1), (68, 3), (72, 2), (88, 128), (96, size)] {
             elf[offset] = value;
         }

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For how many heartbeat periods a restarted node must stay healthy. A manager still shows a silent node as ready
-/// until it has missed up to six heartbeats.
+/// The number of heartbeat periods for which a restarted node must stay healthy. A failed node can still be listed as
+/// ready for up to six periods, so the wait must be longer than that.
 const STABLE_HEARTBEATS: u32 = 7;
 /// The heartbeat period to assume if the swarm reports none.
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(crate) struct UpgradeArgs {
     package: PackageFlag,
     #[command(flatten)]
     plan: PlanFlag,
-    /// User for the nodes that `node add` did not set up, which are reached by their hostnames
+    /// SSH user for nodes that `node add` did not set up; the command connects to USER@HOSTNAME
     #[arg(long, value_name = "USER")]
     ssh_user: Option<String>,
 }
@@ -64,14 +64,14 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
         // The leader may have changed, or another node may have failed.
         let nodes = healthy_nodes(ctx).await.map_err(&stopped)?;
         let next = nodes.iter().find_map(|node| Some((node, pending.remove(node.id.as_str())?)));
-        // If no pending node is in the list, the remaining ones have been removed from the swarm.
+        // `next` is `None` if all nodes in `pending` have been removed from the swarm.
         let Some((node, job)) = next else { break };
         upgrade(ctx, node, &job).await.map_err(&stopped)?;
     }
     ctx.line("All nodes are up to date.")
 }
 
-/// Returns why a node is not healthy, if it is not.
+/// Returns the reason why a node is unhealthy, or `None` if it is healthy.
 pub(crate) fn health_problem(node: &Node) -> Option<String> {
     let name = if node.description.hostname.is_empty() { &node.id } else { &node.description.hostname };
     let is_reachable = node.manager_status.as_ref().is_some_and(|manager| manager.reachability == "reachable");
@@ -94,8 +94,8 @@ fn sort(nodes: &mut [Node]) {
     });
 }
 
-/// Returns the nodes in the order of the upgrade. Fails unless all are healthy, so that a restart cannot cost a swarm
-/// of three or more managers its quorum.
+/// Returns the nodes in the order of the upgrade. Fails if any node is unhealthy, because restarting a manager while
+/// another manager is down could lose quorum.
 async fn healthy_nodes(ctx: &Context) -> Result<Vec<Node>, CliError> {
     let mut nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
     if let Some(problem) = nodes.iter().find_map(health_problem) {
@@ -105,7 +105,7 @@ async fn healthy_nodes(ctx: &Context) -> Result<Vec<Node>, CliError> {
     Ok(nodes)
 }
 
-/// Returns the destination in the node's label, or else its hostname.
+/// Returns the SSH destination from the node's [`SSH_LABEL`] label, falling back to the node's hostname.
 fn destination(node: &Node, user: Option<&str>) -> Result<Destination, CliError> {
     let hostname = &node.description.hostname;
     let fallback = user.map_or_else(|| hostname.clone(), |user| format!("{user}@{hostname}"));
@@ -135,7 +135,7 @@ async fn check<'a>(
         return Err(machine.error(problem));
     }
     if facts.membership().is_none_or(|swarm| swarm.node_id != node.id) {
-        return Err(wrong_destination(node, machine.error(format!("this machine is not node {}", node.id))));
+        return Err(wrong_destination(node, machine.error(format!("the SSH host is not swarm node {}", node.id))));
     }
     if facts.daemon_pid.is_none() {
         return Err(machine.error("its daemon does not run as swarmlite.service: upgrade this node manually"));
@@ -171,7 +171,7 @@ async fn upgrade(ctx: &Context, node: &Node, job: &Job<'_>) -> Result<(), CliErr
     waited.map_err(|reason| unhealthy(&format!("not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
     let now = machine.inspect(ctx).await?;
     if now.daemon_pid != restarted.daemon_pid || now.membership().is_none() {
-        return Err(unhealthy("the new daemon stopped, restarted or is no longer in the swarm"));
+        return Err(unhealthy("after the upgrade, the node's daemon stopped, restarted again or left the swarm"));
     }
     if !now.runs(std::slice::from_ref(job.software)) {
         return Err(machine.error(

@@ -1,4 +1,4 @@
-//! The `route check` command.
+//! The `route check` command, which reports what would change if Swarmlite's built-in reverse proxy replaced Traefik.
 
 use super::printable;
 use crate::client::decode;

@@ -38,11 +38,11 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
         let (name, parsed) = (certificate.secret_name(), certificate.parsed);
         let (hosts, expiry) = (parsed.names.join(", ").escape_debug().to_string(), ca::format_utc(parsed.validity.1));
         if parsed.validity.1 <= ctx.now() {
-            ctx.line(format!("{hosts}: skipped, because it expired at {expiry}"))?;
+            ctx.line(format!("{hosts}: skipped, because the certificate expired at {expiry}"))?;
             continue;
         }
         if parsed.is_staging {
-            ctx.line(format!("{hosts}: skipped, because it is from a staging server"))?;
+            ctx.line(format!("{hosts}: skipped, because the certificate is from an ACME staging server"))?;
             continue;
         }
         has_wildcard |= hosts.contains('*');

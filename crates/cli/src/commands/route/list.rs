@@ -1,4 +1,4 @@
-//! The `route ls` command.
+//! The `route ls` command, which lists the routes of the built-in reverse proxy and their problems.
 
 use super::printable;
 use crate::commands::ShowArgs;
@@ -79,7 +79,7 @@ fn to_row(route: &RouteSummary, now: Duration) -> Row {
     }
 }
 
-/// Describes each problem once, however many routes have it.
+/// Returns one line per distinct problem. The line names the first affected route and counts the others.
 fn problem_lines(routes: &[RouteSummary]) -> Vec<String> {
     let mut affected = BTreeMap::<&str, (&RouteSummary, usize)>::new();
     for route in routes {

@@ -1,4 +1,4 @@
-//! The `route logs` command.
+//! The `route logs` command, which prints the access log of the built-in reverse proxy.
 
 use super::printable;
 use crate::client::decode;
@@ -70,7 +70,7 @@ pub(super) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
             return Err(CliError::text(format!("the daemon sent a log entry of more than {MAX_LINE_BYTES} bytes")));
         }
     }
-    // A log shipper must notice that it no longer receives entries.
+    // With `--follow`, the end of the stream is an error, so that a log collector running this command notices it.
     if args.follow { Err(CliError::text("the daemon ended the access log stream")) } else { Ok(()) }
 }
 
@@ -78,7 +78,7 @@ fn escaped(entry: AccessLogRecord) -> AccessLogRecord {
     AccessLogRecord { host: printable(&entry.host), path: printable(&entry.path), ..entry }
 }
 
-/// Formats an entry as nine fields without spaces.
+/// Formats an entry as nine space-separated fields. Spaces within a field are escaped as `%20`.
 fn text_line(entry: &AccessLogRecord) -> String {
     let field = |text: &String| if text.is_empty() { "-".to_owned() } else { printable(text).replace(' ', "%20") };
     let request = [&entry.node, &entry.client, &entry.method, &entry.host, &entry.path].map(field).join(" ");

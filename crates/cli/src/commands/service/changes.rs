@@ -19,7 +19,7 @@ fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     }
 }
 
-/// Applies `--env`. A variable keeps its first position and takes its last value.
+/// Applies `--env`. Setting a variable again replaces its value without changing its position in the list.
 pub(super) fn env(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let env = &mut container(spec).env;
     removals.remove_each(flags, "env-rm", |named| remove_matching(env, |entry| key(entry) == key(named)));
@@ -63,8 +63,8 @@ pub(super) fn mounts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     Ok(())
 }
 
-/// Applies `--host`, which sets lines of `/etc/hosts`. `--host-rm NAME` removes a name from every address, and
-/// `--host-rm NAME:IP` from one.
+/// Applies `--host`, which sets lines of `/etc/hosts`. `--host-rm NAME` removes all mappings of a name. `--host-rm
+/// NAME:IP` removes only the mapping to that address.
 pub(super) fn hosts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let lines = &mut container(spec).hosts;
     let words = |line: &String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
@@ -130,8 +130,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
     let named = flags.many::<PortSelector>("publish-rm");
     let unmatched: Vec<&PortSelector> = named.iter().filter(|named| !named.remove_from(ports)).collect();
     for named in unmatched {
-        // If the service publishes the same port number in another form, fail and suggest removing that port. Never
-        // suggest a port that this command adds, because the user wants to keep it.
+        // If the service publishes the same port number with other settings, such as another protocol, fail and suggest
+        // removing that port. Never suggest a port that this command adds, because the user wants to keep it.
         if let Some(port) = ports.iter().find(|p| named.shares_number(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
                 "--publish-rm {}: the service does not publish this port, but it does publish {port}; to remove that port, specify it exactly",
@@ -154,8 +154,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
                 )));
             }
             Some(port) => {
-                // Adding a specific address restricts the port to it. This holds for a port bound to `0.0.0.0` or `::`
-                // as well as for one with no address.
+                // Adding a specific address must stop the port from listening on all addresses, so remove the wildcards
+                // `0.0.0.0` and `::`.
                 if new.host_ips.iter().any(|address| !address.is_unspecified()) {
                     port.host_ips.retain(|address| !address.is_unspecified());
                 }

@@ -1,4 +1,5 @@
-//! Applies the Swarmlite-only service flags that need more logic than copying their value into a label.
+//! Service flags that Docker does not have. Their values are stored in service labels. This module handles the flags
+//! whose values must be converted, merged or validated first.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -16,7 +17,8 @@ const PRIVILEGED: &str = "swarmlite.privileged";
 /// Flags that require a schedule.
 const SCHEDULE_FLAGS: [&str; 4] = ["timezone", "missed-run-window", "concurrency-policy", "run-history"];
 
-/// Converts the value of `--autoscale` to that of its label, which the daemon validates. `off` removes the label.
+/// Returns the label value for `--autoscale`. `off` becomes an empty string, which removes the label. Other values are
+/// passed on for the daemon to validate.
 pub(super) fn autoscale_options(text: &str) -> Result<String, String> {
     Ok(if text == "off" { String::new() } else { text.to_owned() })
 }
@@ -69,7 +71,8 @@ pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     Ok(())
 }
 
-/// Rejects a schedule on a service that is not a job, and schedule options without a schedule.
+/// Checks the cron flags. Only a job may have a schedule, and `cron-job` mode and [`SCHEDULE_FLAGS`] require a
+/// schedule.
 pub(super) fn check(flags: &Flags, is_job: bool, spec: &ServiceSpec) -> Result<(), CliError> {
     let scheduled = spec.labels.contains_key(SCHEDULE);
     if flags.text("mode") == "cron-job" && !scheduled {

@@ -16,7 +16,8 @@ type ApplyFn = dyn Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), Cli
 pub(super) struct Flag {
     /// The argument in its `create` form.
     arg: Arg,
-    /// The parser of `--…-rm`, for a list. `update` replaces a list flag with `--…-add` and `--…-rm`.
+    /// The value parser of `--…-rm`. Set only for list flags, which `service update` offers as a pair, such as
+    /// `--env-add` and `--env-rm`.
     rm_parser: Option<ValueParser>,
     change: Box<ApplyFn>,
 }

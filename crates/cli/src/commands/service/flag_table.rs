@@ -1,7 +1,6 @@
 //! The table of flags for `service create` and `service update`. Each row gives the parser, the spec field and the help
-//! text. Flags other than simple values, booleans, maps and sorted lists name a function that applies them. If a row
-//! has neither a field nor a function, the flag either controls the command itself or is applied together with other
-//! flags in `spec.rs`.
+//! text. A flag that needs custom logic has an `on_apply` function instead of a field. The remaining flags control the
+//! command itself, like `--detach`, or are applied in `spec.rs`.
 //!
 //! `service inspect --pretty` is implemented separately in `pretty.rs`, because Docker shows only about half of these
 //! settings, in its own order and format.
@@ -104,7 +103,7 @@ fn common_flags() -> Vec<Flag> {
             .list()
             .on_apply(references::secrets)
             .help("Secret to mount as a file in /run/secrets, as NAME or source=NAME,target=FILE"),
-        // Must follow `config`, because it can add a config reference.
+        // Rows are applied in order. `credential-spec` can add a config reference, so it must come after `config`.
         Flag::new("credential-spec", "credential-spec", |text: &str| {
             opts::credential_spec(text).map(|spec| (!text.is_empty()).then_some(spec))
         })
@@ -132,9 +131,9 @@ fn common_flags() -> Vec<Flag> {
             .on_apply(extensions::routes)
             .help("HTTP route to the service, as HOST[/PATH][=PORT], served by the nodes set with swarm update --route-nodes"),
         label("route-timeout", "duration", or_empty(opts::duration), routes::TIMEOUT_LABEL)
-            .help("Response timeout for routed requests (ns|us|ms|s|m|h) (default: no limit)"),
+            .help("Response timeout for HTTP requests to --route (ns|us|ms|s|m|h) (default: no limit)"),
         label("route-body-max", "bytes", or_empty(opts::bytes), routes::BODY_LABEL)
-            .help("Maximum body size of routed requests (default: no limit)"),
+            .help("Maximum body size of HTTP requests to --route (default: no limit)"),
         // Health.
         Flag::new("health-cmd", "string", text).help("Command to run to check health"),
         Flag::new("health-retries", "int", opts::int).help("Consecutive failures needed to report unhealthy"),
@@ -202,7 +201,7 @@ fn common_flags() -> Vec<Flag> {
             .help("Rollback order (\"start-first\", \"stop-first\") (default \"stop-first\")"),
         value("rollback-parallelism", "uint", opts::uint, |s| &mut rollbacks(s).parallelism)
             .help("Maximum number of tasks rolled back simultaneously (0 to roll back all at once) (default 1)"),
-        // Swarmlite extensions. They come after the `--label` row, so that they win if both set the same label.
+        // Swarmlite extensions. These flags set labels, and come after the `--label` row so that they override it.
         label("schedule", "cron", text, extensions::SCHEDULE)
             .help("Cron schedule of a job: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
         label("timezone", "zone", text, extensions::TIMEZONE)
@@ -217,7 +216,7 @@ fn common_flags() -> Vec<Flag> {
         )
         .help("Action when the previous run is still in progress (\"forbid\", \"allow\", \"replace\") (default \"forbid\")"),
         label("run-history", "uint", |text: &str| opts::uint(text).map(|n| n.to_string()), "swarmlite.cron.history")
-            .help("Number of scheduled runs whose tasks are retained (default 3)"),
+            .help("Number of cron job runs to keep in the task history (default 3)"),
         label("restart-backoff", "string", or_empty(one_of(&["on", "off"])), "swarmlite.restart.backoff")
             .help("Increase the restart delay for a task that keeps failing (\"on\", \"off\") (default \"on\")"),
         label("restart-backoff-max", "duration", or_empty(opts::duration), "swarmlite.restart.backoff-max")
@@ -227,9 +226,9 @@ fn common_flags() -> Vec<Flag> {
         label("shutdown-delay", "duration", or_empty(opts::duration), "swarmlite.shutdown-delay")
             .help("Time between removing a task from load balancing and stopping it (ns|us|ms|s|m|h) (default 500ms)"),
         label("update-canary", "uint", or_empty(opts::uint), "swarmlite.update.canary")
-            .help("Number of new tasks that run alongside the old ones until an update is promoted (0 for none)"),
+            .help("Number of updated tasks (canaries) to run alongside the old tasks until promotion (0 for none)"),
         label("update-canary-traffic", "percent", opts::text, "swarmlite.update.canary-traffic")
-            .help("Percentage of routed requests that canaries receive (default: their share of all tasks)"),
+            .help("Percentage of routed requests that canaries receive (default: in proportion to task counts)"),
         label("update-canary-auto-promote", "options", opts::text, "swarmlite.update.canary-auto-promote")
             .help("Promote or roll back canaries automatically (\"on\", \"off\", or options such as after=5m,requests=100)"),
         Flag::switch("privileged")

@@ -43,7 +43,7 @@ pub(crate) async fn ls(ctx: &Context, args: LsArgs) -> Result<(), CliError> {
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)
 }
 
-/// Lists the tasks of services. Existing services are listed even if another is not found.
+/// Lists the tasks of services. If a service is not found, still lists the tasks of the other services, then fails.
 pub(crate) async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     let (mut filters, mut missing) = (Vec::new(), Vec::new());
     for name in &args.services {

@@ -1,4 +1,4 @@
-//! The `service logs` command.
+//! The `service logs` command, which streams container output and prefixes each line with its task and node.
 
 use super::list::find_task;
 use crate::client::{ClientError, Query, escape};

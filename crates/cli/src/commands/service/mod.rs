@@ -207,7 +207,8 @@ impl ServiceUpdate<'_> {
     }
 }
 
-/// Rejects a new host IP if the daemon is Docker's, which would store the label but open the port on all addresses.
+/// Fails if `spec` newly binds a published port to a host IP and the daemon is not Swarmlite. The host IP is stored in
+/// a service label. Docker would ignore that label and open the port on all addresses.
 async fn check_host_ips(ctx: &Context, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), CliError> {
     let bound = spec.labels.get(docker_api::HOST_IP_LABEL);
     let is_new = bound.is_some() && bound != old.and_then(|old| old.labels.get(docker_api::HOST_IP_LABEL));

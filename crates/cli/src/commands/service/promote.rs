@@ -1,4 +1,4 @@
-//! The `swarmlite service promote` command.
+//! The `swarmlite service promote` command, which approves a service's canary tasks so that its update continues.
 
 use super::{RolloutArgs, get, progress};
 use crate::commands::plan;

@@ -23,8 +23,8 @@ pub(super) fn secrets(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// Applies `--config`. `--config-rm` skips runtime configs: such a config holds the credential spec, and is removed
-/// only together with it.
+/// Applies `--config`. `--config-rm` never removes a reference that has `runtime` set. That reference supplies the
+/// Windows credential spec, and only `--credential-spec` changes it.
 pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let configs = &mut container(spec).configs;
     removals.remove_each(flags, "config-rm", |named| {
@@ -36,8 +36,9 @@ pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// Applies `--credential-spec`. An empty value removes it. If the credential spec is stored in a config, the service
-/// also gets a reference to that config. The config's name is replaced with its ID later, by [`resolve`].
+/// Applies `--credential-spec`. An empty value removes the credential spec. If the credential spec is stored in a
+/// config, the service also gets a reference to that config. The config's name is replaced with its ID later, by
+/// [`resolve`].
 pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let new = flags.one::<Option<CredentialSpec>>("credential-spec").flatten();
     let c = container(spec);
@@ -52,8 +53,7 @@ pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpe
     Ok(())
 }
 
-/// Applies the network flags to the spec, and replaces the names of the networks, secrets and configs that the flags
-/// added with their IDs.
+/// Applies the network flags to the spec, and looks up the IDs of newly added networks, secrets and configs.
 pub(crate) async fn resolve(
     ctx: &Context,
     flags: &Flags,

@@ -1,9 +1,11 @@
 //! The `--…-rm` flags of `service update`, which remove an entry or warn that it does not exist.
 //!
 //! A flag identifies an entry by its key, or in any form that the matching `--…-add` accepts. Removing a missing entry
-//! prints a warning to stderr and exits with 0, as in Docker, so that commands can be repeated. Two flags fail instead:
-//! `--generic-resource-rm`, as in Docker, and `--publish-rm` if the service still publishes that port in another form,
-//! so that an open port is not mistaken for a closed one.
+//! prints a warning to stderr and exits with 0, as in Docker, so that commands can be repeated.
+//!
+//! There are two exceptions. `--generic-resource-rm` fails on a missing entry, as in Docker. `--publish-rm` fails if
+//! nothing matches but the same port number is published with other settings, such as another protocol. The error
+//! prevents the user from assuming that the port is closed.
 
 use super::flags::Flags;
 

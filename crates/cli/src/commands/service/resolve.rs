@@ -140,8 +140,9 @@ pub(crate) fn platform(os: String, architecture: String) -> Platform {
 // === impl UnpinnedImage ===
 
 impl UnpinnedImage {
-    /// Falls back to the digest that the service already has for the same tag, and returns a warning. Returns `None`,
-    /// leaving the image unpinned, if there is no such digest or if the lookup failed only for lack of credentials.
+    /// Falls back to the digest that the service already has for the same tag, and returns a warning. Returns `None`
+    /// and leaves the image unpinned in two cases: the service has no such digest, or the registry requires credentials
+    /// and this command sent none.
     pub(crate) fn keep_digest(
         &self,
         auth: &[(&str, String)],

@@ -1,5 +1,5 @@
-//! Converts flags to the JSON that Docker would send. `service create` applies them to a new spec, and `service update`
-//! to the existing one.
+//! Converts command-line flags to the service spec that the Docker CLI would send. `service create` applies the flags
+//! to a new spec. `service update` applies them to the existing spec.
 
 use super::flags::Flags;
 use super::removal::Removals;
@@ -27,7 +27,7 @@ pub(crate) async fn env_files(ctx: &Context, flags: &Flags) -> Result<Vec<String
     Ok(env)
 }
 
-/// Builds the spec of a new service. `--env` overrides `env`, which comes from files.
+/// Builds the spec of a new service. `env` holds the variables from `--env-file`, which `--env` flags override.
 pub(crate) fn create(flags: &Flags, env: Vec<String>) -> Result<ServiceSpec, CliError> {
     let words = flags.many::<String>("words");
     let (image, args) = words.split_first().ok_or_else(|| CliError::text("an image is required"))?;
@@ -123,8 +123,8 @@ pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), 
     Ok(())
 }
 
-/// Adds the tag `latest` to an image without tag or digest, as Docker does. Invalid references are rejected here,
-/// because otherwise only each node's engine would detect them.
+/// Adds the tag `latest` to an image without tag or digest, as Docker does. Invalid references are rejected here, so
+/// that they do not fail later on every node.
 pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
     let bad = || CliError::text(format!("invalid reference format: {image:?} is not an image reference"));
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@[]".contains(c);

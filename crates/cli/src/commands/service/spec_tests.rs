@@ -297,7 +297,8 @@ fn update_changes_only_the_given_fields() {
     );
 }
 
-/// Removes each entry in every form in which it can be added, and then a second time.
+/// Tests each `--…-rm` flag with every syntax that identifies an entry. The first removal must succeed without a
+/// warning. Repeating it must change nothing and warn.
 // Promise: cli-removal
 #[test]
 fn rm_flags_accept_all_forms_and_warn_if_missing() {

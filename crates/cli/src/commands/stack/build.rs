@@ -9,7 +9,8 @@ use crate::error::CliError;
 use docker_api::Service;
 use stack::{ImageBuild, Stack};
 
-/// Builds the stack's images and pins its services to them. Returns the images, which must be pushed in order.
+/// Builds the stack's images and pins each service to the digest of its image. Returns the images, which must be pushed
+/// in order.
 pub(super) async fn build_images(
     ctx: &Context,
     stack: &mut Stack,
@@ -42,8 +43,8 @@ pub(super) async fn build_images(
     Ok(images)
 }
 
-/// Returns the name and build instructions of each image. The order is that of `depends_on`, because one service's image
-/// may be the base of another's.
+/// Returns the name and build instructions of each image. A service's dependencies (`depends_on`) come first, because
+/// its build may use a dependency's image as the base image.
 fn distinct_builds(stack: &Stack) -> Result<Vec<(String, ImageBuild)>, CliError> {
     let mut builds: Vec<(String, ImageBuild)> = Vec::new();
     for service in &stack.services {
@@ -65,7 +66,8 @@ fn distinct_builds(stack: &Stack) -> Result<Vec<(String, ImageBuild)>, CliError>
     Ok(builds)
 }
 
-/// Returns the architecture to which a service is restricted, if the service uses a version of the image `name`.
+/// Returns the architecture of a deployed service, if the service runs the image `name` with any digest and its
+/// placement lists exactly one platform.
 fn deployed_architecture<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
     let task = &service.spec.task_template;
     let [platform] = task.placement.as_ref()?.platforms.as_slice() else { return None };

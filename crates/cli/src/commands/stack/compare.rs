@@ -1,5 +1,5 @@
-//! Compares a service with its definition in a Compose file. Differences that are only default values are ignored,
-//! because any difference causes an update, and updating a job reruns it.
+//! Compares a service with its definition in a Compose file. An unset field is treated as equal to its default value.
+//! This keeps `stack deploy` from sending unnecessary updates, which would rerun jobs.
 
 use docker_api::{Mount, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
@@ -20,7 +20,7 @@ pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bo
     existing == desired
 }
 
-/// Returns whether the service has a running or paused canary deployment whose old tasks use `spec`.
+/// Returns whether the service is in a canary deployment (running or paused) and had `spec` before that deployment.
 pub(super) fn is_stable_spec(service: &Service, spec: &ServiceSpec) -> bool {
     service.update_status.as_ref().is_some_and(|status| status.message.starts_with("canary"))
         && service.previous_spec.as_ref().is_some_and(|stable| is_equivalent(stable, spec))
@@ -102,7 +102,7 @@ mod tests {
         assert!(!is_equivalent(&job(Some(2), Some(2)), &job(None, None)));
     }
 
-    // Where the two arguments differ only by defaults, the first is the daemon's spec and the second is the file's.
+    // The first argument of `is_equivalent` is the daemon's spec, and the second is the spec from the Compose file.
     #[test]
     fn default_mount_options_are_ignored() {
         let with = |mount: Mount| {

@@ -143,7 +143,7 @@ struct DeploySteps<'s> {
     /// Updates that free ports before any other service is changed.
     port_releases: Vec<ServiceSpec>,
     deployed: DeployedSpecs,
-    /// Whether the stack has neither services nor an earlier deployment.
+    /// Whether this is the first deployment: the stack has no services and no deployment record.
     is_first: bool,
 }
 
@@ -361,7 +361,7 @@ impl<'a> Deployment<'a> {
         validate::against_swarm(self.ctx, stack, changes, exists).await
     }
 
-    /// Makes the changes. Adds the kind and name of each network, secret and config that it creates to `created`.
+    /// Makes the changes. `created` collects the kind and name of each new network, secret and config.
     async fn apply(
         &mut self,
         stack: &Stack,
@@ -395,8 +395,9 @@ impl<'a> Deployment<'a> {
         }
         for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
             // Update each secret or config together with the first service that uses it. Normally the data is updated
-            // just before the service. If the service must wait for a changed dependency, update the service first, so
-            // that the rollout of the new data also waits.
+            // just before the service. The order is reversed if this deployment changed one of the service's
+            // dependencies. The service update waits for that dependency, and sending it first makes the rollout of the
+            // new data wait too.
             let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
             let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
             if waits {
@@ -460,7 +461,8 @@ impl<'a> Deployment<'a> {
         Err(error)
     }
 
-    /// Fails if the service was rolled back during this deployment. It is then healthy, but does not match the files.
+    /// Fails if the service was rolled back during this deployment. A rolled-back service converges, but does not match
+    /// the Compose files.
     async fn check_not_rolled_back(&self, name: &str, id: &str) -> Result<(), CliError> {
         let Some(before) = self.existing.get(name) else { return Ok(()) };
         let now: Service = self.ctx.client.get(&format!("/services/{id}"), &[]).await?;
@@ -529,8 +531,8 @@ impl<'a> Deployment<'a> {
             let drivers = existing.entry(&mount.source).or_default();
             drivers.push(driver(mount));
             drivers.dedup();
-            // The check below only asks whether some existing driver differs from the driver in the file. Keeping two
-            // distinct drivers is enough for that, because they cannot both be equal to it.
+            // Keep at most two distinct drivers. The check below needs only one mismatch, and at least one of the two
+            // must differ from the driver in the Compose file.
             drivers.truncate(2);
         }
         let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.owns(&options.labels));
@@ -611,7 +613,8 @@ impl<'a> Deployment<'a> {
         Ok(created.id)
     }
 
-    /// Updates a service unless it already matches, because any update reruns a job. Returns whether it was updated.
+    /// Updates a service if it differs from `spec`, and returns whether it differed. Unchanged services are skipped,
+    /// because even an identical update reruns a job.
     async fn update_service(
         &self,
         id: &str,
@@ -645,9 +648,9 @@ impl<'a> Deployment<'a> {
 
     fn query(&self, old: &Service, spec: &ServiceSpec, auth: &[(&str, String)]) -> Vec<(&'static str, &'static str)> {
         let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
-        // If `stack rollback` returns to the spec from before a canary deployment, request a service rollback. Unlike
-        // an update, that also rejects the secret and config data that only the canaries use. In all other cases,
-        // `stack rollback` sends an update that skips the canaries.
+        // `stack rollback` normally sends an update that skips the canary phase. To undo an unfinished canary
+        // deployment, it requests a service rollback instead. A rollback also keeps the service from adopting the
+        // canaries' new secret and config data, which an update would not do.
         let method = || if is_stable_spec(old, spec) { ("rollback", "previous") } else { ("canary", "skip") };
         auth_from.into_iter().chain(self.is_rollback.then(method)).collect()
     }

@@ -20,10 +20,11 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long tasks must stay up if the service sets no monitor period.
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
-/// After this long without progress, ask the daemon for the reason, and repeat at this interval.
+/// The time without progress after which the CLI requests an explanation from the daemon. This is also the interval
+/// between such requests.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a service must stay in a final state before the command reports it. A recent change takes a moment to have
-/// any effect.
+/// How long a service must stay in a final state before the command reports that state. Right after a change, the
+/// daemon may still return the state from before the change.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The maximum length of a task error, so that its line does not wrap on a narrow terminal.
 const MAX_ERROR_CHARS: usize = 75;
@@ -32,16 +33,17 @@ const WHY_LINE: &str = "why";
 /// The maximum length of the [`WHY_LINE`] text when there is no terminal width to limit it.
 const MAX_WHY_CHARS: usize = 1000;
 
-/// Text that identifies the status message of an update that completed but kept some old tasks, because their
-/// replacements failed. It also matches the wording of earlier releases.
+/// An update can complete but keep old tasks whose replacements failed. Its status message then contains this text, in
+/// both current and earlier releases.
 const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
-/// The prefix of the status message of an update whose canaries have not been promoted.
+/// The prefix of the update status message during the canary phase. Canaries are updated tasks that run alongside the
+/// old tasks until the update is promoted.
 const CANARY_PREFIX: &str = "canary: ";
-/// The rest of that message when only a user can continue the update.
+/// The text after [`CANARY_PREFIX`] when the update needs a manual promotion.
 const CANARY_WAITING: &str = "waiting for promotion";
-/// The text before the reason in the status message of an automatic rollback of canaries.
+/// Appears in the update status message after failed canaries caused a rollback. The reason follows this text.
 const CANARY_FAILED_MARKER: &str = "; canary failed: ";
-/// The prefix of the line of `service why` with the canaries' results.
+/// The prefix of the line that reports the canaries' results in the output of `service why`.
 const CANARY_ANALYSIS_PREFIX: &str = "canary analysis: ";
 
 /// The watcher's conclusion from one poll.
@@ -59,7 +61,7 @@ struct ProgressLine {
     step: Option<(u64, u64)>,
 }
 
-/// The lines on the screen, without I/O. A line with an empty name shows only its text.
+/// The named progress lines that [`Painter`] draws. A line with an empty name shows only its text.
 #[derive(Debug, Default)]
 struct ProgressLines {
     /// Line names in order of first appearance.
@@ -179,8 +181,8 @@ impl ProgressWatcher {
         }
         let finished = modes::finished_tasks(service, tasks, nodes);
         let is_completed = match self.update_status(service) {
-            // Keep watching if an update continued past failures and left a failed task that will not be replaced, or
-            // if all tasks must be running.
+            // The update has completed. Keep watching if a task has failed permanently, or if the caller requires all
+            // tasks to be running.
             Some(Outcome::Converged) if finished.failed.is_some() || self.require_all_running => true,
             Some(outcome) => return outcome,
             None => false,
@@ -235,7 +237,8 @@ impl ProgressWatcher {
     fn observe_canaries(&mut self, service: &Service, monitor: Duration) -> Option<Outcome> {
         let (status, name) = (service.update_status.as_ref()?, &service.spec.name);
         // `stack deploy` also watches services that it did not change, and their status may describe an earlier
-        // rollback. It therefore reports a rollback only if it has seen the canaries itself.
+        // rollback. For that command (`require_all_running`), report a rollback only if this watcher saw the canary
+        // phase.
         let is_own_update = self.had_canaries || !self.require_all_running;
         if let Some((_, reason)) = status.message.split_once(CANARY_FAILED_MARKER).filter(|_| is_own_update) {
             return Some(Outcome::Failed(format!("service {name} was rolled back: its canaries failed: {reason}")));
@@ -310,7 +313,7 @@ impl ProgressWatcher {
     }
 
     /// Returns how long to wait without progress before asking the daemon for the reason. The wait is shorter while the
-    /// service has no tasks, because it may never get any.
+    /// service has no tasks, because a global service may have no eligible node.
     fn stall_timeout(&self) -> Duration {
         if self.tracker.started { STALL_TIMEOUT } else { SETTLE_TIME }
     }

@@ -14,8 +14,8 @@ const STATES: [&str; 9] =
 const COMPLETE: &str = "complete";
 const TERMINAL_STATES: [&str; 6] = [COMPLETE, "shutdown", "failed", "rejected", "remove", "orphaned"];
 
-/// The slots or nodes whose last task has ended and will not be replaced, because of the restart policy or because the
-/// service is a job.
+/// The tasks that have ended and will not be replaced, because the restart policy forbids it or the service is a job.
+/// Tasks are identified by slot in replicated modes, and by node in global modes.
 #[derive(Debug, Default)]
 pub(super) struct FinishedTasks<'a> {
     /// The slots or nodes whose task completed successfully.
@@ -27,12 +27,12 @@ pub(super) struct FinishedTasks<'a> {
 /// The progress state that is kept between polls.
 #[derive(Debug, Default)]
 pub(super) struct ProgressTracker {
-    /// False while a global service or global job has not had any task.
+    /// Whether the task counts are being shown. For a global service or global job, this waits for the first task.
     pub(super) started: bool,
     done: bool,
     bar_of_slot: BTreeMap<u64, u64>,
-    /// The nodes on which a global job started. It also runs on nodes that join later, but the command does not wait
-    /// for those.
+    /// The nodes on which a global job started. The command waits only for these nodes, although the job also runs on
+    /// nodes that join later.
     nodes: BTreeSet<String>,
     /// Whether a job has a running task, which may take arbitrarily long.
     pub(super) job_running: bool,
@@ -49,7 +49,7 @@ struct PollState<'a> {
 }
 
 /// Finds the slots or nodes that will get no further task. The leader shuts down an ended task and creates its
-/// replacement in one transaction, so a poll cannot see the shutdown without also seeing any replacement.
+/// replacement in one transaction. If a poll shows a shut-down task and no replacement, the task will not be replaced.
 pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) -> FinishedTasks<'a> {
     let mode = &service.spec.mode;
     let is_job = super::super::spec::is_job(mode);
@@ -286,8 +286,8 @@ fn rank(state: &str) -> usize {
     at.map_or(0, |at| at + 1)
 }
 
-/// Picks, for each slot, the task that is meant to run. If there are several (start-first updates), picks the least
-/// advanced.
+/// Picks, for each slot, the task that is meant to run. If there are several (start-first updates), picks the task in
+/// the earliest lifecycle state.
 fn current_by_key<'a, K: Ord>(
     tasks: impl Iterator<Item = &'a Task>,
     key: impl Fn(&Task) -> K,
@@ -296,7 +296,8 @@ fn current_by_key<'a, K: Ord>(
     min_per_key(tasks, key, order)
 }
 
-/// Picks the least advanced task of each job slot or node. Any other tasks there are earlier attempts that failed.
+/// Picks the task in the earliest lifecycle state for each slot or node of a job. The other tasks with the same key are
+/// failed attempts.
 fn least_advanced_by_key<'a, K: Ord>(tasks: &[&'a Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &'a Task> {
     min_per_key(tasks.iter().copied(), key, |t: &Task| rank(&t.status.state))
 }

@@ -36,7 +36,8 @@ fn nodes() -> Vec<Node> {
     serde_json::from_value(json!([node("n", "ready"), node("m", "ready"), node("gone", "down")])).unwrap()
 }
 
-/// Polls each state, one second apart, and returns the non-terminal output and the outcome.
+/// Feeds `polls` to a watcher, one per simulated second. Returns the text that would be printed without a TTY, and the
+/// last outcome.
 fn replay(polls: &[(Service, Vec<Task>)]) -> (String, Outcome) {
     let (mut watcher, mut painter) = (ProgressWatcher::default(), Painter::new(false));
     let (mut text, mut outcome) = (String::new(), Outcome::InProgress);
