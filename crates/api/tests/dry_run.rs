@@ -1,11 +1,11 @@
-//! Tests of dry runs and simulations: they predict the effect of a change, and never apply it.
+//! Tests of dry runs (`?plan=1`) and simulations. Both predict the effect of a change without applying it.
 
 use crate::support::{World, id, manager, minimal};
 use model::Role;
 use serde_json::{Value, json};
 use store::{Snapshot, Store, StoreClient as _};
 
-/// Returns the index and the encoded state, which a dry run must not change.
+/// Returns the store's index and encoded contents. A dry run must change neither.
 fn state(world: &World) -> (u64, Vec<u8>) {
     let snapshot: Snapshot = world.store.local();
     (snapshot.index(), Store::encode(&snapshot))
@@ -14,7 +14,7 @@ fn state(world: &World) -> (u64, Vec<u8>) {
 async fn dry_run(world: &World, method: &str, path: &str, body: Option<&Value>) -> Value {
     let before = state(world);
     let report = world.call(method, path, body).await.ok(200).json();
-    assert_eq!(state(world), before, "a plan of {method} {path} changes nothing");
+    assert_eq!(state(world), before, "a dry run of {method} {path} must not change the store");
     assert!(report.get("Changes").is_some() && report.get("Ends").is_some(), "{report}");
     report
 }

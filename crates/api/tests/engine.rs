@@ -1,4 +1,4 @@
-//! Tests of the engine proxy, against a fake engine on a Unix socket.
+//! Tests of how the API server proxies requests to the container engine. They use a fake engine on a Unix socket.
 
 use crate::support::{self, World, escape};
 use bytes::Bytes;
@@ -38,8 +38,8 @@ fn event(name: &str, at_unix_ns: u64) -> String {
     format!("{event}\n")
 }
 
-/// Serves `/events`. A request with `until` gets two past events. Any other gets one live event, which contains the
-/// requested API version, and its stream then stays open until `restarts` is notified.
+/// Serves `/events`. A request with `until` gets two past events. A request without `until` gets one live event that
+/// contains the requested API version. The live stream then stays open until `restarts` is notified.
 fn events(tasks: &Tasks, restarts: &Arc<Notify>, uri: &str) -> Response<Body> {
     if uri.contains("until=") {
         // One event precedes the swarm's events in this test, and one follows them.
@@ -57,7 +57,8 @@ fn events(tasks: &Tasks, restarts: &Arc<Notify>, uri: &str) -> Response<Body> {
     Response::new(StreamBody::new(ReceiverStream::new(stream)).boxed())
 }
 
-/// Handles a request as an engine with API 1.41 to 1.44. It echoes requests, and the input of upgraded connections.
+/// Handles a request to the fake engine, which supports API versions 1.41 to 1.44. Exec routes send their input back
+/// reversed. Unknown routes respond with the method, path and body size of the request.
 async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().to_string();
     let json = |v: serde_json::Value| {
@@ -199,7 +200,7 @@ async fn ping_version_and_info_include_engine_details() {
     let info = world.get("/v1.56/info").await.ok(200).json();
     assert_eq!((&info["Name"], &info["Asked"]), (&json!("real"), &json!("/v1.44/info")));
     *world.swarm.hostname.lock() = Some("db-1".into());
-    assert_eq!(world.get("/info").await.ok(200).json()["Name"], "db-1", "as `node ls` shows it");
+    assert_eq!(world.get("/info").await.ok(200).json()["Name"], "db-1", "`info` shows the node's hostname");
     assert!(info["Swarm"].get("RemoteManagers").is_some(), "the Swarm block is Swarmlite's: {info}");
     engine.tasks.stop();
 }
@@ -312,7 +313,7 @@ async fn events_are_merged_until_engine_restarts() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let mut events = Events::open(&world, "/v1.41/events").await;
-    assert_eq!(events.next().await.as_deref(), Some("container start /v1.41"), "in the client's version");
+    assert_eq!(events.next().await.as_deref(), Some("container start /v1.41"), "the API version is passed on");
     world.service("web", 1).await;
     assert_eq!(events.next().await.as_deref(), Some("service create"));
     engine.restarts.notify_waiters();
@@ -325,7 +326,7 @@ async fn events_are_merged_until_engine_restarts() {
 async fn past_events_are_merged_in_time_order() {
     let engine = FakeEngine::start();
     let world = engine.world();
-    // Opening a stream waits until the event history is recording.
+    // Wait until the server has started to record events. A request for `/events` blocks until then.
     drop(Events::open(&world, "/events").await);
     world.service("web", 1).await;
     for period in ["since=0", "until=1700000000.5"] {

@@ -1,4 +1,6 @@
 //! Tests of `docker exec` in containers on other nodes.
+//!
+//! The number in a test name such as `attack_07_*` refers to the attack table in `docs/internals/security.md`.
 
 use crate::support::{self, World, id, manager, node_id};
 use bytes::Bytes;
@@ -25,7 +27,8 @@ impl Rand for CountingRng {
     }
 }
 
-/// Starts a container for task `n` of the service `web` on the given node's engine. Returns its ID and name.
+/// Starts a container for task `n` of the service `web` on the given node's engine. Returns the container's ID and
+/// name.
 async fn container(world: &World, n: usize, node: usize) -> (String, String) {
     let engine = {
         let mut engines = world.swarm.engines.lock();
@@ -139,8 +142,8 @@ async fn remote_inspect_shows_swarm_network_ids() {
     task.attachments = networks.iter().map(attachment).collect();
     let inspect_json = json!({
         "Config": {"Labels": {"com.docker.swarm.task.id": task.id.as_str()}},
-        // The remote engine calls `back` by the name `back.backxx`, because the plain name was taken there. `own` is a
-        // local network of that engine.
+        // On the remote engine, the swarm network `back` is named `back.backxx`, as it would be after a name conflict.
+        // `own` is a local network of that engine.
         "NetworkSettings": {"Networks": {
             "front": {"NetworkID": "1"}, "back.backxx": {"NetworkID": "2"}, "own": {"NetworkID": "3"}, "odd": "4"
         }}
@@ -231,8 +234,8 @@ async fn invalid_exec_requests_return_docker_errors() {
     world.swarm.engines.lock().remove(&node_id(3));
     let unavailable = format!("node {} is not available", node_id(3));
     world.post(&path(&two), &attached(&["true"])).await.is(503, &unavailable);
-    // The test's random number generator starts at 16 times the node's number, so container IDs on node 2 start with
-    // `2` and share a prefix.
+    // The test's random number generator starts at 16 times the node's number, which is 0x20 for node 2. Both container
+    // IDs on that node therefore start with `2`.
     let (other, _) = container(&world, 3, 2).await;
     let shared: String = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
     world
@@ -258,7 +261,7 @@ async fn attack_07_longer_id_cannot_shadow_a_container() {
     world.put(forged).await;
     let found = world.get(&format!("/v1.47/containers/{container}/json")).await.ok(200);
     assert_eq!(found.json()["Id"], json!(container));
-    // A prefix that both share is ambiguous.
+    // A prefix that both container IDs share is ambiguous.
     world
         .get(&format!("/v1.47/containers/{}/json", &container[..12]))
         .await
@@ -288,7 +291,7 @@ fn local_engine(tasks: &Tasks, path: &std::path::Path, known: &'static str) {
     });
 }
 
-/// Returns the prefix of exec IDs on a node.
+/// Returns the hex-encoded ID of node `n`. The ID of every remote exec on that node starts with this prefix.
 fn digits_of_node(n: usize) -> String {
     node_id(n).as_str().bytes().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,4 +1,6 @@
 //! Tests of Swarmlite's extensions: service labels, swarm labels and the host access policy.
+//!
+//! The number in a test name such as `attack_26_*` refers to the attack table in `docs/internals/security.md`.
 
 use crate::support::{TestResponse, World, id, manager, minimal};
 use model::{AllowedDevices, DependencyCondition, Device, Gpus, HostAccess, Rebalance, RebalancePolicy, Service};
@@ -78,9 +80,10 @@ async fn attack_26_host_access_requires_swarm_policy() {
     }
 }
 
-/// A store that resets the policy between the validation of a change and its proposal.
+/// A store that resets the swarm's policy after the API has validated a change, just before the change is committed.
 struct PolicyResettingStore {
     store: Arc<LocalStore>,
+    /// Whether the reset is still pending. Only the first proposal triggers it.
     open: AtomicBool,
 }
 
@@ -223,7 +226,7 @@ async fn default_log_driver_is_set_kept_and_cleared() {
     };
     let syslog = json!({"LogDriver": {"Name": "syslog", "Options": {"tag": "x"}}});
     assert_eq!(set(syslog.clone()).await, syslog);
-    // An omitted driver is kept, and a driver without a name restores the engine's default.
+    // An update that omits the driver keeps the current setting. A driver without a name restores the engine's default.
     assert_eq!(set(json!({})).await, syslog);
     assert_eq!(set(json!({"LogDriver": {}})).await, json!({}));
 }

@@ -130,7 +130,7 @@ async fn invalid_fields_return_docker_errors() {
             format!("{INVALID}Total completed jobs must not be negative"),
         ),
         (job("UpdateConfig", json!({})), 400, format!("{INVALID}Jobs may not have an update config")),
-        // SwarmKit's constraint parser returns errors without a status code.
+        // SwarmKit's constraint parser returns errors without a gRPC status code. Docker reports them as HTTP 500.
         (placement("disk"), 500, format!("{UNKNOWN}constraint expected one operator from ==, !=")),
         (placement("node.labels.a b==c"), 500, format!("{UNKNOWN}key 'node.labels.a b' is invalid")),
         (placement("node.role==a,b"), 500, format!("{UNKNOWN}value 'a,b' is invalid")),

@@ -1,4 +1,4 @@
-//! Wire-level tests of the behavior that clients of Go's HTTP server rely on.
+//! Wire-level tests of the API's HTTP server. Docker uses Go's HTTP server, and Docker clients rely on its behavior.
 
 use crate::support::{World, manager, minimal};
 use serde_json::json;
@@ -44,7 +44,7 @@ async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String 
     while !String::from_utf8_lossy(&all).contains(end) {
         let mut chunk = [0; 4096];
         let n = stream.read(&mut chunk).await.expect("more");
-        assert!(n > 0, "it ended: {}", String::from_utf8_lossy(&all));
+        assert!(n > 0, "the stream ended early: {}", String::from_utf8_lossy(&all));
         all.extend_from_slice(&chunk[..n]);
     }
     String::from_utf8_lossy(&all).into_owned()
@@ -128,7 +128,7 @@ async fn stream_survives_half_close_but_not_disconnect() {
     while let Some(events) = open().await {
         held.push(events);
     }
-    assert_eq!(held.len(), 511, "the limit is 512 streams");
+    assert_eq!(held.len(), 511, "the half-closed stream counts towards the limit of 512");
     // Wait until the server has checked for a disconnect.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     socket.world.service("web", 1).await;
@@ -139,7 +139,7 @@ async fn stream_survives_half_close_but_not_disconnect() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), free).await.expect("the permit is released");
+    tokio::time::timeout(Duration::from_secs(30), free).await.expect("a disconnect frees a stream slot");
 }
 
 // Promise: api-go
@@ -159,7 +159,7 @@ async fn http_1_0_and_pipelined_requests_are_served() {
         "{post}Transfer-Encoding: chunked\r\n\r\n2\r\n{{}}\r\n0\r\n\r\n{post}Expect: 100-continue\r\nContent-Length: 4\r\n\r\nnull\
          GET /services?filters={{\"name\":[\"x\"]}} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     );
-    // Write in small chunks, so that they end at arbitrary positions.
+    // Write 7 bytes at a time to split the requests at arbitrary positions.
     let (mut reader, mut writer) = tokio::io::split(&mut stream);
     let write = async {
         for chunk in pipelined.as_bytes().chunks(7) {

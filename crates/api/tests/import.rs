@@ -1,4 +1,5 @@
-//! Tests of `POST /swarmlite/import`.
+//! Tests of `POST /swarmlite/import`, which re-creates an object of a Docker swarm under its original ID. Also tests
+//! `Rehearsal`, which validates imports in memory, without a running swarm.
 
 use crate::support::{manager, minimal};
 use serde_json::{Value, json};
@@ -6,7 +7,7 @@ use store::StoreClient as _;
 
 const PATH: &str = "/swarmlite/import";
 
-/// Returns a request for a service whose ID repeats `name`, which must be one letter.
+/// Returns an import request for a service. `name` must be one letter: the service ID is that letter, 25 times.
 fn service(name: &str, task: &Value) -> Value {
     json!({"ID": name.repeat(25), "Service": {"Spec": minimal(name, 2), "PreviousSpec": minimal(name, 1), "Tasks": [task]}})
 }

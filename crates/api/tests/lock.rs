@@ -1,4 +1,6 @@
 //! Tests of autolock, including Docker's messages and status codes.
+//!
+//! The number in a test name such as `attack_25_*` refers to the attack table in `docs/internals/security.md`.
 
 use crate::support::{World, manager};
 use serde_json::{Value, json};
@@ -54,7 +56,7 @@ async fn attack_25_unlock_key_is_not_exposed_elsewhere() {
     let key = unlock_key(&world).await;
     for path in ["/swarm", "/info", "/nodes", "/events?since=0&until=1"] {
         let body = world.get(path).await.ok(200).body;
-        assert!(!String::from_utf8_lossy(&body).contains(&key[9..]), "{path} shows it");
+        assert!(!String::from_utf8_lossy(&body).contains(&key[9..]), "{path} exposes the unlock key");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Property tests with malformed input. It must produce a Docker-style error, never a panic or a partial change.
+//! Property tests of the API's input handling. Malformed input must produce a Docker-style error, never a panic or a
+//! partial change.
 
 use crate::support::{self, escape, manager};
 use proptest::prelude::*;

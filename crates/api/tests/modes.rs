@@ -121,7 +121,7 @@ async fn job_update_starts_a_new_iteration() {
         world.post(&format!("/services/job/update?version={version}{query}"), spec).await.ok(200);
         assert_eq!(status().await, json!({"JobIteration": {"Index": iteration}, "LastExecution": now}));
     }
-    // Tasks that completed in the first iteration do not count in this one.
+    // Tasks that completed in the first iteration do not count in the current iteration.
     assert_eq!(status_of(&world, "job").await, counts(0, 1, 0));
     assert!(world.get("/services/job").await.json()["UpdateStatus"]["State"] == "rollback_started");
     let plain = create(&world, "web", json!({"Global": {}})).await;

@@ -1,5 +1,5 @@
-//! Tests of the endpoints behind `network check` and `network why`: connectivity between nodes, and the network path
-//! between services.
+//! Tests of the API endpoints for two commands. `network check` probes the connectivity between nodes, and `network
+//! why` traces the network path from one service to another.
 
 use crate::support::{manager, node_id};
 use model::Role;
@@ -42,7 +42,7 @@ async fn network_check_probes_only_swarm_nodes() {
         let response = world.post("/swarmlite/networks/check", &json!({"Nodes": [other]})).await;
         response.is(404, &format!("node {other} not found"));
     }
-    // An unavailable node is reported as such.
+    // A node that does not respond is listed in `Faults`.
     world.swarm.reports.lock().remove(&node_id(3));
     let found = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     let line = found["Faults"][0].as_str().expect("a line").to_owned();

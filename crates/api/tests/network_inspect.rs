@@ -1,5 +1,8 @@
-//! Tests of `network ls` and `network inspect` with an engine that has backing networks. The expected output was
-//! captured from the manager and the worker of a real Docker Swarm.
+//! Tests of `network ls` and `network inspect`. The expected output was captured from the manager and the worker of a
+//! real Docker Swarm.
+//!
+//! On each node, a swarm network is represented by a local network of the container engine, called its backing network.
+//! The fake engine in this file has a backing network for the swarm network `private`.
 
 use crate::support::{self, World, escape, manager_with_engine};
 use http::{Request, Response, StatusCode};
@@ -90,7 +93,8 @@ fn node(id: &str, data_path: &str) -> Node {
     node
 }
 
-/// Adds the agent service that [`golden`] describes: a running task on each node, and one that is still being prepared.
+/// Adds the `portainer_agent` service that [`golden`] describes. The service has a running task on each of two nodes,
+/// and a third task in the `Preparing` state.
 async fn put_agent(world: &World) {
     let id: NetworkId = PRIVATE.parse().expect("an id");
     world.put(network()).await;
@@ -176,7 +180,7 @@ async fn inspect_shows_members_like_docker() {
     assert_eq!(without(verbose, &["Created", "Status"]), golden());
     let short = world.get(&format!("/v1.51/networks/{}", &PRIVATE[..9])).await.ok(200).json();
     assert_eq!(without(short, &["Created"]), without(golden(), &["Services"]));
-    // Clients look up networks this way before creating a service. The engine is not queried.
+    // Clients look up networks with `scope=swarm` before creating a service. Such a request does not query the engine.
     let scoped = world.get("/networks/private?scope=swarm").await.ok(200).json();
     assert_eq!((&scoped["Containers"], &scoped["Peers"]), (&Value::Null, &Value::Null));
     let list = world.get("/networks").await.ok(200).json();
@@ -240,7 +244,7 @@ async fn worker_shows_networks_in_use() {
     let list = world.get("/networks").await.ok(200).json();
     let listed: Vec<_> = list.as_array().expect("a list").iter().map(|n| (&n["Id"], &n["Peers"])).collect();
     assert_eq!(listed, [(&json!(PRIVATE), &expected["Peers"]), (&json!("0d012c61a504"), &Value::Null)]);
-    // A network that the worker does not use is either local or not found.
+    // For any other network name, the worker returns the engine's local network, or 404 if there is none.
     assert_eq!(world.get("/networks/bridge").await.ok(200).json()["Driver"], "bridge");
     world.get("/networks/public").await.is(404, "network public not found");
 }

@@ -1,5 +1,5 @@
-//! Tests that every option and query parameter of networks and endpoints takes effect, is rejected, or produces a
-//! warning.
+//! Tests of the options and query parameters for networks and endpoints. None is silently ignored: each takes effect,
+//! is rejected, or produces a warning.
 
 use crate::networks::{change, on, with_networks};
 use crate::support::{World, escape};

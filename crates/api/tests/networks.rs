@@ -1,4 +1,5 @@
-//! Tests of service networks. The expected output was captured from a real Docker Swarm.
+//! Tests of swarm networks, and of the network attachments and published ports of services. The expected output was
+//! captured from a real Docker Swarm.
 
 use crate::support::{World, manager, minimal, node_id};
 use engine::{Networks as _, NewNetwork};
@@ -23,7 +24,8 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
     network
 }
 
-/// Creates a manager that supports networks, with the networks that the captured Docker Swarm output refers to.
+/// Creates a manager that supports networks. Adds the three networks from the captured Docker Swarm output: `ingress`,
+/// `private` and `public`.
 pub(crate) async fn with_networks() -> World {
     let world = manager().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
@@ -41,6 +43,7 @@ pub(crate) async fn change(world: &World, f: impl FnOnce(&mut Transaction)) {
     world.store.propose(tx).await.expect("no other client writes");
 }
 
+/// Returns the spec of a service that is attached to `networks`.
 pub(crate) fn on(name: &str, networks: Value) -> Value {
     let mut spec = minimal(name, 1);
     spec["TaskTemplate"]["Networks"] = networks;
@@ -131,7 +134,7 @@ async fn service_and_task_networks_match_docker() {
 #[tokio::test]
 async fn invalid_attachments_and_ports_return_docker_errors() {
     let world = with_networks().await;
-    world.engine.network_create(&NewNetwork { name: "plain".into(), ..NewNetwork::default() }).await.expect("room");
+    world.engine.network_create(&NewNetwork { name: "plain".into(), ..NewNetwork::default() }).await.expect("created");
     let host = json!([{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]);
     let mesh = json!([{"TargetPort": 80, "PublishedPort": 8080}]);
     let first = world.post("/services/create", &publishing("first", mesh.clone())).await.ok(201).json();
@@ -187,7 +190,8 @@ async fn service_can_use_predefined_networks() {
         world.post("/services/create", &on(name, json!([{"Target": found["Id"]}]))).await.ok(201);
         let back = world.get(&format!("/services/{name}")).await.ok(200).json();
         assert_eq!(back["Spec"]["TaskTemplate"]["Networks"], json!([{"Target": name}]));
-        // Prometheus expects an address in every entry of `VirtualIPs`, and discovers no services if one is missing.
+        // A predefined network must not appear in `VirtualIPs`. Its entry would have no address, and such an entry
+        // breaks Prometheus's service discovery for all services.
         assert_eq!(back["Endpoint"], json!({"Spec": {"Mode": "vip"}}));
         let create = json!({"Name": name, "Driver": "overlay"});
         let (status, expected_message) = match name {
@@ -296,7 +300,7 @@ async fn host_ip_label_binds_ports_once_all_nodes_support_it() {
     assert!(rejection(with_field).await.contains("HostIPs is read-only"));
 
     world.post("/services/create", &with_label("127.0.0.1:8080")).await.ok(201);
-    // A client that knows only Docker's fields sends the spec back.
+    // The host IP survives an update from a client that knows only Docker's fields.
     let service = world.get("/services/db").await.ok(200).json();
     assert!(!service["Spec"].to_string().contains("HostIPs"));
     world.post(&format!("/services/db/update?version={}", service["Version"]["Index"]), &service["Spec"]).await.ok(200);

@@ -1,4 +1,5 @@
-//! Tests of the responses when the store has no leader, is stale, reports a conflict or cannot determine an outcome.
+//! Tests of how the API handles failures of the Raft store: no leader, stale local state, a write conflict, and a write
+//! whose outcome is unknown.
 
 use crate::support::{self, manager, minimal, node_id};
 use async_trait::async_trait;
@@ -13,9 +14,9 @@ use store::{Change, Changes, Conflict, LocalStore, ProposeError, ReadError, Snap
 struct FaultyStore {
     store: Arc<LocalStore>,
     read: Mutex<Option<ReadError>>,
-    /// The errors of the next proposals. Later proposals succeed.
+    /// Errors to inject, one per proposal. When the list is empty, proposals go to the real store.
     proposals: Mutex<Vec<ProposeError>>,
-    /// The local snapshot, if this manager is lagging.
+    /// An outdated snapshot for `local` to return, which simulates a lagging manager.
     stale: Mutex<Option<Snapshot>>,
 }
 
@@ -85,7 +86,7 @@ async fn stale_manager_rereads_before_rejecting() {
     world.post(&update, &minimal("web", 2)).await.ok(200);
     world.post(&update, &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
 
-    // The stale snapshot still contains a service that was removed and recreated through another manager.
+    // Freeze the local snapshot, and then remove `web` directly from the store, as another manager would.
     *store.stale.lock() = Some(world.store.local());
     let removed = world.store.local().services().next().expect("a service").id.clone();
     let mut tx = Transaction::default();
@@ -93,7 +94,7 @@ async fn stale_manager_rereads_before_rejecting() {
     world.store.propose(tx).await.expect("removed");
     world.delete("/services/web").await.is(404, "service web not found");
     world.service("web", 1).await;
-    // The name now belongs to a different service.
+    // The request must remove the new `web`, although the frozen snapshot still maps the name to the old service.
     world.delete("/services/web").await.ok(200);
     assert_eq!(world.store.local().services().len(), 0);
 }
@@ -145,12 +146,12 @@ async fn concurrent_user_update_is_out_of_sequence() {
         let lost = Conflict::Changed { id: (&service.id).into(), expected: version, actual: version + 1 };
         store.proposals.lock().push(lost.into());
     };
-    // A conflict with the swarm's own status write is retried, because the service's spec is unchanged.
+    // The update conflicts with a status write by the swarm. The spec is unchanged, so the server retries the update.
     lost();
     write_status(&world, |s| s.progress.joins_considered = Timestamp(1)).await;
     let update = format!("/services/web/update?version={version}");
     world.post(&update, &minimal("web", 2)).await.ok(200);
-    // A conflict with another user's update fails.
+    // The update above changed the spec, so a second update that is based on the same version fails.
     lost();
     world.post(&update, &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
     assert_eq!(world.get("/services/web").await.json()["Spec"]["Mode"]["Replicated"]["Replicas"], 2);
@@ -162,7 +163,7 @@ async fn write_status(world: &support::World, f: impl FnOnce(&mut model::Service
     f(&mut service);
     let mut tx = Transaction::default();
     tx.update(service);
-    world.store.propose(tx).await.expect("noted");
+    world.store.propose(tx).await.expect("committed");
 }
 
 // Promise: api-notes
@@ -179,8 +180,8 @@ async fn service_status_writes_cause_no_conflict() {
         message: String::new(),
         spec_version,
     };
-    // Recording the progress of an update or the run of a job does not change the user's spec, but it does advance the
-    // version that clients poll.
+    // Each status write (update progress or a job run) increases the service's version. The spec stays the same, so an
+    // update that is based on the older version is still accepted.
     for n in 1..4 {
         write_status(&world, |s| s.update_status = Some(status(UpdateState::Updating, s.spec_version))).await;
         write_status(&world, |s| s.progress.job = Some(JobRun { iteration: n, last_execution: Timestamp(n) })).await;
@@ -192,7 +193,7 @@ async fn service_status_writes_cause_no_conflict() {
     for version in [0, read, now - 1, now + 1] {
         world.post(&update(version), &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
     }
-    // An automatic rollback changes the spec, so a version read before it is stale.
+    // An automatic rollback changes the spec, so versions from before the rollback are rejected.
     write_status(&world, |s| {
         s.spec = s.previous_spec.take().expect("there was an update");
         s.spec_version += 1;
@@ -224,7 +225,7 @@ async fn node_and_swarm_status_writes_cause_no_conflict() {
     node.status.message = "heard of".into();
     let mut tx = Transaction::default();
     tx.update(node);
-    world.store.propose(tx).await.expect("noted");
+    world.store.propose(tx).await.expect("committed");
     let labels = |n: u64| json!({"Labels": {"n": n.to_string()}, "Role": "worker", "Availability": "active"});
     world.post(&format!("{path}/update?version={read}"), &labels(1)).await.ok(200);
     world.post(&format!("{path}/update?version={read}"), &labels(2)).await.is(500, OUT_OF_SEQUENCE);
@@ -241,7 +242,8 @@ async fn node_and_swarm_status_writes_cause_no_conflict() {
     assert_eq!(world.get("/swarm").await.json()["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"], 2);
 }
 
-/// The second of two concurrent rotations fails, so that the key or token that the first client received remains valid.
+/// The second of two concurrent rotations must fail. If it succeeded, it would invalidate the key or token that the
+/// first client has just received.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_key_rotations_conflict() {
@@ -269,15 +271,16 @@ async fn concurrent_key_rotations_conflict() {
     world.post("/swarmlite/tokens", &json!({"Role": "worker", "Uses": 2})).await.ok(201);
     world.post(&format!("/swarm/update?version={read}"), &spec).await.is(500, OUT_OF_SEQUENCE);
 
-    // The swarm's own changes cause no conflict: a token is used, and the CA rotation completes.
+    // Simulate two changes that the swarm makes automatically: it counts a use of a join token, and it completes the CA
+    // rotation. Neither conflicts with a user's update.
     let read = world.version_of("/swarm").await;
     let mut cluster = world.store.local().cluster().expect("a cluster").as_ref().clone();
     cluster.security.tokens.values_mut().for_each(|t| t.uses_left = Some(1));
-    cluster.root_ca = cluster.security.root_rotation.take().expect("a change of the root").new;
+    cluster.root_ca = cluster.security.root_rotation.take().expect("a pending CA rotation").new;
     cluster.join_tokens.worker = "SWMTKN-1-new-new".into();
     let mut tx = Transaction::default();
     tx.update(cluster);
-    world.store.propose(tx).await.expect("noted");
+    world.store.propose(tx).await.expect("committed");
     world.post(&format!("/swarm/update?version={read}&rotateWorkerToken=true"), &spec).await.ok(200);
 }
 

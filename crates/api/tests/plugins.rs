@@ -55,12 +55,12 @@ async fn plugin_service_inspect_matches_docker() {
         })
     );
     assert_eq!(back["Spec"]["Mode"], json!({"Global": {}}));
-    // The returned spec is accepted again, and inserting defaults adds no container spec.
+    // `insertDefaults` adds no container spec, and an update accepts the returned spec unchanged.
     let defaults = world.get("/services/net?insertDefaults=1").await.ok(200).json();
     assert_eq!(defaults["Spec"]["TaskTemplate"]["RestartPolicy"]["Condition"], "any");
     assert!(defaults["Spec"]["TaskTemplate"].get("ContainerSpec").is_none());
     update(&world, &defaults["Spec"]).await.ok(200);
-    let kept = world.store.local().services().next().expect("it").clone();
+    let kept = world.store.local().services().next().expect("a service").clone();
     let kept = kept.spec.task.plugin().expect("a plugin");
     let privilege = PluginPrivilege { name: "network".into(), description: "d".into(), value: vec!["host".into()] };
     assert_eq!((&kept.privileges[..], kept.disabled), (&[privilege][..], false));
@@ -120,7 +120,7 @@ async fn plugins_are_listed_only_with_runtime_filter() {
     world.add_task("web", 2, TaskState::Running, TaskState::Running).await;
     let names = async |path: &str| -> Vec<String> {
         let list = world.get(path).await.ok(200).json();
-        let name = |o: &Value| o["Spec"]["Name"].as_str().or(o["ServiceID"].as_str()).expect("one").to_owned();
+        let name = |o: &Value| o["Spec"]["Name"].as_str().or(o["ServiceID"].as_str()).expect("a name").to_owned();
         list.as_array().expect("a list").iter().map(name).collect()
     };
     let only = |runtime: &str| format!("filters={}", support::escape(&json!({"runtime": [runtime]}).to_string()));
@@ -129,7 +129,7 @@ async fn plugins_are_listed_only_with_runtime_filter() {
     assert_eq!(names(&format!("/services?{}&status=1", only("plugin"))).await, ["net"]);
     let id = |name: &str| {
         let local = world.store.local();
-        local.services().find(|s| s.spec.name.as_str() == name).expect("it").id.to_string()
+        local.services().find(|s| s.spec.name.as_str() == name).expect("a service").id.to_string()
     };
     assert_eq!(names("/tasks").await, [id("web")]);
     assert_eq!(names(&format!("/tasks?{}", only("plugin"))).await, [id("net")]);
@@ -153,7 +153,7 @@ async fn plugin_credentials_are_stored_but_hidden() {
         .body(Full::from(plugin("net").to_string()))
         .expect("a request");
     world.send(request).await.ok(201);
-    let kept = || world.store.local().services().next().expect("it").spec.task.registry_auth().cloned();
+    let kept = || world.store.local().services().next().expect("a service").spec.task.registry_auth().cloned();
     assert_eq!(kept(), Some(RegistryAuth(auth.clone())));
     update(&world, &with("/TaskTemplate/PluginSpec/Remote", json!("registry:5000/net:2"))).await.ok(200);
     assert_eq!(kept(), Some(RegistryAuth(auth.clone())), "credentials are kept when none are sent");

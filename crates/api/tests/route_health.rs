@@ -76,7 +76,7 @@ async fn info_warns_of_a_failing_renewal() {
     assert!(info["Warnings"].to_string().contains("WARNING: failed to renew the certificate for a.org"), "{info}");
 }
 
-/// Returns a swarm that serves routes, with the service `web`, which has these labels.
+/// Creates a swarm that serves HTTP routes with the given route `settings`, and adds a service `web` with `labels`.
 async fn swarm_with_service(settings: &[(&str, &str)], labels: Value) -> World {
     let world = manager().await;
     let mut ingress = testing::network("ingress");

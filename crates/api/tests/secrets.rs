@@ -285,7 +285,7 @@ async fn total_data_size_is_bounded() {
         let data = model::Data::of_config(largest.clone()).expect("not too large");
         let id = model::DependencyKind::Config.id(&support::id('g', n)).expect("an id");
         let new = model::Dependency::new(id, spec);
-        let tx = secret::create(&world.store.local(), new, data, model::Timestamp(1)).expect("room");
+        let tx = secret::create(&world.store.local(), new, data, model::Timestamp(1)).expect("within the limit");
         world.store.propose(tx).await.expect("a new config");
     }
     let expected = "rpc error: code = FailedPrecondition desc = the swarm's secrets and configs already hold 134143870 bytes, and their total limit is 134217728 bytes: remove unused secrets or configs";
@@ -318,7 +318,7 @@ async fn service_references_round_trip() {
 }
 
 /// If two rollback requests name the same service version, the second must fail. Otherwise it would undo the first
-/// rollback and restore the bad secret data.
+/// rollback and restore the secret data that was just rolled back.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_data_rollbacks_conflict() {
@@ -331,7 +331,7 @@ async fn concurrent_data_rollbacks_conflict() {
         let task = std::sync::Arc::make_mut(&mut spec.task);
         task.container_mut().expect("a container").secrets[0].given.version = Some(version);
     };
-    // The swarm rolls out new data.
+    // Simulate a rollout that moves the service from version 1 of the secret's data to version 2.
     let mut new = service();
     set_version(&mut new.spec, 1);
     new.previous_spec = Some(new.spec.clone());
@@ -339,7 +339,7 @@ async fn concurrent_data_rollbacks_conflict() {
     new.spec_version += 1;
     let mut tx = store::Transaction::default();
     tx.update(new);
-    world.store.propose(tx).await.expect("noted");
+    world.store.propose(tx).await.expect("committed");
 
     let back = format!("/services/web/update?version={}&rollback=previous", world.version_of("/services/web").await);
     world.post(&back, &sent).await.ok(200);
@@ -354,7 +354,7 @@ async fn invalid_references_return_docker_errors() {
     let (s, c) = (create(&world, "secrets", "db", "x").await, create(&world, "configs", "site", "y").await);
     let none = "n".repeat(25);
     let edit = |mut v: Value, pointer: &str, to: Value| {
-        *v.pointer_mut(pointer).expect("a place") = to;
+        *v.pointer_mut(pointer).expect("a field") = to;
         v
     };
     let one = || secret_file(&s, "db", "pw");
@@ -408,7 +408,8 @@ async fn invalid_references_return_docker_errors() {
     assert_eq!(world.get("/services").await.json(), json!([]));
 }
 
-/// Attack 23: a target that escapes the secrets directory or shadows a system path.
+/// Attack 23 in `docs/internals/security.md`: a secret's target path must not escape the secrets directory or shadow a
+/// system path.
 // Promise: secret-target
 #[tokio::test]
 async fn attack_23_escaping_targets_are_rejected() {
@@ -519,7 +520,7 @@ async fn events_contain_names_but_no_data() {
     }
 }
 
-/// Attack 24: no API response contains a secret's data.
+/// Attack 24 in `docs/internals/security.md`: no API response may contain a secret's data.
 // Promise: secret-hidden
 #[tokio::test]
 async fn attack_24_no_response_contains_secret_data() {

@@ -79,7 +79,7 @@ async fn all_supported_fields_round_trip() {
     let world = manager().await;
     world.post("/v1.52/services/create", &sent).await.ok(201);
     let mut back = world.get("/v1.52/services/all").await.json()["Spec"].clone();
-    // Remove the fields that Docker adds.
+    // Like Docker, the server adds these two fields. Remove them before comparing.
     assert_eq!(back["TaskTemplate"]["Runtime"].take(), "container");
     assert_eq!(back["TaskTemplate"]["ContainerSpec"]["Isolation"].take(), "default");
     back["TaskTemplate"].as_object_mut().expect("an object").remove("Runtime");
@@ -279,6 +279,7 @@ async fn service_cannot_be_renamed() {
 async fn resumed_update_keeps_its_rollback_target() {
     let world = manager().await;
     world.service("web", 1).await;
+    // Updates the service and returns the replica count of its rollback target (`PreviousSpec`).
     let update_to = async |replicas: u64, force: u64| {
         let mut spec = minimal("web", replicas);
         spec["TaskTemplate"]["ForceUpdate"] = json!(force);
@@ -296,7 +297,7 @@ async fn resumed_update_keeps_its_rollback_target() {
         });
         let mut tx = store::Transaction::default();
         tx.update(service);
-        store::StoreClient::propose(&*world.store, tx).await.expect("noted");
+        store::StoreClient::propose(&*world.store, tx).await.expect("committed");
     };
     assert_eq!(update_to(2, 0).await, 1);
     for force in [0, 1] {
@@ -304,9 +305,9 @@ async fn resumed_update_keeps_its_rollback_target() {
         assert_eq!(update_to(2, force).await, 1, "--force {force}");
     }
     pause().await;
-    assert_eq!(update_to(3, 2).await, 2, "a different update");
+    assert_eq!(update_to(3, 2).await, 2, "a new update makes the paused spec the rollback target");
     pause().await;
-    assert_eq!(update_to(4, 2).await, 4, "the same update, only scaled");
+    assert_eq!(update_to(4, 2).await, 4, "scaling a paused update also scales the rollback target");
 }
 
 // Promise: update-policy
@@ -436,8 +437,8 @@ async fn non_json_bodies_are_rejected() {
     assert_eq!(world.get("/services").await.json(), json!([]));
 }
 
-/// A client scales a service by sending back the spec that it read. That must never restart tasks, however many fields
-/// were originally omitted.
+/// A client scales a service by sending back the spec that it read. Scaling must never restart tasks, even if the
+/// service was created with most fields omitted.
 // Promise: api-unchanged
 #[tokio::test]
 async fn resubmitted_spec_leaves_task_spec_unchanged() {
@@ -491,7 +492,7 @@ async fn resubmitted_spec_leaves_task_spec_unchanged() {
         let stored = || {
             let snapshot = world.store.local();
             let service = snapshot.services().find(|service| service.spec.name.as_str() == name);
-            service.map(|service| service.spec.task.clone()).expect("it is there")
+            service.map(|service| service.spec.task.clone()).expect("the service")
         };
         let before = stored();
         for query in ["", "?insertDefaults=false"] {
@@ -523,14 +524,14 @@ async fn legacy_restart_policy_forms_are_equivalent() {
         let stored = || {
             let snapshot = world.store.local();
             let service = snapshot.services().find(|service| service.spec.name.as_str() == name).cloned();
-            service.expect("it is there")
+            service.expect("the service")
         };
         let mut old = stored().as_ref().clone();
         std::sync::Arc::make_mut(&mut old.spec.task).restart = Some(form);
         let before = old.spec.task.clone();
         let mut tx = store::Transaction::new(model::Timestamp(1_600_000_000_000_000_000));
         tx.update(old);
-        world.store.propose(tx).await.expect("what an older release stored");
+        world.store.propose(tx).await.expect("the legacy form is stored");
         let shown = world.get(&format!("/services/{name}")).await.json();
         let policy = &shown["Spec"]["TaskTemplate"]["RestartPolicy"];
         assert_eq!((&policy["Condition"], &policy["MaxAttempts"]), (&json!("any"), &json!(0)));
@@ -539,7 +540,7 @@ async fn legacy_restart_policy_forms_are_equivalent() {
         let version = async || format!("version={}", world.version_of(&format!("/services/{name}")).await);
         update(&world, &name, &version().await, &spec).await.ok(200);
         assert!(stored().spec.task.is_equivalent_to(&before));
-        // A real difference is still a change.
+        // A restart policy with a different value is not equivalent.
         spec["TaskTemplate"]["RestartPolicy"]["MaxAttempts"] = json!(3);
         update(&world, &name, &version().await, &spec).await.ok(200);
         assert!(!stored().spec.task.is_equivalent_to(&before));

@@ -1,4 +1,4 @@
-//! Tests of the usage endpoints.
+//! Tests of the endpoints that report resource usage and HTTP traffic: `/swarmlite/stats` and `/swarmlite/metrics`.
 
 use crate::support::{World, manager, node_id};
 use model::{
@@ -8,7 +8,7 @@ use serde_json::json;
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// Returns a manager with two running tasks of `web`, one of which has a sample.
+/// Returns a manager with two running tasks of `web`. Only the first task has reported its resource usage.
 async fn measured() -> World {
     let world = manager().await;
     world.service("web", 2).await;
@@ -74,6 +74,6 @@ async fn metrics_escape_names_and_are_documented() {
     }
     let page = include_str!("../../../docs/guides/monitoring.md");
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()?.splitn(3, '_').last()) {
-        assert!(page.contains(&format!("`{name}`")), "the page has no row for {name}");
+        assert!(page.contains(&format!("`{name}`")), "monitoring.md has no row for {name}");
     }
 }

@@ -21,7 +21,7 @@ fn line(text: &'static str, stderr: bool) -> LogLine {
     }
 }
 
-/// Adds a task of the first service, on node 1 unless `node` is false.
+/// Adds a task of the first service. The task runs on node 1 if `node` is true, and is pending otherwise.
 async fn add_task(world: &World, n: usize, node: bool) -> TaskId {
     let snapshot = world.store.local();
     let service = snapshot.services().next().expect("a service");
@@ -92,7 +92,8 @@ async fn log_details_and_timestamps_match_docker() {
         "2017-07-14T02:40:00.000000000Z com.docker.swarm.node.id={n1},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task} out\n"
     );
     assert_eq!(frames(&reply.body), [(Stream::Stdout, text)]);
-    // Attributes from the log options are merged in key order, and the swarm's take precedence.
+    // The line's own attributes are merged with the swarm's attributes and sorted by key. If both have the same key,
+    // the swarm's value is used.
     let own = [("a b", "c~d,e"), ("zone", "x"), ("com.docker.swarm.task.id", "forged")];
     let details = Arc::new(own.map(|(k, v)| (k.to_owned(), v.to_owned())).into());
     world.swarm.logs.lock().insert(task.clone(), Ok(vec![LogLine { details, ..line("out\n", false) }]));
@@ -149,8 +150,8 @@ async fn follow_logs_includes_new_tasks() {
     let mut body = follow(&world, "/services/web/logs?stdout=1&follow=1&tail=1").await;
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "first\n".to_owned())]);
     add_task(&world, 2, true).await;
-    // The first task's line may be repeated: its fake stream ends while the task is running, so the server reopens it.
-    // Skip lines until the second task's arrives.
+    // A fake log stream ends after its last line. The server reopens the stream of a running task, so `first` may
+    // arrive again. Skip lines until `second` arrives.
     loop {
         let received = frames(&next(&mut body).await);
         if received == [(Stream::Stdout, "second\n".to_owned())] {
@@ -173,7 +174,7 @@ async fn follow_logs_warns_once_then_resumes() {
     let expected_message = format!(
         "warning: incomplete log stream. some logs could not be retrieved for the following reasons: task {task}: its node is busy\n"
     );
-    // The warning is a stderr line, because clients stop at a server error frame.
+    // The warning is sent as a `Stderr` frame, because a `SystemErr` frame would make clients stop reading.
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stderr, expected_message)]);
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     world.swarm.logs.lock().insert(task, Ok(vec![line("out\n", false)]));
@@ -244,9 +245,11 @@ async fn follow_resumes_after_each_tasks_last_line() {
         (request.options.tail, request.options.since_unix_ns)
     };
     assert_eq!((of(&one, false), of(&one, true)), ((Some(1), 999_999_999), (None, 4_000_000_000)));
-    // The second task's only line was too old for `tail=1`. Following resumes after that line, so it is never sent.
+    // The second task's only line was too old for `tail=1`. The live stream starts after that line, so the client never
+    // receives the line.
     assert_eq!(of(&two, true), (None, 2_000_000_000));
-    // The task whose node did not respond is requested again with the original `tail` and `since`.
+    // The third task's node did not respond. The server requests that task's logs again with the original `tail` and
+    // `since`.
     assert_eq!(of(&unreachable, true), (Some(1), 999_999_999));
 }
 
@@ -267,7 +270,8 @@ async fn follow_logs_ends_with_its_task_or_service() {
         let reply = world.get(&format!("/tasks/{task}/logs?stdout=1&follow=1&tail={tail}")).await.ok(200);
         assert_eq!(frames(&reply.body), [(Stream::Stdout, "a1\n".to_owned())]);
     }
-    // The service's stream stays open until the service is removed, because it can get another task at any time.
+    // The service's stream stays open until the service is removed, because the service can start another task at any
+    // time.
     let later = add_task(&world, 2, true).await;
     world.swarm.logs.lock().insert(later, Ok(vec![at(2, "b2\n")]));
     while frames(&next(&mut service_stream).await) != [(Stream::Stdout, "b2\n".to_owned())] {}
@@ -298,7 +302,7 @@ async fn events_report_changes_and_apply_filters() {
     let event = async |body: &mut hyper::body::Incoming| -> Value {
         serde_json::from_slice(&next(body).await).expect("one line of JSON")
     };
-    // The subscription is active once the head has been sent. The node event is filtered out.
+    // The subscription is active once the response head has been sent. The node event is filtered out.
     world.add_node(2, model::Role::Worker).await;
     let id = world.service("web", 1).await;
     let created = event(&mut body).await;
@@ -348,7 +352,7 @@ async fn reconnecting_client_replays_missed_events() {
     let describe = |e: &Value| {
         format!("{} {}", e["Action"].as_str().unwrap_or(""), e["Actor"]["Attributes"]["name"].as_str().unwrap_or(""))
     };
-    // Opening a stream waits until the event history is recording.
+    // Wait until the server has started to record events. A request for `/events` blocks until then.
     let filters = escape(r#"{"type":["service"]}"#);
     let mut live = follow(&world, &format!("/events?filters={filters}")).await;
     world.service("a", 1).await;

@@ -1,5 +1,5 @@
-//! Tests of the fields that Docker's Go client decodes strictly as addresses or prefixes, from version 29 on. One
-//! invalid value makes that client reject the whole response.
+//! Tests of API fields that hold IP addresses or CIDR prefixes. Since version 29, Docker's Go client parses these
+//! fields strictly, and rejects the whole response if one value is invalid.
 
 use crate::networks::change;
 use crate::support::{World, manager, minimal};

@@ -1,4 +1,6 @@
-//! Tests of the CA settings as `swarm ca --rotate`, `swarm update --cert-expiry` and `node ls` use them.
+//! Tests of the swarm's CA settings: root CA rotation, external CAs, certificate expiry and the TLS info of nodes.
+//!
+//! The number in a test name such as `attack_08_*` refers to the attack table in `docs/internals/security.md`.
 
 use crate::support::{self, World, manager, node_id};
 use model::{Cluster, NodeTls, Role};
@@ -13,7 +15,7 @@ async fn cluster(world: &World) -> Cluster {
     Cluster::clone(world.store.current().await.expect("a state").cluster().expect("a cluster"))
 }
 
-/// Sends back the current spec with a change, as Docker's clients do.
+/// Reads the swarm's spec, applies `change` to its `CAConfig` and sends the spec back, as Docker's clients do.
 async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::TestResponse {
     let swarm = world.get("/swarm").await.ok(200).json();
     let mut spec = swarm["Spec"].clone();
@@ -91,17 +93,18 @@ async fn external_cas_are_stored_and_checked_on_change() {
     }
     let urls = || vec!["https://ca:8888/sign".to_owned(), "https://[::1]".to_owned()];
     assert_eq!(*world.swarm.checked_cas.lock(), [urls()]);
-    let grants = cluster(&world).await.security.attestation.expect("certificates now carry an attestation");
+    // Adding an external CA creates the attestation key, with which managers mark the certificates that they approve.
+    let grants = cluster(&world).await.security.attestation.expect("an external CA requires an attestation key");
     assert!(!grants.required && !format!("{grants:?}").contains(&format!("{:?}", grants.key)));
-    // Unchanged external CAs are not contacted.
+    // Make the check of the external CAs fail. Only an update that changes the list of CAs runs this check.
     *world.swarm.outcome.lock() = Err(SwarmError::Invalid("there is none".into()));
     update(&world, |_| {}).await.ok(200);
     update(&world, |ca| ca["ExternalCAs"] = Value::Null).await.is(400, &format!("{INVALID}there is none"));
     *world.swarm.outcome.lock() = Ok(());
     update(&world, |ca| ca["ExternalCAs"] = json!([])).await.ok(200);
     assert_eq!(world.get("/swarm").await.json()["Spec"]["CAConfig"].get("ExternalCAs"), None);
-    assert_eq!(cluster(&world).await.security.attestation, Some(grants), "the key stays");
-    // A certificate without a key belongs to an external CA.
+    assert_eq!(cluster(&world).await.security.attestation, Some(grants), "the attestation key is kept");
+    // If a root certificate is sent without its key, an external CA is assumed to hold the key.
     update(&world, |ca| (ca["SigningCACert"], ca["ExternalCAs"]) = (json!("CERT\n"), cas)).await.ok(200);
     assert_eq!(*world.swarm.rotations.lock(), [NewRoot::External { cert_pem: "CERT".into() }]);
 }

@@ -1,4 +1,5 @@
-//! Tests of `/swarmlite/volumes`, `/swarmlite/volume-operations`, the backup settings and the events of operations.
+//! Tests of the API for moving, backing up, restoring and removing volumes (`/swarmlite/volumes` and
+//! `/swarmlite/volume-operations`). Also covers the backup settings and the events that these operations emit.
 
 use crate::support::{TestResponse, World, escape, manager, minimal, node_id};
 use crate::watch::{next_update, watch};
@@ -27,7 +28,7 @@ pub(crate) async fn change_node(world: &World, n: usize, change: impl FnOnce(&mu
     update(world, node).await;
 }
 
-/// Changes the only operation, as the leader would.
+/// Modifies the stored volume operation, as the leader would. The store must contain exactly one operation.
 async fn change_operation(world: &World, change: impl FnOnce(&mut VolumeOperation)) {
     let mut operation = VolumeOperation::clone(world.store.local().volume_operations().next().expect("an operation"));
     change(&mut operation);

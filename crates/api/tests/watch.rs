@@ -42,7 +42,7 @@ async fn watch_sends_each_change_once() {
     let second = next_update(&mut lines).await;
     assert_eq!((names(&second, "Services"), &second["All"]), (vec![], &Value::Null));
     assert_eq!((&second["Tasks"][0]["Service"], &second["Tasks"][0]["State"]), (&json!(web), &json!("running")));
-    assert_eq!(names(&second, "Nodes"), ["host1"], "its free resources changed");
+    assert_eq!(names(&second, "Nodes"), ["host1"], "the node's free resources changed");
 
     // Several changes are coalesced, and finished tasks are omitted.
     world.add_node(2, Role::Worker).await;
@@ -54,7 +54,7 @@ async fn watch_sends_each_change_once() {
     assert!(gone.contains(&json!(web)) && gone.len() == 2 && third["Tasks"].is_null(), "{third}");
 
     let quiet = next_update(&mut lines).await;
-    assert!(quiet["Nodes"].is_null() && quiet["Now"].is_u64(), "a keepalive: {quiet}");
+    assert!(quiet["Nodes"].is_null() && quiet["Now"].is_u64(), "expected a keepalive: {quiet}");
 }
 
 #[tokio::test]

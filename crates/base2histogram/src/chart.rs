@@ -6,10 +6,10 @@ use std::fmt;
 
 /// Length of the longest bar, in characters.
 const BAR_WIDTH: u128 = 40;
-/// The bar character of each series. They repeat if there are more series.
+/// The bar character of each series. With more than six series, the characters are reused.
 const MARKS: [char; 6] = ['#', '=', '+', 'o', '.', 'x'];
 
-/// A chart of several histograms, with one line of stacked series per non-empty bucket.
+/// A stacked bar chart in which each series is a histogram. Every non-empty bucket is drawn as one bar.
 #[derive(Debug, Clone)]
 pub struct AsciiChart<T = ()> {
     series: Vec<(String, Histogram<T>)>,

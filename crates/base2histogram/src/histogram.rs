@@ -5,13 +5,14 @@ use std::marker::PhantomData;
 
 /// The number of buckets per power of two. A bucket's width is then at most a quarter of its smallest value.
 const PER_POWER: usize = 4;
-/// The number of bits after the leading one that select the bucket.
+/// The number of bits that select a bucket within a power of two. They follow the value's highest set bit.
 const PER_POWER_BITS: u32 = PER_POWER.trailing_zeros();
 
 /// Counts recorded values by magnitude.
 ///
 /// Values up to 7 are exact. Above that, each power of two is split into four buckets. Only the buckets up to the
-/// largest recorded value use memory: 8 bytes each, 320 bytes for values up to 1,024, and 2 KB for any `u64`.
+/// largest recorded value are allocated, at 8 bytes each. In total, that is at most 320 bytes for values up to 1,024,
+/// and 2 KB for the whole `u64` range.
 ///
 /// `T` is unused. It exists for compatibility with the published `base2histogram` crate, where it is the metadata of a
 /// time slot.
@@ -51,7 +52,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts `value` `count` times. A bucket's count saturates at `u64::MAX`.
+    /// Records `count` occurrences of `value`. A bucket's count saturates at `u64::MAX`.
     pub fn record_n(&mut self, value: u64, count: u64) {
         if count == 0 {
             return;
@@ -105,7 +106,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// The counts by bucket, up to the largest that is not empty.
+    /// Returns the count of each bucket, up to the last non-empty bucket.
     pub(crate) fn counts(&self) -> &[u64] {
         &self.counts
     }

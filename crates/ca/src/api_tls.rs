@@ -1,5 +1,5 @@
-//! TLS for the HTTP API on a TCP port. The operator provides its certificates, from a CA that is unrelated to the
-//! cluster's. Any client with a certificate from that CA may use the API.
+//! TLS for the HTTP API on a TCP port. The operator provides the server certificate and a client CA, which is separate
+//! from the swarm's CA. Any client with a certificate from the client CA may use the API.
 
 use crate::peer::{MANAGER_OU, WORKER_OU, parse, validity};
 use crate::times::validity_error;
@@ -45,7 +45,7 @@ pub enum InvalidApiCertificate {
     )]
     NodeCertificate(&'static str),
     /// The certificate cannot be parsed.
-    #[error("the client certificate is {0}")]
+    #[error("the client certificate cannot be parsed as an X.509 certificate")]
     Client(#[from] crate::InvalidPeer),
 }
 
@@ -62,8 +62,8 @@ pub fn api_server_config(
     server_config(client_verifier(client_cas, false)?, server_key, clock)
 }
 
-/// Builds the TLS configuration of the dashboard. Client certificates are optional, because browsers can sign in
-/// instead. Without `client_cas`, none is requested.
+/// Builds the TLS configuration of the dashboard. Client certificates are optional, because dashboard users can sign in
+/// instead. If `client_cas` is `None`, the server does not request a client certificate.
 ///
 /// # Errors
 /// Same as [`api_server_config`].
@@ -105,7 +105,7 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key)));
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    // As between nodes, session resumption is off, so every connection verifies the certificate again.
+    // Disable session resumption, so that the client certificate is verified on every connection.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -133,10 +133,10 @@ pub fn ca_certificate_problem(certificate: &CertificateDer<'_>) -> Option<&'stat
     (!is_ca).then_some("it is not a CA certificate, so it cannot sign client certificates")
 }
 
-/// Parses an API client certificate. The caller must have verified its chain.
+/// Parses an API client certificate. The caller must have verified the certificate's chain.
 ///
 /// # Errors
-/// Fails if it cannot be parsed or is a node certificate.
+/// Fails if the certificate cannot be parsed or is a node certificate.
 pub fn parse_api_certificate(leaf: &CertificateDer<'_>) -> Result<ApiCertificate, InvalidApiCertificate> {
     let leaf = parse(leaf)?;
     let mut access = ApiAccess::Admin;

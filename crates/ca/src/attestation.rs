@@ -1,8 +1,9 @@
 //! Certificate attestations: proof that the swarm's managers approved a certificate (docs/internals/adr/0009).
 //!
 //! With an external CA, a valid chain proves only that the CA signed the certificate. An attestation proves that a
-//! manager requested it for this key, node and role, and records the log index of the cluster state at that time. The
-//! attestation is a subject alternative name with a MAC that only managers can compute, so the CA cannot forge it.
+//! manager requested the certificate for a specific public key, node and role. It also records the Raft log index at
+//! the time of the request. The attestation is stored in the certificate as a subject alternative name that contains a
+//! message authentication code (MAC). Only managers have the MAC key, so the CA cannot forge an attestation.
 
 use crate::peer::{InvalidPeer, Peer, parse, role_ou};
 use model::{AttestationKey, ClusterId, NodeId, Role};
@@ -14,8 +15,8 @@ use subtle::ConstantTimeEq as _;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
-/// The prefix of an attestation name. It is followed by 16 hex digits of the index, a hyphen and 32 hex digits of the
-/// MAC, which together form one DNS label.
+/// The prefix of an attestation name. The full name is a single DNS label, `swarm-grant-<log index>-<MAC>`. The index
+/// has 16 hex digits, and the MAC has 32.
 const PREFIX: &str = "swarm-grant-";
 /// The length of the MAC. The HMAC-SHA-256 output is truncated to half its length, so that the attestation name fits in
 /// a DNS label, which has at most 63 characters.
@@ -35,8 +36,8 @@ pub(crate) struct AttestedClaims<'a> {
     pub(crate) state_index: u64,
 }
 
-/// A certificate's unverified claim about the log index of the cluster state from which it was issued.
-/// [`IssuanceClaim::verified_index`] verifies it.
+/// The Raft log index at which a certificate claims to have been issued. Use [`IssuanceClaim::verified_index`] to
+/// verify the claim.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuanceClaim {
     index: u64,
@@ -90,7 +91,9 @@ fn parse_attestation_name(name: &str) -> Option<(u64, [u8; MAC_BYTES])> {
 
 /// Returns a certificate's subject alternative names.
 pub(crate) fn alt_names<'a>(cert: &'a X509Certificate<'a>) -> Result<&'a [GeneralName<'a>], InvalidPeer> {
-    let names = cert.subject_alternative_name().map_err(|_| InvalidPeer::new("its names cannot be read"))?;
+    let names = cert
+        .subject_alternative_name()
+        .map_err(|_| InvalidPeer::new("its subject alternative names cannot be parsed"))?;
     Ok(names.map(|names| names.value.general_names.as_slice()).unwrap_or_default())
 }
 
@@ -127,7 +130,7 @@ impl IssuanceClaim {
     /// Reads the claim from a certificate. The caller must have verified its chain.
     ///
     /// # Errors
-    /// Fails if it is not a node certificate, or has a malformed attestation or more than one.
+    /// Fails if `leaf` is not a node certificate, has a malformed attestation, or has several attestations.
     pub fn from_certificate(leaf: &CertificateDer<'_>) -> Result<IssuanceClaim, InvalidPeer> {
         let peer = Peer::from_certificate(leaf)?;
         let cert = parse(leaf)?;
@@ -138,7 +141,9 @@ impl IssuanceClaim {
         };
         let (state_index, code) = parse_attestation_name(attestation)
             .filter(|_| attestations.next().is_none())
-            .ok_or_else(|| InvalidPeer::new("its attestation is malformed"))?;
+            .ok_or_else(|| InvalidPeer::new(
+                "its swarm-grant-* subject alternative name, which proves that a manager approved the certificate, is \
+                 malformed or repeated"))?;
         let claims = AttestedClaims {
             cluster_id: &peer.cluster_id,
             node_id: &peer.node_id,
@@ -149,7 +154,8 @@ impl IssuanceClaim {
         Ok(IssuanceClaim { index: state_index, attestation: Some(Attestation { message: claims.message(), code }) })
     }
 
-    /// Creates the claim of a certificate without an attestation, whose serial number holds `index`.
+    /// Creates the claim of a certificate without an attestation. Such a certificate stores `index` in its serial
+    /// number.
     pub fn unattested(index: u64) -> IssuanceClaim {
         IssuanceClaim { index, attestation: None }
     }
@@ -164,12 +170,12 @@ impl IssuanceClaim {
         self.attestation.is_some()
     }
 
-    /// Returns the log index of the state from which the certificate was issued, or `None` if the attestation is
-    /// invalid, or is required but missing.
+    /// Returns the log index at which the certificate was issued. Returns `None` if the attestation is invalid, or if
+    /// `key` requires an attestation and the certificate has none.
     ///
     /// If `key` is `None`, every claim is accepted. The key is missing either because the cluster never had an external
-    /// CA, or because this manager has not yet applied the change that created the key. In the second case, the
-    /// certificate is newer than the manager's state.
+    /// CA, or because this manager has not yet applied the change that created the key. In the second case, an attested
+    /// certificate is newer than the manager's state, and the manager cannot check the MAC yet.
     pub fn verified_index(&self, key: Option<&AttestationKey>) -> Option<u64> {
         let is_valid = match (key, &self.attestation) {
             (None, _) => true,
@@ -224,7 +230,7 @@ mod tests {
             ("another role", AttestedClaims { role: Role::Worker, ..claims }, key(1)),
             ("another key", AttestedClaims { public_key_der: b"kez", ..claims }, key(1)),
             ("another state", AttestedClaims { state_index: u64::MAX, ..claims }, key(1)),
-            ("another swarm's", claims, key(2)),
+            ("another attestation key", claims, key(2)),
         ] {
             assert_ne!(attestation_name(&by, &other), attestation, "{case}");
         }
@@ -254,9 +260,9 @@ mod tests {
             ("attestations are optional", &unattested, Some(key(1)), Some(5)),
             ("attestations are required", &unattested, Some(required(key(1))), None),
             ("newer than this manager", &attested(&key(1)), None, Some(9)),
-            ("right", &attested(&key(1)), Some(key(1)), Some(9)),
+            ("valid MAC", &attested(&key(1)), Some(key(1)), Some(9)),
             ("valid and required", &attested(&key(1)), Some(required(key(1))), Some(9)),
-            ("wrong", &attested(&key(2)), Some(key(1)), None),
+            ("MAC from another key", &attested(&key(2)), Some(key(1)), None),
         ] {
             assert_eq!(issued.verified_index(known.as_ref()), index, "{case}");
         }

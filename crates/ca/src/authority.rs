@@ -26,18 +26,18 @@ pub(crate) const BACKDATE: Duration = Duration::from_secs(3600);
 /// Shortest validity of a node certificate (SwarmKit `MinNodeCertExpiration`).
 pub const NODE_CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
-/// Signs node certificates with the root key. Only managers have one. `Debug` omits the key.
+/// Signs node certificates with the root key. Only managers have a `LocalCa`. `Debug` omits the key.
 pub struct LocalCa {
     /// The certificates that follow the leaf in a chain.
     chain_pem: String,
     cluster_id: ClusterId,
     issuer: Issuer<'static, KeyPair>,
-    /// The key for attesting issued certificates, if there is one.
+    /// If set, each issued certificate includes a MAC made with this key, which proves that a manager approved it.
     attestation_key: Option<AttestationKey>,
 }
 
-/// The approved content of a node certificate. The caller derives it from the store or a token, never from the signing
-/// request.
+/// The approved content of a node certificate. The caller derives it from the store or a join token, never from the
+/// signing request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateGrant {
     /// Common name.
@@ -66,7 +66,7 @@ pub enum IssueError {
     #[error("cannot create a certificate")]
     Signing(#[source] rcgen::Error),
     /// The generated key could not be loaded.
-    #[error("cannot load the generated key")]
+    #[error("cannot create a certificate: the TLS library rejected the newly generated private key")]
     Key(#[source] rustls::Error),
 }
 
@@ -78,7 +78,8 @@ pub fn generate_root(now: Duration, rand: &dyn Rand) -> Result<RootCa, IssueErro
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    // Encode the name as Go does, because an external CA that cross-signs this root must produce the same bytes.
+    // Encode the name as a `PrintableString`, as Go does. An external CA (cfssl, written in Go) encodes the name again
+    // when it cross-signs this root, and the two encodings must be identical.
     let name = ROOT_NAME.try_into().map_err(IssueError::Signing)?;
     params.distinguished_name.push(DnType::CommonName, DnValue::PrintableString(name));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -139,7 +140,9 @@ impl LocalCa {
     pub fn new(root: &RootCa, cluster_id: ClusterId) -> Result<LocalCa, InvalidRoot> {
         let cert = root_certificate(&root.cert_pem)?;
         if !root.has_key() {
-            return Err(InvalidRoot("its key is held by an external CA, not by this swarm".into()));
+            return Err(InvalidRoot(
+                "its key is held by an external CA, so the managers cannot sign certificates themselves".into(),
+            ));
         }
         let key = KeyPair::from_pem(&root.key_pem).map_err(|_| InvalidRoot("the key cannot be read".into()))?;
         let (_, parsed) =
@@ -151,8 +154,9 @@ impl LocalCa {
         Ok(LocalCa { chain_pem: root.cert_pem.clone(), cluster_id, issuer, attestation_key: None })
     }
 
-    /// Creates the CA for a cluster's current state. During a rotation, the new root signs, and issued chains include
-    /// the cross-signed certificate, so they also verify against the old root.
+    /// Creates the CA for a cluster's current state. During a root CA rotation, the new root signs. Each issued chain
+    /// then includes a copy of the new root that is cross-signed by the old root, so nodes that still trust the old
+    /// root accept the chain.
     pub fn for_cluster(cluster: &Cluster) -> Result<LocalCa, InvalidRoot> {
         let mut ca = LocalCa::new(cluster.signing_root(), cluster.id.clone())?;
         ca.chain_pem = issuer_chain_pem(cluster).to_owned();
@@ -160,7 +164,7 @@ impl LocalCa {
         Ok(ca)
     }
 
-    /// Issues a certificate without a state index. The bootstrap node uses it for its own certificate.
+    /// Issues a certificate like [`LocalCa::issue_from`], with a `state_index` of 0.
     ///
     /// # Errors
     /// Same as [`LocalCa::issue_from`].
@@ -177,8 +181,9 @@ impl LocalCa {
     /// Signs a certificate for the key of `csr` with the content of `grant`. Returns the PEM chain: the leaf, followed
     /// by the root or the certificates that lead to a trusted root.
     ///
-    /// `state_index` is the log index of the state that `grant` was read from. It is embedded in the serial number, so
-    /// that a verifier can tell whether its own record of the node is newer than the certificate.
+    /// `state_index` is the Raft log index at which `grant` was read. It is embedded in the serial number. A manager
+    /// that verifies the certificate uses the index to determine whether the stored record of the node is newer than
+    /// the certificate.
     ///
     /// # Errors
     /// Fails if the validity is too short, the clock is out of range, or signing fails.

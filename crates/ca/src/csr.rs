@@ -15,8 +15,8 @@ pub struct Csr {
     pub(crate) public_key: SubjectPublicKeyInfo,
     /// The public key as a DER SubjectPublicKeyInfo.
     pub(crate) public_key_der: Vec<u8>,
-    /// The whole CSR in DER, for forwarding to an external CA. The cfssl request that wraps it overrides its subject
-    /// and names.
+    /// The whole CSR in DER, for forwarding to an external CA. The request to the CA specifies the subject and the
+    /// subject alternative names separately, overriding the values in the CSR.
     pub(crate) der: Vec<u8>,
 }
 
@@ -52,7 +52,7 @@ impl Csr {
         let (rest, csr) =
             X509CertificationRequest::from_der(&der).map_err(|_| invalid("it is not a PKCS#10 request"))?;
         if !rest.is_empty() {
-            return Err(invalid("there are bytes after the request"));
+            return Err(invalid("it has trailing data after the PKCS#10 structure"));
         }
         let spki = &csr.certification_request_info.subject_pki;
         // 65 bytes: an uncompressed point on P-256.
@@ -60,7 +60,7 @@ impl Csr {
             Ok(PublicKey::EC(point)) if point.data().len() == 65 => {}
             _ => return Err(invalid("its key is not an ECDSA P-256 key")),
         }
-        csr.verify_signature().map_err(|_| invalid("it is not signed by its own key"))?;
+        csr.verify_signature().map_err(|_| invalid("its signature does not match its public key"))?;
         let public_key = SubjectPublicKeyInfo::from_der(spki.raw).map_err(|_| invalid("its key cannot be read"))?;
         let public_key_der = spki.raw.to_vec();
         Ok(Csr { public_key, public_key_der, der })
@@ -78,7 +78,7 @@ impl NodeKey {
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(|key| NodeKey { key }).map_err(KeyError)
     }
 
-    /// Creates a CSR for this key. Its subject is empty, because the issuer decides it.
+    /// Creates a CSR for this key. The CSR's subject is empty, because the CA chooses the certificate's subject.
     ///
     /// # Errors
     /// Fails if the request cannot be signed.

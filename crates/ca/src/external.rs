@@ -1,7 +1,7 @@
 //! Signing requests to external CAs, and validation of their responses.
 //!
-//! The protocol is cfssl's `sign` call, as SwarmKit uses it (`ca/external.go`). An external CA is trusted only to sign:
-//! its response is rejected unless it is exactly the requested certificate.
+//! The protocol is cfssl's `sign` call, as SwarmKit uses it (`ca/external.go`). The managers decide what a certificate
+//! contains, and the external CA only signs it. A returned certificate is rejected if it differs from the request.
 
 use crate::attestation::{self, AttestedClaims, alt_names, dns_names};
 use crate::authority::{CertificateGrant, InvalidRoot, LocalCa, issuer_chain_pem, root_certificate};
@@ -35,15 +35,16 @@ pub enum Signer {
     External(ExternalSigner),
 }
 
-/// The external CAs that sign for the cluster's root.
+/// The external CAs that hold the key of the cluster's root certificate and sign node certificates with it.
 #[derive(Debug)]
 pub struct ExternalSigner {
     urls: Vec<String>,
     cluster_id: ClusterId,
-    /// The root certificate that they sign for.
+    /// The root certificate whose key the external CAs hold.
     root_pem: String,
     /// The certificates that follow the leaf in a chain.
     chain_pem: String,
+    /// The MAC key for attestations. An attestation is a subject alternative name that proves a manager's approval.
     attestation_key: AttestationKey,
 }
 
@@ -135,8 +136,8 @@ struct CfsslError {
     message: String,
 }
 
-/// Builds a manager's TLS client configuration for an external CA. It presents the manager's certificate, if any, and
-/// accepts only a server certificate from the root that the CA signs for.
+/// Builds a manager's TLS client configuration for an external CA. The client presents the certificate of `identity`,
+/// if given. The CA's server certificate must be issued by `root_pem`.
 ///
 /// # Errors
 /// Fails if the root or the identity is unusable.
@@ -214,8 +215,13 @@ impl ExternalSigner {
             cluster_id: cluster.id.clone(),
             root_pem: root.cert_pem.clone(),
             chain_pem: issuer_chain_pem(cluster).to_owned(),
-            attestation_key: attestation_key
-                .ok_or_else(|| InvalidRoot("the swarm has no key to approve externally signed certificates".into()))?,
+            attestation_key: attestation_key.ok_or_else(|| {
+                InvalidRoot(
+                    "an external CA is configured, but the swarm's state lacks the internal key that managers need to \
+                     request certificates from it"
+                        .into(),
+                )
+            })?,
         }))
     }
 
@@ -224,13 +230,14 @@ impl ExternalSigner {
         &self.urls
     }
 
-    /// Returns the root that the CAs sign for. It must also have issued their server certificates.
+    /// Returns the root certificate whose key the external CAs hold. The CAs' TLS server certificates must also be
+    /// issued by this root.
     pub fn root_pem(&self) -> &str {
         &self.root_pem
     }
 
-    /// Builds the request for a certificate with the key of `csr` and the content of `grant`. `state_index` is the log
-    /// index of the state that `grant` was read from. The external CA decides the validity period.
+    /// Builds the request for a certificate with the key of `csr` and the content of `grant`. `state_index` is the Raft
+    /// log index at which `grant` was read. The external CA decides the validity period.
     ///
     /// # Errors
     /// Fails if the request cannot be serialized.
@@ -282,8 +289,8 @@ impl SigningRequest<'_> {
     /// Fails unless the response holds the requested certificate.
     pub fn validate_response(&self, status: u16, body: &[u8], now: Duration) -> Result<String, ExternalCaError> {
         let returned = certificates(&parse_response(status, body)?).map_err(|e| unusable(e.to_string()))?;
-        // Ignore any intermediates. The root must sign the node certificate directly, because a node keeps renewing a
-        // certificate that has any other issuer.
+        // Ignore any intermediates. The root must sign the node certificate directly. A node renews its certificate
+        // whenever the issuer is not the root, so a certificate from an intermediate CA would cause endless renewals.
         let leaf = &returned[0];
         self.validate_leaf(leaf, now)?;
         Ok(format!("{}{}", pem_text("CERTIFICATE", leaf), self.ca.chain_pem))
@@ -306,7 +313,8 @@ impl SigningRequest<'_> {
         let all = alt_names(&cert).map_err(|e| unusable(e.to_string()))?.len();
         if all != self.names.len() || !self.names.iter().all(|name| dns.contains(&name.as_str())) {
             return Err(unusable(format!(
-                "its names differ from the requested ones ({}); the CA's policy must allow them",
+                "its names differ from the requested ones ({}); configure the external CA to issue exactly these \
+                 subject alternative names",
                 self.names.join(", ")
             )));
         }

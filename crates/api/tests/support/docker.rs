@@ -1,4 +1,4 @@
-//! The unmodified `docker` CLI on the API's socket.
+//! Runs the real `docker` CLI against a test API server on a Unix socket.
 
 use super::{World, manager};
 use model::Role;
@@ -32,7 +32,7 @@ impl DockerCli {
             .env("DOCKER_CONFIG", "/nonexistent")
             .output();
         let output =
-            tokio::time::timeout(std::time::Duration::from_secs(60), run).await.expect("in time").expect("run");
+            tokio::time::timeout(std::time::Duration::from_secs(60), run).await.expect("no timeout").expect("run");
         let text = [output.stdout, output.stderr].map(|b| String::from_utf8_lossy(&b).into_owned()).concat();
         (output.status.success(), text)
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use tracing::subscriber::DefaultGuard;
 
-/// Everything that this thread logs, at all levels.
+/// A buffer that collects the current thread's log output at all levels.
 #[derive(Clone, Default)]
 pub(crate) struct LogCapture(Arc<Mutex<Vec<u8>>>);
 

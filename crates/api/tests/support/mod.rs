@@ -1,4 +1,5 @@
-//! Test fixtures: an API with a local store instead of Raft, and a scriptable fake swarm.
+//! Shared fixtures of the API tests. [`World`] runs the API server on an in-memory store instead of Raft, and
+//! [`FakeSwarm`] replaces the rest of the node.
 #![allow(dead_code, missing_docs, unreachable_pub)] // shared test fixtures, not a public API
 
 pub mod docker;
@@ -78,7 +79,7 @@ pub struct FakeSwarm {
     pub hostname: Mutex<Option<String>>,
     pub store: Mutex<Result<Arc<dyn StoreClient>, NotManager>>,
     pub raft: Mutex<Option<RaftView>>,
-    /// The result of init, join and leave.
+    /// The result that `init`, `join`, `leave`, `unlock`, `backup` and the CA methods return.
     pub outcome: Mutex<Result<(), SwarmError>>,
     pub inits: Mutex<Vec<InitOptions>>,
     pub joins: Mutex<Vec<JoinOptions>>,
@@ -88,7 +89,7 @@ pub struct FakeSwarm {
     pub rotations: Mutex<Vec<NewRoot>>,
     /// The root certificate.
     pub trust_root: Mutex<String>,
-    /// The external CA URLs of each availability check.
+    /// The CA URLs that were passed to `check_external_cas`, one list per call.
     pub checked_cas: Mutex<Vec<Vec<String>>>,
     pub logs: Mutex<BTreeMap<TaskId, Result<Vec<LogLine>, LogError>>>,
     pub log_requests: Mutex<Vec<LogRequest>>,
@@ -102,7 +103,7 @@ pub struct FakeSwarm {
     /// The probe report that each node returns.
     pub reports: Mutex<BTreeMap<NodeId, ProbeReport>>,
     pub probes: Mutex<Vec<(NodeId, ProbeRequest)>>,
-    /// The result that each node returns for every volume request. A node without one never responds.
+    /// The result that each node returns for every volume request. Nodes without an entry never respond.
     pub volume_results: Mutex<BTreeMap<NodeId, Result<VolumeResponse, VolumeFailure>>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
 }
@@ -116,7 +117,7 @@ fn exec_error(e: EngineError) -> ExecError {
     ExecError { status, message: e.to_string() }
 }
 
-/// Wraps a command's streams as a tunnel through a node's agent.
+/// Converts the input and output of an exec into an `ExecTunnel`, as if the command ran on another node.
 fn tunnel(io: ExecIo) -> ExecTunnel {
     let input = futures::sink::unfold(io.input, |mut input, next: ExecInput| async move {
         match next {
@@ -242,6 +243,7 @@ impl Swarm for FakeSwarm {
     }
 }
 
+/// The API server under test, with its fake dependencies and methods for sending requests.
 pub struct World {
     pub api: Api,
     pub swarm: Arc<FakeSwarm>,
@@ -266,7 +268,7 @@ pub fn node_id(n: usize) -> NodeId {
     id('n', n).parse().expect("an id")
 }
 
-/// Returns a running task of the service on the first node. `n` determines its ID and slot.
+/// Returns a running task of the service on the first node. `n` determines the task's ID and slot.
 pub fn task(service: &Service, n: usize) -> Task {
     Task {
         id: id('t', n).parse().expect("an id"),
@@ -294,10 +296,12 @@ impl TestResponse {
     pub fn message(&self) -> String {
         self.json()["message"].as_str().unwrap_or_default().to_owned()
     }
+    /// Asserts the status code and the error message.
     #[track_caller]
     pub fn is(&self, status: u16, message: &str) {
         assert_eq!((self.status.as_u16(), self.message().as_str()), (status, message));
     }
+    /// Asserts the status code, which may be an error status, and returns the response.
     #[track_caller]
     pub fn ok(self, status: u16) -> TestResponse {
         assert_eq!(self.status.as_u16(), status, "{}", String::from_utf8_lossy(&self.body));
@@ -409,7 +413,7 @@ impl World {
         }
     }
 
-    /// Adds a task of the service on the first node. `n` determines its ID and slot.
+    /// Adds a task of the service on the first node. `n` determines the task's ID and slot.
     pub async fn add_task(&self, service: &str, n: usize, state: TaskState, desired: TaskState) {
         let snapshot = self.store.local();
         let service = snapshot.services().find(|s| s.spec.name.as_str() == service).expect("a service of that name");
