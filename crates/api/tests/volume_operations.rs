@@ -106,7 +106,7 @@ fn fails(response: &TestResponse, status: u16, part: &str) {
 }
 
 #[test]
-fn viewers_only_read_the_records() {
+fn viewers_can_read_volumes_but_not_backups() {
     let open = TABLE.iter().filter(|route| route.access == AccessLevel::Viewer);
     let open: Vec<_> = open.filter(|route| route.path.starts_with("/swarmlite/volume")).collect();
     assert!(open.len() == 4 && open.iter().all(|r| r.method == "GET" && !r.path.ends_with("/backups")), "{open:?}");
@@ -222,7 +222,7 @@ async fn plans_show_the_cost_of_a_move_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn backups_are_listed_without_a_record() {
+async fn backups_of_an_unknown_volume_are_listed() {
     let world = swarm().await;
     set_repository(&world).await;
     respond(&world, 1, VolumeResponse::Backups(vec![backup()]));
