@@ -1,5 +1,7 @@
-//! `POST /swarmlite/import`: creates one object of a Docker swarm under its original ID, so that references to it stay
-//! valid and the request is safe to repeat. [`Rehearsal`] runs the same code before a swarm exists.
+//! `POST /swarmlite/import`: imports one network, secret, config or service during a migration from Docker Swarm.
+//!
+//! The object keeps its original ID, so references to it stay valid. Repeating a request has no effect.
+//! [`Rehearsal`] performs a dry run of the import before the new swarm exists.
 
 use crate::handlers::cluster::{addr_pools, subnet_size};
 use crate::state::rejection::ChangeError;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Snapshot, Store, Transaction};
 
-/// A swarm without nodes that exists only in memory, for finding out which objects a real swarm would reject.
+/// An in-memory swarm without nodes. Importing objects into it shows which of them a real swarm would reject.
 pub struct Rehearsal {
     store: Arc<Store>,
     now: Timestamp,
@@ -28,7 +30,7 @@ pub(crate) async fn import(api: &Api, mut request: Request) -> Result<Reply, Fai
     if let Some(service) = &mut sent.service
         && (service.spec.mode.global.is_some() || service.spec.mode.global_job.is_some())
     {
-        // A global task has no slot without its node.
+        // A global service identifies its tasks by node, not by slot number. Skip tasks that have no node.
         service.tasks.retain(|task| !task.node_id.is_empty());
     }
     api.change(|state, now| build(state, sent.clone(), now)).await?;
@@ -38,7 +40,7 @@ pub(crate) async fn import(api: &Api, mut request: Request) -> Result<Reply, Fai
 fn build(state: &Snapshot, sent: ImportRequest, now: Timestamp) -> Result<Transaction, ChangeError> {
     let unchanged = || Ok(Transaction::new(now));
     let dependency = |kind: DependencyKind, spec| -> Result<Transaction, ChangeError> {
-        // All kinds of IDs have the same syntax.
+        // Validate the ID of the secret or config. `ServiceId` works for this, because all IDs have the same syntax.
         parse::<ServiceId>(&sent.id)?;
         let (new, data) = secrets::parse_new(kind, &sent.id, spec, now)?;
         if state.dependency(&new.id).is_some() { unchanged() } else { Ok(secret::create(state, new, data, now)?) }
@@ -54,7 +56,10 @@ fn build(state: &Snapshot, sent: ImportRequest, now: Timestamp) -> Result<Transa
             id if state.service(&id).is_some() => unchanged(),
             id => service(state, id, imported, now),
         },
-        _ => Err(Failure::bad_request("specify exactly one of Network, Secret, Config and Service").into()),
+        _ => {
+            Err(Failure::bad_request("invalid import: specify exactly one of Network, Secret, Config and Service")
+                .into())
+        }
     }
 }
 
@@ -64,7 +69,8 @@ fn service(state: &Snapshot, id: ServiceId, sent: ImportedService, now: Timestam
     let previous = sent.previous_spec.map(|spec| convert::service_spec(state, spec, auth(sent.previous_registry_auth)));
     let previous_spec = previous.transpose()?;
     if previous_spec.as_ref().is_some_and(|old| old.name != spec.name || !old.mode.is_same_kind(&spec.mode)) {
-        return Err(Failure::bad_request("PreviousSpec must have the same name and mode as Spec").into());
+        let message = "cannot import the service: PreviousSpec must have the same name and mode as Spec";
+        return Err(Failure::bad_request(message).into());
     }
     let ports = sent.ports.into_iter().filter(|port| port.published_port != 0).map(convert::port);
     let volumes = sent.volumes.iter().map(|(name, node)| Ok((parse(name)?, parse(node)?)));
@@ -81,7 +87,7 @@ fn past_task(sent: ImportedTask) -> Result<PastTask, Failure> {
     let id = parse(&sent.id)?;
     let state = TaskState::parse(&sent.state).filter(|state| (TaskState::Complete..=TaskState::Failed).contains(state));
     let state = state.ok_or_else(|| {
-        Failure::bad_request(format_args!("invalid state of task {id}: use complete, failed or shutdown"))
+        Failure::bad_request(format_args!("cannot import task {id}: its State must be complete, failed or shutdown"))
     })?;
     let node = (!sent.node_id.is_empty()).then(|| parse(&sent.node_id)).transpose()?;
     Ok(PastTask { id, slot: sent.slot, node, state, non_local_volumes: sent.non_local_volumes })
@@ -119,7 +125,8 @@ impl Rehearsal {
             removed_nodes: Default::default(),
             security: Default::default(),
         };
-        // A real swarm starts with an ingress network, which the import then replaces.
+        // Check that a real swarm could create its initial ingress network with these settings. The network is not
+        // stored, because the import replaces it.
         network::initial_ingress(&cluster, parse(&"0".repeat(25))?).map_err(ChangeError::from)?;
         let mut tx = Transaction::new(rehearsal.now);
         tx.create(cluster);
@@ -134,8 +141,9 @@ impl Rehearsal {
         check_body_size(&serde_json::to_vec(&sent).map_err(Failure::bad_request)?)?;
         if let Some(service) = &mut sent.service {
             service.volumes.clear();
-            // The rehearsal has no nodes, so `node_id` must be cleared. Move the ID to an unrelated field instead of
-            // dropping it, so that the size checks see a transaction that is at least as large as the real one.
+            // The rehearsal has no nodes, so `node_id` must be cleared. That alone would make the transaction smaller
+            // than in a real import, and the size checks too lenient. To compensate, add the ID to `non_local_volumes`
+            // as padding.
             service.tasks.iter_mut().for_each(|task| task.non_local_volumes.push(std::mem::take(&mut task.node_id)));
         }
         self.apply(&build(&self.store.snapshot(), sent, self.now)?)

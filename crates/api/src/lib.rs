@@ -4,8 +4,8 @@
 //! (including upgraded connections), events and logs. A route is an entry in [`routes::TABLE`] and the handler that it
 //! names.
 //!
-//! It must never make decisions about the swarm. A handler reads a snapshot, calls [`control::change`] to turn the
-//! request into a transaction, proposes the transaction, and reports the outcome. The crate knows nothing of Raft,
+//! The crate must never make decisions about the swarm. A handler reads a snapshot, calls [`control::change`] to turn
+//! the request into a transaction, proposes the transaction, and reports the outcome. The crate knows nothing of Raft,
 //! certificates or the dispatcher; [`Swarm`] defines everything that it needs from the node.
 //!
 //! Reads are linearizable on every manager, unless the client sends `?stale=true` or `X-Swarmlite-Read: stale`.
@@ -70,7 +70,8 @@ pub struct ServerVersion {
     pub build_time: String,
 }
 
-/// The API of one node. Cloning is cheap. Each handle also carries the caller to which its changes are attributed.
+/// The API of one node. Cloning is cheap. Each handle also holds a [`Caller`]: the client that is recorded as the
+/// author of changes made through the handle.
 #[derive(Clone)]
 pub struct Api(Arc<Inner>, Arc<Caller>);
 

@@ -89,7 +89,8 @@ const fn tunnel(row: ApiRoute) -> ApiRoute {
     ApiRoute { streaming: true, upgrades: true, ..row }
 }
 
-/// All routes. A viewer cannot read config data, files, logs or tokens, and cannot make the engine contact a registry.
+/// All routes. A viewer (a read-only client) cannot read config data, files, logs or tokens, and cannot make the engine
+/// contact a registry.
 pub static TABLE: &[ApiRoute] = &[
     read("GET", "/_ping", Viewer, |api, r, _| Box::pin(system::ping(api, r))),
     read("HEAD", "/_ping", Viewer, |api, r, _| Box::pin(system::ping(api, r))),
@@ -156,7 +157,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
     // Makes nodes send probes, but only to each other.
     write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(network_check::check(api, r))),
-    // Requires an administrator although it changes nothing, because it is as expensive as a change.
+    // A simulation changes nothing, but is as expensive as a change. It therefore requires an administrator.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
     write("POST", "/swarmlite/stacks/{id}/deploy", Admin, |api, r, id| Box::pin(stack_deploy::deploy(api, r, id))),
@@ -290,8 +291,8 @@ impl ApiRoute {
     }
 
     /// Returns the value of the route's first path parameter, or an empty string if it has none. The value is also
-    /// empty if a slash next to the parameter was percent-encoded. Only the engine can resolve such a path, and the
-    /// empty name matches no swarm object.
+    /// empty if a slash next to the parameter is percent-encoded, as in `/containers/web%2Fjson`. An empty name matches
+    /// no swarm object, so the handler leaves such a request to the engine.
     pub(crate) fn path_param(&self, path: &Path) -> String {
         let pattern: Vec<&str> = self.path.split('/').skip(1).collect();
         let Some(at) = pattern.iter().position(|p| p.starts_with('{')) else { return String::new() };
@@ -316,8 +317,8 @@ pub(crate) fn find(method: &Method, path: &Path) -> Option<&'static ApiRoute> {
     TABLE.iter().filter(is_candidate).find(|row| matches_pattern(row.path, &segments))
 }
 
-/// Returns whether paths with this first segment belong to the swarm. They must never reach the engine, whose own swarm
-/// mode must stay off.
+/// Returns whether Swarmlite alone handles the paths that start with the segment `first`. Such requests must never
+/// reach the engine, because the engine's built-in swarm mode must stay off.
 fn is_swarm_path(first: &str) -> bool {
     TABLE.iter().any(|row| !row.uses_engine() && row.path.split('/').nth(1) == Some(first))
 }

@@ -34,9 +34,9 @@ pub trait Swarm: Send + Sync + 'static {
     fn raft(&self) -> Option<RaftView>;
     /// Returns the cluster's CA information, or `None` outside a swarm.
     fn tls_info(&self) -> Option<TlsInfo>;
-    /// Returns the cluster object with a CA rotation to `new_root` started. If `new_root` is already the current root,
-    /// any rotation in progress is ended instead. The caller proposes the object, and the leader completes the rotation
-    /// once every node has switched.
+    /// Prepares a root CA rotation to `new_root` and returns the updated cluster object, which the caller must write to
+    /// the store. The leader completes the rotation once every node uses the new root. If `new_root` is already the
+    /// current root, the update instead ends any rotation in progress.
     ///
     /// # Errors
     /// [`SwarmError::Invalid`] if the new root is unusable, or a required external CA does not respond.
@@ -47,8 +47,8 @@ pub trait Swarm: Send + Sync + 'static {
     ) -> Result<model::Cluster, SwarmError> {
         Err(SwarmError::NotInSwarm)
     }
-    /// Checks that the cluster's external CAs can sign certificates. At least one must respond for each root whose key
-    /// the swarm does not hold.
+    /// Checks that the cluster's external CAs can sign certificates. If the swarm lacks the private key of a root CA,
+    /// at least one external CA for that root must respond.
     ///
     /// # Errors
     /// [`SwarmError::Invalid`] if none responds.
@@ -60,8 +60,7 @@ pub trait Swarm: Send + Sync + 'static {
     /// Joins a cluster. Returns when the node has its certificate and, for a manager, is in the Raft group. After at
     /// most 20 s it returns [`SwarmError::JoinTimeout`], and the attempt continues in the background.
     async fn join(&self, options: JoinOptions) -> Result<(), SwarmError>;
-    /// Leaves the cluster and deletes its local state. The API has already rejected a manager's request without
-    /// `force`.
+    /// Leaves the cluster and deletes its local state. On a manager, the API calls this only if `force` is set.
     async fn leave(&self, force: bool) -> Result<(), SwarmError>;
     /// Decrypts a locked manager's data and starts the manager, which rejoins the Raft group shortly afterward.
     async fn unlock(&self, _key: seal::Key) -> Result<(), SwarmError> {
@@ -73,7 +72,7 @@ pub trait Swarm: Send + Sync + 'static {
     }
     /// Sends a test alert from this node. The error never contains the webhook's URL.
     async fn send_test_alert(&self, _webhook: &control::alerts::Webhook) -> Result<(), String> {
-        Err("this node cannot send alerts".to_owned())
+        Err("this node does not support sending test alerts".to_owned())
     }
     /// Returns this manager's copy of the pushed images, or `None` if the node is not a manager.
     fn images(&self) -> Option<Arc<images::Repository>> {
@@ -102,13 +101,13 @@ pub trait Swarm: Send + Sync + 'static {
     async fn access_log(&self, node: NodeId, _query: proxy::AccessLogQuery) -> Result<proxy::AccessLogPage, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
-    /// Performs an exec or inspect call on a task container on any node. That node's agent serves it, but only for its
-    /// own tasks.
+    /// Performs an exec or inspect call on a task container on any node. The agent on that node serves the call only if
+    /// the container belongs to one of its tasks.
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         Err(ExecError { status: 503, message: format!("node {} is not available", request.node) })
     }
-    /// Sends a node a request about its volumes that is not part of an operation. The caller sets the timeout: dropping
-    /// the future abandons the request.
+    /// Sends a standalone volume request to a node, outside any volume operation such as a move or a backup. The caller
+    /// sets the timeout: dropping the future abandons the request.
     async fn call_volume(&self, _node: &NodeId, _request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
         Err(VolumeFailure::transient("the node is not available"))
     }
@@ -248,7 +247,8 @@ pub struct InitOptions {
     pub default_addr_pool: Vec<String>,
     /// The prefix length of subnets allocated from the pools, or 0 for the default.
     pub subnet_size: u32,
-    /// The user's CA rotation counter. A new cluster already has a new root, so the value is only stored.
+    /// Docker's `CAConfig.ForceRotate` counter. The value is stored but starts no rotation, because a new cluster
+    /// already has a new root CA.
     pub force_rotate: u64,
     /// The requested cluster settings, with defaults filled in.
     pub spec: model::ClusterSpec,
@@ -385,8 +385,8 @@ impl LocalState {
 // === impl RaftView ===
 
 impl RaftView {
-    /// Returns the voters and those that are reachable. A voter with unknown reachability counts as reachable, because
-    /// only a failed contact marks it unreachable.
+    /// Returns all voters and the subset of reachable voters. A voter with unknown reachability counts as reachable,
+    /// because only a failed contact marks it unreachable.
     pub fn group(&self) -> RaftGroup {
         let voters = || self.managers.iter().filter(|(_, m)| m.voter);
         let reachable = voters().filter(|(_, m)| m.reachability != Reachability::Unreachable);

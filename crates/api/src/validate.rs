@@ -1,5 +1,6 @@
-//! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the state, so that the client can reject the
-//! deployment before it changes anything. [`offline`] runs the checks that need no swarm, for `stack config`.
+//! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the swarm's state. The client can
+//! then abort an invalid deployment before any change is made. [`offline`] runs the checks that need no swarm, for
+//! `stack config`.
 
 use crate::state::rejection::ChangeError;
 use crate::transport::reply::{Reply, json};
@@ -24,8 +25,8 @@ const ERRORS_MAX: usize = 20;
 /// A private copy of the state, to which the changes are applied one by one.
 struct DryRun {
     store: Arc<Store>,
-    /// Whether the state was copied from a real swarm. If not, the checks that depend on the swarm's policy and other
-    /// objects are skipped.
+    /// Whether the state was copied from a real swarm. If not, validation skips the checks that need the swarm's policy
+    /// or its existing objects.
     has_swarm: bool,
     now: Timestamp,
     /// The number of ids generated so far.
@@ -123,13 +124,13 @@ impl DryRun {
         }
         let id = self.next_id();
         let state = self.store.snapshot();
-        self.apply(&network::create(&state, id.parse().expect("next_id makes ids"), spec, self.now)?)?;
+        self.apply(&network::create(&state, id.parse().expect("next_id returns a valid ID"), spec, self.now)?)?;
         self.networks.insert(name, id);
         Ok(())
     }
 
     /// Reserves a subnet, or rejects it if it overlaps an earlier one. The reserved subnets are disjoint, so it is
-    /// enough to check the two that are adjacent in sort order.
+    /// enough to check the two neighbors of `subnet` in sort order.
     fn reserve_subnet(&mut self, subnet: IpNet, network: &str) -> Result<(), Failure> {
         // A subnet such as `0.0.0.0/24` specifies only a size, so it cannot overlap another.
         if subnet.addr().is_unspecified() {
@@ -168,13 +169,13 @@ impl DryRun {
         }
         let spec = convert::service_spec(&state, sent, None)?;
         if self.has_swarm {
-            let id = self.next_id().parse().expect("next_id makes ids");
+            let id = self.next_id().parse().expect("next_id returns a valid ID");
             return self.apply(&service::create(&state, id, spec, self.now)?);
         }
         let labels: usize = spec.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
         match store::bytes_of_task(&spec.task) + labels as u64 {
             bytes if bytes > limits::TRANSACTION_BYTES_MAX as u64 => Err(Failure::bad_request(format_args!(
-                "the service takes {bytes} bytes, and at most {} are accepted: move large values into configs",
+                "the service definition is too large ({bytes} bytes, limit {}): move large values into configs",
                 limits::TRANSACTION_BYTES_MAX
             ))
             .into()),
@@ -207,13 +208,14 @@ impl DryRun {
         Ok(())
     }
 
-    /// Stores a placeholder for a network that is assumed to exist. The placeholder is named after its ID, so that an
-    /// invalid name is reported once for the network and not again for each service.
+    /// Stores a placeholder for a network that is assumed to exist. The placeholder uses its ID as its name, because
+    /// `name` may be invalid. `create_network` reports an invalid name, and that error must not be repeated for each
+    /// service.
     fn assume_network(&mut self, name: &str) -> Result<(), ChangeError> {
         let id = self.next_id();
         let mut change = Transaction::new(self.now);
         change.create(Network {
-            id: id.parse().expect("next_id makes ids"),
+            id: id.parse().expect("next_id returns a valid ID"),
             meta: Meta::default(),
             spec: model::NetworkSpec::named(id.parse().expect("an id is a valid name")),
             vni: Vni::FIRST,

@@ -1,4 +1,6 @@
 //! Tests of standalone containers on swarm networks, against a fake engine that records its requests.
+//!
+//! A *backing network* is the engine's local network that implements a swarm network. The two have different IDs.
 
 use crate::support::{self, World};
 use async_trait::async_trait;
@@ -47,7 +49,7 @@ impl EngineDial for Dial {
                     responses.iter().find(|(of, _)| path.contains(of)).map_or(json!({}), |(_, canned)| canned.clone());
                 let response = Response::builder().status(if is_invalid { 400 } else { 200 });
                 Ok::<_, Infallible>(
-                    response.body(Full::new(bytes::Bytes::from(handler.to_string()))).expect("it is valid"),
+                    response.body(Full::new(bytes::Bytes::from(handler.to_string()))).expect("a valid response"),
                 )
             }
         };
@@ -117,8 +119,8 @@ async fn leaderless() -> (World, Arc<FakeEngine>) {
 }
 
 async fn backing_id(world: &World, name: &str) -> String {
-    let networks = world.engine.networks().await.expect("it answers");
-    networks.into_iter().find(|n| n.name == name).expect("the engine has it").id
+    let networks = world.engine.networks().await.expect("the engine lists its networks");
+    networks.into_iter().find(|n| n.name == name).expect("the engine has the network").id
 }
 
 /// Returns the body of the last engine request whose path ends with `path`.
@@ -176,7 +178,8 @@ async fn recreate_drops_the_generated_mac_and_network_id() {
             json!({"NetworkID": open.id.as_str(), "MacAddress": generated, "Aliases": ["db"]}),
             json!({"Aliases": ["db"]}),
         ),
-        // The network was recreated with another subnet in the meantime.
+        // These settings come from an earlier endpoint. The network has since been recreated with another subnet, so
+        // the generated MAC address no longer matches the subnet. It must still be dropped.
         (json!({"EndpointID": "e", "MacAddress": "02:42:ac:11:00:02"}), json!({"EndpointID": "e"})),
         (chosen.clone(), chosen),
         (Value::Null, Value::Null),
@@ -278,7 +281,8 @@ async fn service_joins_predefined_network_by_engine_id() {
     ]);
     let all = world.get("/networks").await.ok(200).json();
     for name in ["host", "bridge", "none"] {
-        let listed = all.as_array().expect("a list").iter().find(|n| n["Name"] == name).expect("the engine has it");
+        let listed =
+            all.as_array().expect("a list").iter().find(|n| n["Name"] == name).expect("the engine has the network");
         let id = listed["Id"].as_str().expect("an id");
         let mut spec = support::minimal(name, 1);
         spec["TaskTemplate"]["Networks"] = json!([{"Target": id}]);
@@ -286,7 +290,7 @@ async fn service_joins_predefined_network_by_engine_id() {
         let path = format!("/services/{name}");
         let shown = async || world.get(&path).await.ok(200).json()["Spec"]["TaskTemplate"]["Networks"].take();
         assert_eq!(shown().await, json!([{"Target": name}]));
-        // Update the service with the abbreviated ID that tables show.
+        // Update the service with the abbreviated ID that `docker network ls` shows.
         spec["TaskTemplate"]["Networks"] = json!([{"Target": &id[..12], "Aliases": ["x"]}]);
         let version = world.version_of(&path).await;
         world.post(&format!("{path}/update?version={version}"), &spec).await.ok(200);
@@ -333,7 +337,7 @@ async fn prune_removes_unused_swarm_networks() {
     // Backing networks are hidden from users.
     world.get("/networks/closed").await.is(404, "network closed not found");
     world.delete("/networks/closed").await.is(404, "network closed not found");
-    // Clients of API 1.56 request a streamed response.
+    // Clients of API 1.56 send `stream=true`, which must not be forwarded to the engine.
     let filters = support::escape(&json!({"label!": {"keep": true}}).to_string());
     world.post(&format!("/networks/prune?stream=true&filters={filters}"), &json!({})).await.ok(200);
     sent(&engine, &format!("/networks/prune?filters={filters}"));

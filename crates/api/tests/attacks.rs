@@ -1,4 +1,4 @@
-//! Security tests of the HTTP API. The numbers in their names refer to the table of attacks in
+//! Security tests of the HTTP API. The number in a test name refers to the table of attacks in
 //! `docs/internals/security.md`.
 
 use crate::log::LogCapture;
@@ -174,18 +174,18 @@ async fn attack_16_json_bombs_are_rejected() {
         |n: usize| format!("{{\"TaskTemplate\":{{\"ContainerSpec\":{{\"Env\":[{}\"x\"]}}}}}}", "\"x\",".repeat(n));
     for (case, body, part) in [
         ("depth", deep(200), "invalid JSON"),
-        ("depth below a field", format!("{{\"Labels\":{}}}", deep(90_000)), "invalid JSON"),
-        ("depth without an end", "{\"Labels\":".repeat(90_000), "invalid JSON"),
-        ("more depth than values", deep(1_000_000), "too many values"),
+        ("deep nesting in a field", format!("{{\"Labels\":{}}}", deep(90_000)), "invalid JSON"),
+        ("unterminated nesting", "{\"Labels\":".repeat(90_000), "invalid JSON"),
+        ("nesting beyond the value limit", deep(1_000_000), "too many values"),
         ("many elements", elements(1_000_000), "too many values"),
         ("a number too large", "{\"Mode\":{\"Replicated\":{\"Replicas\":1e400}}}".into(), "invalid JSON"),
         ("a negative number", "{\"Mode\":{\"Replicated\":{\"Replicas\":-1}}}".into(), "invalid JSON"),
-        ("no number", "{\"Mode\":{\"Replicated\":{\"Replicas\":NaN}}}".into(), "invalid JSON"),
+        ("NaN", "{\"Mode\":{\"Replicated\":{\"Replicas\":NaN}}}".into(), "invalid JSON"),
         ("half a surrogate", "{\"Name\":\"\\ud800\"}".into(), "invalid JSON"),
-        ("another alphabet", minimal("wеb", 1).to_string(), "name"),
+        ("a Cyrillic letter", minimal("wеb", 1).to_string(), "name"),
         ("a right-to-left mark", minimal("web\u{202e}", 1).to_string(), "name"),
-        ("two of a name, the second of another kind", "{\"Name\":\"web\",\"Name\":{}}".into(), "invalid JSON"),
-        ("rubbish", "\u{0}\u{1}{".into(), "invalid JSON"),
+        ("a duplicate key with the wrong type", "{\"Name\":\"web\",\"Name\":{}}".into(), "invalid JSON"),
+        ("control characters", "\u{0}\u{1}{".into(), "invalid JSON"),
     ] {
         let (status, text) = send(body).await;
         assert!(status == 400 && text.contains(part), "{case}: {text}");
@@ -219,7 +219,7 @@ async fn attack_17_bodies_are_never_decompressed() {
 async fn attack_18_connections_are_limited_per_source() {
     let world = manager().await;
     let port = Port::open(&world, AccessLevel::Admin);
-    // Open 1,000 connections from one address that never start the handshake. The server keeps 16 of them, and closes
+    // Open 1,000 connections from one address, and never start the handshake. The server keeps 16 of them, and closes
     // those after 10 s.
     let start = Instant::now();
     let mut silent: Vec<_> = (0..1000).map(|_| port.connect(1)).collect();
@@ -248,7 +248,7 @@ async fn attack_18_connections_are_limited_per_source() {
             closed += 1;
         }
     }
-    assert_eq!(closed, 72, "200 minus 128");
+    assert_eq!(closed, 72, "only 128 of the 200 connections stay open");
     assert_eq!(port.request(2, "GET", "/_ping").await.0, 200);
     // Idle connections are closed to admit others from the same address.
     tokio::time::sleep(Duration::from_secs(31)).await;
@@ -297,7 +297,7 @@ async fn attack_08_connection_closes_at_certificate_expiry() {
     assert!(seen.is_err(), "the stream stays open until the certificate expires");
     tokio::time::timeout(Duration::from_secs(2), events.read_to_end(&mut Vec::new()))
         .await
-        .expect("cut")
+        .expect("the server closes the connection")
         .expect("read");
 }
 
@@ -320,7 +320,7 @@ async fn attack_18_unread_event_stream_is_closed() {
     tokio::time::sleep(Duration::from_secs(61)).await;
     let mut rest = Vec::new();
     unread.read_to_end(&mut rest).await.expect("the end");
-    assert!(rest.len() < 300 << 10, "{} bytes were kept for it", rest.len());
+    assert!(rest.len() < 300 << 10, "{} bytes were buffered for the stalled client", rest.len());
     assert!(start.elapsed() < Duration::from_secs(70), "{:?}", start.elapsed());
 }
 
@@ -385,7 +385,7 @@ async fn attack_19_removed_node_list_is_bounded() {
     let is_recorded = |id: &model::NodeId| cluster.removed_nodes.contains_key(id);
     assert!(
         is_recorded(&support::node_id(2)) && is_recorded(&gone(9_999)) && !is_recorded(&gone(0)),
-        "the earliest to expire is evicted first"
+        "the record that expires first is evicted first"
     );
 }
 
@@ -490,8 +490,8 @@ async fn attack_28_requests_cannot_be_smuggled() {
     let engine = RedirectingEngine::start();
     let port = Port::open(&engine.world, VIEWER);
     let hidden = "POST /containers/x/kill HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n";
-    // Ambiguous framing: both length headers in either order, duplicate lengths and unknown encodings. The engine must
-    // never see them: it gets one reframed request per connection, or none.
+    // Try to hide a request behind an ambiguous body length, such as conflicting headers or an unknown transfer
+    // encoding. The engine may receive the outer `GET`, but never the hidden `POST`.
     for headers in [
         format!("Content-Length: {}\r\nTransfer-Encoding: chunked\r\n", hidden.len() + 5),
         format!("Transfer-Encoding: chunked\r\nContent-Length: {}\r\n", hidden.len() + 5),
@@ -599,7 +599,7 @@ async fn attack_31_viewer_cannot_write_or_read_secrets() {
         let (status, text) = port.request(1, "GET", path).await;
         assert!(status == 200 && !text.contains("SWMTKN"), "{path}: {text}");
     }
-    // The same route as an administrator.
+    // An administrator does receive the join tokens from `/swarm`.
     let (status, text) = Port::open(&world, AccessLevel::Admin).request(1, "GET", "/swarm").await;
     assert!(status == 200 && text.contains("SWMTKN"), "{text}");
 }

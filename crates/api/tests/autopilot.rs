@@ -1,4 +1,5 @@
-//! Tests of autopilot's advice in `/info`, and of the node status that it depends on.
+//! Tests of the API's support for autopilot, which replaces lost managers with spare workers. They check the advice in
+//! `/info` and the node status that autopilot reads.
 
 use crate::support::{World, manager, node_id};
 use model::{Availability, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL};

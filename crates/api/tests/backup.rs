@@ -15,8 +15,8 @@ async fn backup_is_encrypted_with_the_request_key() {
     assert_eq!(response.headers["content-type"], "application/octet-stream");
     assert_eq!(&key.open(b"backup", response.body).unwrap()[..], b"the state");
 
-    *world.swarm.outcome.lock() = Err(SwarmError::Unavailable("no leader, say".into()));
-    world.post("/swarmlite/backup", &sent).await.is(503, "no leader, say");
+    *world.swarm.outcome.lock() = Err(SwarmError::Unavailable("there is no leader".into()));
+    world.post("/swarmlite/backup", &sent).await.is(503, "there is no leader");
 }
 
 // Promise: backup-made

@@ -132,7 +132,7 @@ async fn swarm_errors_map_to_docker_status_codes() {
         ),
         (SwarmError::NotInSwarm, 503, "This node is not part of a swarm"),
         (SwarmError::Invalid("bad".into()), 400, "bad"),
-        (SwarmError::Unknown("who knows".into()), 500, "who knows"),
+        (SwarmError::Unknown("no outcome".into()), 500, "no outcome"),
     ] {
         *world.swarm.outcome.lock() = Err(error);
         world.post("/swarm/init", &json!({})).await.is(status, text);
@@ -392,12 +392,13 @@ async fn node_removal_requires_a_down_worker() {
     // The node's certificate may still be valid, so it is revoked.
     let cluster = world.store.local().cluster().expect("the cluster").clone();
     assert!(cluster.removed_nodes.contains_key(&two));
-    assert!(cluster.security.gossip_rotation.asked, "the removed node knows the gossip key");
+    assert!(cluster.security.gossip_rotation.asked, "removing a node must rotate the gossip key");
     world.add_node(3, Role::Worker).await;
     world.delete("/nodes/host3?force=true").await.ok(200);
 }
 
-/// The test occupies the runtime's only blocking thread, so work on that pool waits while other requests proceed.
+/// A long task list must be serialized on the blocking pool. The test occupies the pool's only thread, then checks that
+/// the list request waits while other requests are served.
 #[test]
 fn long_task_list_does_not_block_other_requests() {
     const TASKS: usize = 2_100;
@@ -489,7 +490,7 @@ async fn stack_filter_finds_tasks_of_removed_services() {
     for service in ["db_web", "other"] {
         world.delete(&format!("/services/{service}")).await.ok(200);
     }
-    assert_eq!(found().await, expected, "its container may still run");
+    assert_eq!(found().await, expected, "the task must stay listed, because its container may still be running");
 }
 
 fn changed_image() -> Value {

@@ -14,7 +14,7 @@ async fn send(world: &World, path: &str, spec: &Value, auth: &str) -> support::T
     world.send(request.body(Full::from(spec.to_string())).expect("a request")).await
 }
 
-/// Opens `/events`, creates a service named `until`, and returns the stream's text up to that service's event.
+/// Opens `/events`, then creates a service with the given name. Returns the stream's text up to that service's event.
 async fn events(world: &World, until: &str) -> String {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(world.connect())).await.expect("a connection");
@@ -24,7 +24,7 @@ async fn events(world: &World, until: &str) -> String {
     world.service(until, 1).await;
     let mut text = String::new();
     while !text.contains(until) {
-        let frame = body.frame().await.expect("more").expect("no error");
+        let frame = body.frame().await.expect("the stream is still open").expect("no error");
         text.push_str(&String::from_utf8_lossy(&frame.into_data().unwrap_or_default()));
     }
     text
@@ -41,7 +41,7 @@ async fn registry_credentials_are_never_exposed() {
     let mut outputs = Vec::new();
     outputs.push(send(&world, "/services/create?plan=1", &minimal("web", 1), &auth[0]).await.ok(200).body);
     outputs.push(send(&world, "/services/create", &minimal("web", 1), &auth[0]).await.ok(201).body);
-    let service = || world.store.local().services().find(|s| s.spec.name.as_str() == "web").expect("it").clone();
+    let service = || world.store.local().services().find(|s| s.spec.name.as_str() == "web").unwrap().clone();
     let kept = service();
     assert_eq!(kept.spec.task.container().unwrap().registry_auth, Some(RegistryAuth(auth[0].clone())));
     world.add_task("web", 1, TaskState::Running, TaskState::Running).await;
@@ -50,7 +50,7 @@ async fn registry_credentials_are_never_exposed() {
         let path = format!("/services/web/update?version={version}&{query}");
         outputs.push(send(&world, &path, &minimal("web", 2), &auth[1]).await.ok(200).body);
     }
-    // The earlier credentials belong to the previous spec, from which they can be restored.
+    // The update replaced the credentials. `registryAuthFrom=previous-spec` restores the original credentials.
     assert_eq!(service().spec.task.container().unwrap().registry_auth, Some(RegistryAuth(auth[1].clone())));
     let version = world.version_of("/services/web").await;
     let path = format!("/services/web/update?version={version}&registryAuthFrom=previous-spec");

@@ -14,7 +14,7 @@ async fn reconcile(world: &World) {
         &snapshot.services().map(|s| ReconcileKey::Service(s.id.clone())).collect::<Vec<_>>(),
     );
     let batch = control::reconcile_services(&snapshot, services, snapshot_time(), Budget::default());
-    world.store.propose(batch.transaction).await.expect("a plan that fits the state");
+    world.store.propose(batch.transaction).await.expect("the transaction has no conflicts");
 }
 
 fn snapshot_time() -> model::Timestamp {
@@ -55,7 +55,8 @@ async fn pending_task_lists_rejected_nodes() {
     world.get("/swarmlite/tasks/none/why").await.is(404, "task none not found");
 }
 
-// The CLI depends on this wording to stop waiting for a global service that has no eligible nodes.
+// The CLI matches on this wording to detect that a global service has no eligible nodes. It then stops waiting for the
+// service.
 #[tokio::test]
 async fn global_service_reports_no_eligible_nodes() {
     for (mode, first) in [("Global", "it runs on 0 of 0 nodes"), ("GlobalJob", "done on 0 of 0 nodes, 0 running")] {

@@ -1,5 +1,5 @@
-//! `/info`: the local engine's response with Swarmlite's `Swarm` block, or a minimal response if the engine's API is
-//! unavailable.
+//! Handles `GET /info`. The handler queries the local container engine and replaces the `Swarm` block of its response.
+//! If the engine's API is unavailable, the handler builds a minimal response itself.
 
 use crate::swarm::{LocalState, Reachability};
 use crate::transport::reply::{Reply, json};
@@ -81,7 +81,8 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     let raft = swarm.raft().unwrap_or_default();
     let mut group = raft.group();
     block.managers_may_fail = group.fault_tolerance().map(|n| n as u64);
-    // Autopilot must not rely on managers whose reachability is unknown.
+    // For the advice of the autopilot (automatic replacement of managers), count only the managers that are known to be
+    // reachable.
     group.reachable.retain(|id| raft.managers.get(id).is_some_and(|m| m.reachability == Reachability::Reachable));
     block.autopilot = autopilot::advise(&snapshot, &group, api.now()).lines;
     if block.managers == 2 {

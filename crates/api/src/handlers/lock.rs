@@ -1,4 +1,4 @@
-//! `/swarm/unlock` and `/swarm/unlockkey`.
+//! The autolock endpoints: `/swarm/unlock` unlocks a manager, and `/swarm/unlockkey` returns the unlock key.
 
 use crate::Api;
 use crate::state::rejection::no_cluster;
@@ -20,7 +20,7 @@ pub(crate) async fn unlock_key(api: &Api, request: &Request) -> Result<Reply, Fa
 pub(crate) async fn unlock(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let swarm = &api.deps().swarm;
     if swarm.local().state != LocalState::Locked {
-        // "Not a manager" errors take precedence (moby `daemon/cluster/swarm.go`).
+        // "Not a manager" errors take precedence over "not locked", as in Docker (moby `daemon/cluster/swarm.go`).
         api.store()?;
         return Err(Failure::not_locked());
     }

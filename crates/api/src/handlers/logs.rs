@@ -40,7 +40,7 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
         stderr: query.is_on("stderr"),
         follow: query.is_on("follow"),
         tail: tail(query.get("tail"))?,
-        // As in Docker, `since` is inclusive.
+        // As in Docker, `since` is inclusive. `since_unix_ns` is exclusive, so subtract 1 ns.
         since_unix_ns: unix_ns("since", query.get("since"))?.unwrap_or(0).saturating_sub(1),
     };
     if !options.stdout && !options.stderr {

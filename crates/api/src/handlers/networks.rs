@@ -1,4 +1,7 @@
 //! `/networks`: the combined networks of the swarm and the local engine.
+//!
+//! A *backing network* is the network in a node's engine that implements a swarm network on that node. It has the label
+//! `SWARM_NETWORK_LABEL`. Clients are shown the swarm network instead.
 
 pub(crate) mod endpoints;
 mod members;
@@ -36,11 +39,11 @@ const STATUS_SINCE: ApiVersion = ApiVersion(1, 52);
 pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let filters = request.query.filters()?;
     check_filters(&filters)?;
-    let shown = |n: docker_api::Network| serde_json::to_value(n).expect("plain data");
+    let shown = |n: docker_api::Network| serde_json::to_value(n).expect("a network serializes to JSON");
     let swarm_networks: Vec<Value> = match api.store().ok() {
         Some(store) => {
-            // Fall back to the local state: without a leader, local networks still exist and containers can still
-            // attach to swarm networks.
+            // If there is no leader, use this manager's copy of the state. The list is still useful then: local
+            // networks exist, and containers can attach to swarm networks.
             let state = api.read_fail_fast(&request).await.unwrap_or_else(|_| store.local());
             let found = state.networks().filter(|n| matches(n, is_dangling(&state, n), &filters));
             found.map(|n| shown(convert::network(n))).collect()
@@ -95,8 +98,8 @@ fn matches(network: &Network, is_dangling: bool, filters: &Filters) -> bool {
         && filters.labels("label", &network.spec.labels)
 }
 
-/// Matches a filter value. Docker treats it as a regular expression, but only the anchors `^` and `$` are useful for
-/// network names.
+/// Matches a filter value. Docker treats the value as a regular expression. This function supports only the anchors `^`
+/// and `$`, which are sufficient for network names.
 fn matches_pattern(text: &str, pattern: &str) -> bool {
     match (pattern.strip_prefix('^'), pattern.strip_suffix('$')) {
         (Some(rest), Some(_)) => text == rest.strip_suffix('$').unwrap_or(rest),
@@ -169,7 +172,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     if from_engine.iter().any(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
         return Err(name_taken(Kind::Network, spec.name.as_str()));
     }
-    let id: NetworkId = api.deps().env.rand.id25().parse().expect("id25 makes ids");
+    let id: NetworkId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
     api.change(|state, now| Ok(network::create(state, id.clone(), spec.clone(), now)?)).await?;
     if spec.attachable {
         api.wait_for_backing_network(&id).await;
@@ -186,7 +189,7 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
         return api.proxy(&mut request).await;
     }
     let is_known = attachable::find(&api.known_networks(), target).is_some();
-    // Another manager may have just created the network.
+    // If this node does not know the network, check the latest state: another manager may have just created it.
     if is_known || api.current_fail_fast().await.is_ok_and(|state| lookup::network(&state, target).is_ok()) {
         api.change(|state, now| Ok(network::remove(state, lookup::network(state, target)?, now)?)).await?;
         let mut reply = empty();
@@ -224,8 +227,9 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
             }
         }
     }
-    // Keep the backing networks of swarm networks, so that containers can still attach. A client's own `label!` filter
-    // cannot be extended, because the engine keeps only networks that have all the listed labels.
+    // Exclude backing networks from the engine's prune, so that containers can still attach to swarm networks. Skip
+    // this if the client sent its own `label!` filter. The engine keeps a network only if it has every label in that
+    // filter, so an additional label would delete networks that the client wants to keep.
     if !filters.has("label!") {
         filters.add("label!", SWARM_NETWORK_LABEL);
     }

@@ -1,5 +1,5 @@
 //! `/secrets` and `/configs`: list, inspect, create, update and remove. No endpoint returns a secret's data; a config's
-//! data is returned.
+//! data is returned. The model calls both kinds of object a `Dependency`.
 
 use crate::state::rejection::ChangeError;
 use crate::transport::reply::{Reply, empty, json, json_with};
@@ -52,7 +52,7 @@ fn checked_data(kind: DependencyKind, bytes: &[u8]) -> Result<Data, Failure> {
     .map_err(Failure::invalid)
 }
 
-/// Rejects external secret drivers. Configs have no such field in Docker, so it is ignored for them.
+/// Rejects external secret drivers. For a config, `driver` is ignored, because Docker's configs have no such field.
 fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Failure> {
     match driver.filter(|_| kind == DependencyKind::Secret) {
         None => Ok(()),
@@ -148,7 +148,7 @@ pub(crate) fn parse_new(
     let labels = sent.labels;
     convert::check_update_label(&labels)?;
     let name = sent.name.parse().map_err(Failure::invalid)?;
-    let id = kind.id(id).expect("id25 makes ids");
+    let id = kind.id(id).expect("the caller passes a valid ID");
     let new = Dependency::new(id, DependencySpec { name, labels, templating });
     let data = checked_data(kind, &sent.data.0)?;
     check_template(templating, &data)?;
@@ -156,7 +156,7 @@ pub(crate) fn parse_new(
     Ok((new, data))
 }
 
-/// Rejects a template that no task could expand.
+/// If templating is enabled, checks that the data parses as a template.
 fn check_template(templating: Option<Templating>, data: &Data) -> Result<(), Failure> {
     match templating {
         Some(Templating::Golang) => Template::parse(data.expose()).map(drop).map_err(Failure::invalid),

@@ -26,7 +26,11 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let build = match request.query.get("canary") {
         "" => service::update,
         "skip" => service::update_without_canaries,
-        other => return Err(Failure::bad_request(format_args!("unrecognized canary option {other:?}: use skip"))),
+        other => {
+            return Err(Failure::bad_request(format_args!(
+                "unrecognized canary option {other:?}: use skip to update without a canary phase, or omit the option"
+            )));
+        }
     };
     let sent_auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;

@@ -126,7 +126,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     if unnamed {
         sent.name = change::service::free_name(&local_state, rand).to_string();
     }
-    let id: ServiceId = rand.id25().parse().expect("id25 makes ids");
+    let id: ServiceId = rand.id25().parse().expect("id25 returns a valid ID");
     let created = api
         .change_from(Some(local_state).filter(has_no_pushed_images), |state, now| {
             // Another request may have taken the generated name in the meantime.
@@ -151,20 +151,22 @@ pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
     Ok(empty())
 }
 
-/// Returns the local state if it contains a service with exactly this ID or name. The first attempt at a change can
-/// then use that state, without a read from the leader.
+/// Returns this manager's copy of the state, so that the first attempt at a change needs no read from the leader.
+/// Returns `None` unless the copy has a service whose ID or name is exactly `target` and passes `has_no_pushed_images`.
 pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
     let local_state = api.store()?.local();
     Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state).filter(has_no_pushed_images))
 }
 
-/// Returns whether the swarm has no pushed images. If it has any, services must be validated against the current state.
-/// A stale state could resolve an image name to an older push, or miss the push and treat the name as a registry image.
+/// Returns `true` if the swarm stores no images from `swarmlite image push`. Once it stores such an image, services
+/// must be validated against the leader's latest state. A stale state could resolve an image name to an older push, or
+/// miss the push and treat the name as a registry image.
 fn has_no_pushed_images(state: &Snapshot) -> bool {
     state.images().len() == 0
 }
 
-/// Returns the registry credentials if the client sent a base64-encoded JSON object with at least one non-empty value.
+/// Reads the registry credentials from the `X-Registry-Auth` header, a base64-encoded JSON object. Returns `None` if
+/// the header is missing or all values in the object are empty.
 pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, Failure> {
     let encoded = request.header("x-registry-auth");
     if encoded.is_empty() {

@@ -1,4 +1,5 @@
-//! Handles `Spec.CAConfig` in `POST /swarm/update`, including the required calls to CAs.
+//! Handles `Spec.CAConfig` in `POST /swarm/update`. An update may require checking the external certificate authorities
+//! (CAs) or starting a root CA rotation.
 
 use crate::Api;
 use crate::swarm::SwarmError;
@@ -22,9 +23,9 @@ pub(crate) async fn apply_ca_action(api: &Api, update: PreparedUpdate) -> Result
         SwarmError::Invalid(reason) => Failure::invalid(reason),
         e => e.into(),
     };
-    let PreparedUpdate { cluster, ca_operation: ask } = update;
+    let PreparedUpdate { cluster, ca_operation } = update;
     let swarm = &api.deps().swarm;
-    match ask {
+    match ca_operation {
         CaOperation::None => Ok(cluster),
         CaOperation::VerifyExternal => swarm.check_external_cas(&cluster).await.map(|()| cluster).map_err(to_failure),
         CaOperation::CrossSign(new_root) => swarm.begin_rotation(&cluster, new_root).await.map_err(to_failure),

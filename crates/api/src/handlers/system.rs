@@ -1,4 +1,4 @@
-//! `/_ping` and `/version`.
+//! Handles `/_ping` and `/version`, and adds the headers that are common to all API responses.
 
 use crate::Api;
 use crate::engine_proxy::engine_info::EngineApiInfo;

@@ -8,8 +8,8 @@ use model::Timestamp;
 use std::future::ready;
 use store::{Conflict, ProposeError, Snapshot, Transaction};
 
-/// The maximum number of attempts per change. Conflicts are normal, because the swarm also writes to the objects that
-/// users change, for example update progress and joined nodes.
+/// The maximum number of attempts per change. Conflicts are normal, because users and the swarm write to the same
+/// objects. For example, the swarm records the progress of an update in the service.
 const MAX_ATTEMPTS: usize = 8;
 
 // === impl Api ===
@@ -23,9 +23,9 @@ impl Api {
         self.change_from(None, build).await
     }
 
-    /// Like [`Api::change`], but the first attempt uses `local_state`, which may be stale. This is safe because the
-    /// transaction checks its preconditions at commit, and a state-dependent rejection is retried with the leader's
-    /// current state.
+    /// Like [`Api::change`], but the first attempt uses `local_state`, which may be stale. A stale state is safe to
+    /// use. If `build` accepts the change, the transaction checks its preconditions again at commit. If `build` returns
+    /// `ChangeError::State`, it is called again with the leader's current state.
     pub(crate) async fn change_from(
         &self,
         local_state: Option<Snapshot>,
@@ -34,7 +34,7 @@ impl Api {
         self.change_async(local_state, |state, now| ready(build(&state, now))).await
     }
 
-    /// Like [`Api::change_from`], for an asynchronous `build` that also consults something other than the state.
+    /// Like [`Api::change_from`], but `build` is asynchronous, so it can perform I/O.
     pub(crate) async fn change_async<F: Future<Output = Result<Transaction, ChangeError>>>(
         &self,
         mut local_state: Option<Snapshot>,
@@ -66,7 +66,7 @@ impl Api {
         unreachable!("the last attempt returns")
     }
 
-    /// Returns the event attributes `by` and `by.user` for this API's changes.
+    /// Returns the event attributes `by` and `by.user`, which identify the client that requested a change.
     fn author(&self) -> (String, String) {
         let socket = || self.own_hostname().map_or("socket".into(), |name| format!("socket of {name}"));
         let name = self.1.name.clone();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The size limit of a cache, enough for several thousand objects. The cache is cleared when it is exceeded.
+/// The size limit of a cache, enough for several thousand objects. A cache that would exceed the limit is cleared.
 const CACHED_BYTES_MAX: usize = 8 << 20;
 
 /// The cached JSON of services and tasks.
@@ -35,13 +35,15 @@ impl JsonCache {
         self.services.lock().get(&s.id, s.meta.version, exists, || encode(&crate::convert::service(s)))
     }
 
-    /// Returns the JSON of a task. It can be cached by the task's version, because its networks never change.
+    /// Returns the JSON of a task. The JSON also describes the task's networks. Those never change, so the task's
+    /// version is sufficient to detect an outdated entry.
     pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task) -> Bytes {
         let exists = |id: &TaskId| snapshot.task(id).is_some();
         self.tasks.lock().get(&t.id, t.meta.version, exists, || encode(&crate::convert::task(snapshot, t)))
     }
 
-    /// Returns the JSON list of all container services, which is Docker's default without a `runtime` filter.
+    /// Returns the JSON list of all services that run containers. Docker lists only these services unless the request
+    /// has a `runtime` filter.
     pub(crate) fn all_services(&self, snapshot: &Snapshot) -> Bytes {
         let Some(cluster) = snapshot.cluster().map(|c| c.id.clone()) else {
             return list(container_services(snapshot).map(|s| self.service(snapshot, s)));

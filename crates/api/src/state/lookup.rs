@@ -1,4 +1,5 @@
-//! Finds an object by a user's reference: its ID, then its name, then a unique ID prefix.
+//! Resolves the name or ID in a request to a swarm object. A lookup tries the full ID first, then the name, then a
+//! unique ID prefix.
 
 use crate::swarm::networks::NetworkView;
 use docker_api::Failure;
@@ -14,8 +15,8 @@ pub(crate) fn service<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Ar
     unique("service", target, snapshot.services().filter(|s| s.id.as_str().starts_with(target)))
 }
 
-/// Finds a service by its full ID or name. The snapshot may be stale: a service's ID and name never change, so the
-/// lookup is still correct if the transaction's check on that service passes at commit.
+/// Finds a service by its full ID or name. A change may use this lookup on a stale snapshot, because the ID and name of
+/// a service never change. If the service has since been removed, the change fails at commit.
 pub(crate) fn service_exact<'a>(snapshot: &'a Snapshot, target: &str) -> Option<&'a Arc<Service>> {
     let by_id = target.parse().ok().and_then(|id| snapshot.service(&id));
     by_id.or_else(|| target.parse().ok().and_then(|name| snapshot.service_named(&name)))
@@ -67,8 +68,8 @@ pub(crate) fn volume<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc
     unique("volume", target, target.parse().ok().and_then(|name| snapshot.volume(&name)).into_iter())
 }
 
-/// Parses the name of a volume that the swarm need not have a record of. Without a record, the name must be one that
-/// Docker Engine accepts.
+/// Parses a volume name. If the swarm has no record of the volume, the name must also follow Docker Engine's naming
+/// rules.
 pub(crate) fn volume_name(snapshot: &Snapshot, target: &str) -> Result<VolumeName, Failure> {
     let name: VolumeName = target.parse().map_err(Failure::bad_request)?;
     let is_valid = target.starts_with(|c: char| c.is_ascii_alphanumeric())

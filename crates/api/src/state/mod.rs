@@ -1,4 +1,5 @@
-//! Access to the replicated state: reads, lookups, the change loop, rejections and the JSON cache.
+//! Gives API handlers access to the swarm's replicated state. The submodules read the state, look up objects, propose
+//! changes, convert errors and cache serialized objects.
 
 pub(crate) mod change;
 pub(crate) mod json_cache;

@@ -8,7 +8,7 @@ use store::Kind;
 
 /// The reason why a change was rejected.
 pub(crate) enum ChangeError {
-    /// The request is invalid in any state.
+    /// The request is invalid regardless of the swarm's state.
     Request(Failure),
     /// The request conflicts with the snapshot that it was validated against.
     State(Rejection),

@@ -16,7 +16,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 // === impl Api ===
 
 impl Api {
-    /// Returns the store, or Docker's 503 error with the reason why this node has none.
+    /// Returns the store. If this node is not a ready manager, returns Docker's 503 error with the reason.
     pub(crate) fn store(&self) -> Result<Arc<dyn StoreClient>, Failure> {
         self.deps().swarm.store().map_err(|e| Failure::new(503, e))
     }
@@ -47,7 +47,7 @@ impl Api {
         read.map_err(read_failure)
     }
 
-    /// Returns whether no leader is known, or too few managers are reachable to elect one.
+    /// Returns `true` if no leader is known or too few managers are reachable to elect a leader.
     fn seems_leaderless(&self) -> bool {
         let raft = self.deps().swarm.raft();
         raft.is_none_or(|raft| raft.leader.is_none() || raft.group().fault_tolerance().is_none())
@@ -73,8 +73,8 @@ impl Api {
     }
 }
 
-/// Converts a read error to an API error. If there is no leader, the HTTP status is 500, because the error message
-/// contains SwarmKit's gRPC code `Unknown`, which corresponds to that status.
+/// Converts a read error to an API error. The "no leader" error has SwarmKit's gRPC code `Unknown`, which maps to HTTP
+/// status 500.
 pub(crate) fn read_failure(e: ReadError) -> Failure {
     match e {
         ReadError::NoLeader { .. } => Failure::new(500, e),
@@ -99,8 +99,8 @@ fn conflict_failure(conflict: Conflict) -> Failure {
         Conflict::Changed { .. } => Failure::out_of_sequence(),
         Conflict::Missing(id) => Failure::not_found(kind_name(&id), id.as_str()),
         Conflict::NameTaken { kind, name } => name_taken(kind, &name),
-        // A removal of an object in use is normally rejected earlier, with the names of the services that use it. This
-        // conflict means that a reference was added concurrently.
+        // The request tried to remove an object that is in use. Validation normally catches this and names the services
+        // that use the object. This conflict occurs only if a reference was added after validation.
         other @ Conflict::Referenced { .. } => Failure::rpc(Code::InvalidArgument, other),
         full @ Conflict::Full { .. } => Failure::rpc(Code::ResourceExhausted, full),
         other @ (Conflict::Exists(_) | Conflict::AddressTaken { .. }) => Failure::rpc(Code::AlreadyExists, other),

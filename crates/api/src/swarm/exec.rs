@@ -1,4 +1,5 @@
-//! The types of [`Swarm`](super::Swarm)'s exec calls on containers of any node.
+//! Request and response types for the `exec` method of [`Swarm`](super::Swarm). The API uses that method to inspect a
+//! container or run a command in it, even if the container is on another node.
 
 use bytes::Bytes;
 use docker_api::Failure;
@@ -90,7 +91,7 @@ pub enum ExecInput {
     End,
 }
 
-/// A failed exec call. The message is for the user, and is the engine's own if the engine returned the error.
+/// A failed exec call. The message is shown to the user. Errors from the container engine keep their original message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ExecError {

@@ -1,4 +1,5 @@
-//! A node's view of swarm networks, which [`Swarm`](super::Swarm) provides because workers have no store.
+//! A node's view of the swarm networks that it uses. Workers have no copy of the swarm's state, so their API gets this
+//! view from [`Swarm`](super::Swarm) instead.
 
 use model::{Network, NodeRecord, PackedEndpoint, ServiceRecord};
 use std::sync::Arc;

@@ -7,8 +7,8 @@ use std::time::Duration;
 pub struct Caller {
     /// The client's access level.
     pub access: AccessLevel,
-    /// The name shown in logs and events: the certificate's common name, the login's name, or on the local socket
-    /// the user of the connecting process. Empty if that user is unknown.
+    /// The name shown in logs and events: the certificate's common name or the dashboard login's name. On the local
+    /// socket, it is the user who runs the client process, or empty if that user is unknown.
     pub name: String,
     /// The expiry time of the client's certificate or dashboard login, since the Unix epoch. `None` on the local
     /// socket.
@@ -27,7 +27,8 @@ pub enum AccessLevel {
 // === impl Caller ===
 
 impl Caller {
-    /// Returns the caller for the local socket, whose file mode is the access control.
+    /// Returns a client of the local Unix socket. It has full access, because the socket's file permissions already
+    /// control which users can connect.
     pub fn local() -> Caller {
         Caller { access: AccessLevel::Admin, name: String::new(), expires_at: None }
     }

@@ -62,9 +62,13 @@ fn admit(
 ) -> Result<(&'static ApiRoute, Path, Option<OwnedSemaphorePermit>), Failure> {
     let path = Path::parse(parts.uri.path())?;
     let route = access::authorize(caller, &parts.method, &path, api.deps().env.clock.unix_now())?;
-    // Log upgrades like writes, because an upgraded connection can change anything, regardless of its method.
+    // Log write requests from remote clients, which are the callers that have an expiry time. Also log connection
+    // upgrades: an upgraded connection can make changes even if the method is `GET`.
     if caller.expires_at.is_some() && (route.upgrades || !matches!(parts.method, Method::GET | Method::HEAD)) {
-        tracing::info!(caller = caller.name, method = %parts.method, path = path.rest, "write request on the API's TCP port");
+        tracing::info!(
+            caller = caller.name, method = %parts.method, path = path.rest,
+            "audit: authorized a write request on the API's TCP port"
+        );
     }
     let permit = route.streaming.then(|| api.acquire_stream_permit()).transpose()?;
     Ok((route, path, permit))
@@ -72,8 +76,8 @@ fn admit(
 
 /// Runs the route's handler. `name` is the value of the route's first path parameter.
 async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name: String) -> Result<Reply, Failure> {
-    // Reject `plan` on a route without dry runs. Its handler would ignore the parameter and apply a change that the
-    // client only wanted to preview.
+    // `?plan=1` requests a dry run. Reject it if the route does not support dry runs. Otherwise, the handler would
+    // ignore the parameter and apply a change that the client only wanted to preview.
     let may_write = matches!(route.handler, Handler::Write(_)) || !matches!(request.method, Method::GET | Method::HEAD);
     if may_write && !route.plannable && request.query.is_on("plan") {
         return Err(dry_run::not_plannable());

@@ -1,9 +1,12 @@
-//! A stream adapter in front of hyper that makes the server behave like Go's. Request heads are parsed as Go parses
-//! them ([`RequestHead`]), idle connections stay open while there is capacity, and a client that half-closes its
-//! connection still gets its response.
+//! A stream adapter that makes hyper behave like Go's HTTP server, which Docker uses:
 //!
-//! The adapter passes one request at a time to hyper, and holds back further input until the response has ended. Hyper
-//! therefore cannot read past a request while it is still unknown whether that request upgrades the connection.
+//! - The request line and headers (the *head*) are parsed as in Go. See [`RequestHead`].
+//! - Idle connections stay open while the server has spare capacity.
+//! - A client that half-closes its connection still gets its response.
+//!
+//! Input that follows a request is either the next request or, after a connection upgrade, tunnel data. Only the
+//! response decides which it is. The adapter therefore passes one request at a time to hyper, and withholds further
+//! input until the response has ended.
 
 use crate::transport::reply::{Reply, with_guard};
 use crate::transport::request_head::{BodyLength, RequestHead};
@@ -46,6 +49,7 @@ struct ExchangeState {
     reader: Option<Waker>,
 }
 
+/// The side of the connection that sends next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Turn {
     /// The client may send the next request.
@@ -109,8 +113,8 @@ impl Exchange {
     }
 
     /// Sets whether the response is an open-ended stream.
-    pub(crate) fn streaming(&self, lasts: bool) {
-        self.0.lock().streaming = lasts;
+    pub(crate) fn streaming(&self, is_streaming: bool) {
+        self.0.lock().streaming = is_streaming;
     }
 
     /// Wraps a response so that the turn passes back to the client when the response ends. A 101 response switches to
@@ -225,7 +229,7 @@ impl GoCompatStream {
         Poll::Ready(())
     }
 
-    /// Passes a request head to hyper, or the placeholder if it was rejected.
+    /// Passes a request head to hyper. A rejected head is replaced with `PLACEHOLDER_REQUEST`.
     fn submit_head(&mut self, head: Result<RequestHead, Failure>) {
         self.timer = None;
         (self.next, self.phase) = match head {
@@ -264,8 +268,8 @@ impl AsyncRead for GoCompatStream {
                 ReadPhase::Body(_) if ready!(this.poll_more(cx))? => {}
                 ReadPhase::Body(_) => return Poll::Ready(Ok(())),
                 ReadPhase::NextTurn | ReadPhase::Discarded => match this.exchange.turn(cx) {
-                    // Do not read until the response is flushed. If hyper saw the client's half-close before then, it
-                    // would treat it as a disconnect.
+                    // Do not read until the response is flushed. Before the flush, hyper would mistake the client's
+                    // half-close for a disconnect.
                     Turn::Client if this.unflushed => {
                         this.reader_awaits_flush = true;
                         return Poll::Pending;

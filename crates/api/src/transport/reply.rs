@@ -78,7 +78,7 @@ pub(crate) fn with_guard<T: Send + Sync + Unpin + 'static>(reply: Reply, guard: 
     reply.map(|body| GuardedBody { body, _guard: guard }.boxed())
 }
 
-/// Holds the stream permit, if any, for as long as the response body.
+/// Holds `permit` until the response body is dropped. These permits limit the number of open streams.
 pub(crate) fn with_permit(reply: Reply, permit: Option<OwnedSemaphorePermit>) -> Reply {
     match permit {
         None => reply,

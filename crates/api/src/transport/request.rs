@@ -1,4 +1,4 @@
-//! Requests: path and version, query, body.
+//! The [`Request`] that API handlers receive, and the parsers for its path, API version, query and JSON body.
 
 use crate::Api;
 use crate::transport::caller::Caller;
@@ -19,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 pub(crate) const API_MIN: ApiVersion = ApiVersion(1, 24);
 /// The newest API version that is served.
 pub(crate) const API_MAX: ApiVersion = ApiVersion(1, 56);
-/// How long a client may take to send a body that we parse ourselves.
+/// How long a client may take to send a request body. Does not apply to bodies that are streamed to the engine.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The characters to percent-encode in a path, as in Go.
@@ -132,7 +132,7 @@ impl Path {
         let rest = if rest == "/networks/" { "/networks" } else { rest };
         let decode = |s: &str| percent_encoding::percent_decode_str(s).decode_utf8().map(|s| s.into_owned());
         let segments: Result<Vec<String>, _> = rest.split('/').skip(1).map(decode).collect();
-        let segments = segments.map_err(|_| Failure::bad_request("the path is not UTF-8"))?;
+        let segments = segments.map_err(|_| Failure::bad_request("the URL path is not UTF-8"))?;
         Ok(Path { version, rest: rest.to_owned(), segments })
     }
 }
@@ -145,8 +145,8 @@ fn split_version(path: &str) -> Option<(&str, &str)> {
     is_version.then(|| (version, &rest[version.len()..]))
 }
 
-/// Returns the URL to which Go's router redirects a path with empty, `.` or `..` segments, or `None` if the path is
-/// already clean.
+/// Normalizes a path that has empty, `.` or `..` segments, as Go's router does. Returns the URL to redirect the client
+/// to, or `None` if the path is already clean.
 pub(crate) fn clean_url(url: &Uri) -> Option<String> {
     let path: Vec<u8> = percent_encoding::percent_decode_str(url.path()).collect();
     let mut clean: Vec<&[u8]> = Vec::new();
@@ -168,7 +168,8 @@ pub(crate) fn clean_url(url: &Uri) -> Option<String> {
     (cleaned != path && !path.is_empty()).then(|| encoded() + &query)
 }
 
-/// Returns `url` with the parameters in `with` set and those in `without` removed.
+/// Returns a copy of `url` with a modified query. `without` lists the parameters to remove, and `with` lists the
+/// parameters to set.
 pub(crate) fn with_query(url: &Uri, without: &[&str], with: &[(&str, &str)]) -> Result<Uri, Failure> {
     let is_replaced = |name: &str| without.contains(&name) || with.iter().any(|(new, _)| *new == name);
     let others =
@@ -282,8 +283,8 @@ impl Request {
     }
 }
 
-/// Parses a Unix time `seconds[.fraction]` to nanoseconds. As in Docker, empty or `0` means not set. A negative time,
-/// which `--since 1970-01-01` produces in time zones east of UTC, is clamped to 0.
+/// Parses a Unix time `seconds[.fraction]` to nanoseconds. As in Docker, empty or `0` means not set. A negative time is
+/// clamped to 0. For example, `--since 1970-01-01` is negative in time zones east of UTC.
 pub(crate) fn unix_ns(name: &str, text: &str) -> Result<Option<u64>, Failure> {
     if text.is_empty() || text == "0" {
         return Ok(None);
@@ -304,7 +305,7 @@ pub(crate) fn unix_ns(name: &str, text: &str) -> Result<Option<u64>, Failure> {
     }
 }
 
-/// Rejects a JSON body that exceeds the limit on bytes or on values.
+/// Rejects a JSON body that has too many bytes or too many values.
 pub(crate) fn check_body_size(json: &[u8]) -> Result<(), Failure> {
     if json.len() > limits::API_BODY_BYTES_MAX {
         return Err(too_large());

@@ -1,6 +1,8 @@
-//! Parses a request head and finds the end of its body, as Go's `net/http` does. Docker's clients are tested against
-//! Go's server, so input that Go accepts and hyper does not (such as an unencoded `filters={"name":["web"]}`) is
-//! re-encoded for hyper. Input that Go rejects is rejected with an explanation.
+//! Parses a request head (the request line and headers) and finds the end of the body, as Go's `net/http` does.
+//!
+//! Docker's clients are tested against Go's server, which is more lenient than hyper. For example, Go accepts an
+//! unencoded `filters={"name":["web"]}`. This module re-encodes such URLs for hyper. If Go would reject a request, this
+//! module returns an error that explains why.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use docker_api::Failure;
@@ -58,7 +60,7 @@ pub(crate) enum ChunkState {
     Data(u64),
     /// In the line ending after the data.
     DataEnd,
-    /// In a trailer line, with whether it is non-empty.
+    /// In a trailer line. The flag is `true` once the line has content.
     Trailer(bool),
     /// The body has ended.
     Done,
@@ -78,7 +80,7 @@ impl RequestHead {
         // Fail early, because a client of another protocol, such as TLS, may never send an empty line.
         if read.first().is_some_and(|b| !b.is_ascii_alphabetic()) {
             return Err(malformed(
-                "it does not begin with a method; is this a client of another protocol, such as TLS?",
+                "the request does not begin with an HTTP method; the client may be using another protocol, such as TLS",
             ));
         }
         let Some(end) = end_of_head(read, *scanned) else {
@@ -99,7 +101,7 @@ impl RequestHead {
         let mut storage = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let headers = match httparse::parse_headers(rest, &mut storage) {
             Ok(Status::Complete((_, headers))) => headers,
-            Ok(Status::Partial) => return Err(malformed("the headers are incomplete")),
+            Ok(Status::Partial) => return Err(malformed("the request headers are incomplete")),
             Err(httparse::Error::TooManyHeaders) => return Err(too_large()),
             Err(e) => return Err(malformed(format_args!("invalid header: {e}"))),
         };
@@ -217,7 +219,8 @@ impl BodyLength {
         matches!(self, BodyLength::Known(0) | BodyLength::Chunked(ChunkState::Done))
     }
 
-    /// Returns how many of `bytes` belong to the body, and advances past them. Hyper rejects malformed bodies.
+    /// Returns how many of `bytes` belong to the body, and advances past them. This does not validate the body; hyper
+    /// does that later.
     pub(crate) fn consume(&mut self, bytes: &[u8]) -> usize {
         match self {
             BodyLength::Known(left) => consume_up_to(left, bytes.len()),
@@ -352,7 +355,7 @@ mod tests {
                 }
             }
         }
-        assert!(body.is_done() && read.is_empty(), "all was read");
+        assert!(body.is_done() && read.is_empty(), "the parser must consume all input");
         found
     }
 

@@ -24,12 +24,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The maximum number of concurrent connections on a local socket. Each followed log or event stream holds one. Further
-/// connections wait.
+/// The maximum number of concurrent connections on a local socket. Each `logs --follow` or event stream occupies a
+/// connection. Further connections wait.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
 /// The maximum number of concurrent event streams, followed logs and tunnels (exec, attach, build). It is half of the
-/// connection limit, which leaves capacity for ordinary requests. Each listener has its own [`Api`], so TCP clients
-/// cannot use up the socket's streams.
+/// connection limit, which leaves capacity for ordinary requests. Each listener has its own [`Api`], so TCP clients do
+/// not count toward the local socket's limit.
 pub(crate) const STREAMS_MAX: usize = 512;
 /// The maximum number of concurrent connections on a port with an [`Authenticator`]. Further connections are closed.
 const AUTHENTICATED_MAX: usize = 512;
@@ -96,8 +96,8 @@ impl Api {
         }
     }
 
-    /// Serves the connections that `authenticator` admits, with the access level that it grants, until `tasks` is
-    /// stopped. These connections have a separate limit, so that network clients cannot block the local socket.
+    /// Serves connections until `tasks` is stopped. `authenticator` authenticates each client and determines its access
+    /// level. These connections have a separate limit, so that network clients cannot block the local socket.
     pub async fn serve_authenticated(
         &self,
         listener: Box<dyn Listener>,
@@ -171,8 +171,9 @@ impl Api {
         crowded: impl Fn() -> bool + Send + Sync + 'static,
     ) {
         let mut builder = hyper::server::conn::http1::Builder::new();
-        // `GoCompatStream` enforces the head's timeout and limits. Hyper needs a larger buffer, because re-encoding can
-        // lengthen the URL.
+        // `GoCompatStream` enforces the timeout and size limits for the request line and headers. It also
+        // percent-encodes the URL, which can lengthen it. Hyper's buffer must therefore be larger than
+        // `HEAD_BYTES_MAX`.
         builder
             .header_read_timeout(None::<Duration>)
             .max_headers(HEADERS_MAX)

@@ -1,5 +1,5 @@
-//! A connection that fails when the client stops reading or its certificate expires. Without it, pending writes would
-//! wait indefinitely, and event streams and tunnels would outlive the certificate.
+//! Wraps an API connection so that it fails when the client stops reading or the client's certificate expires. Without
+//! this wrapper, pending writes would wait indefinitely, and event streams and tunnels would outlive the certificate.
 
 use seams::BoxStream;
 use std::io;
@@ -66,7 +66,7 @@ impl TimeoutStream {
         match timeout.as_mut().poll(cx) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(()) => {
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client has stopped reading")))
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client has stopped reading the response")))
             }
         }
     }

@@ -10,9 +10,10 @@ use store::{Delta, Kind, Object, Snapshot};
 /// The client that requested a change. Both fields are empty for the swarm's own changes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Author<'a> {
-    /// The attribute `by`: identifies the client by its certificate, its login, or the node whose API socket it used.
+    /// The event attribute `by`. It names the client's certificate or login. For a client of a node's API socket, it
+    /// names the node.
     pub(super) by: &'a str,
-    /// The attribute `by.user`: the user who connected to that socket.
+    /// The event attribute `by.user`: the user who connected to the node's API socket.
     pub(super) user: &'a str,
 }
 
@@ -27,7 +28,7 @@ pub(super) fn messages(state: &Snapshot, delta: &Delta, at_unix_ns: u64, author:
         return Vec::new();
     };
     let (kind, events) = match (object, &delta.before) {
-        // The removal of an old operation's record is not an event.
+        // Deleting the record of an old operation produces no event.
         (Object::VolumeOperation(_), _) if delta.after.is_none() => return Vec::new(),
         (Object::VolumeOperation(operation), before) => {
             let before = if let Some(Object::VolumeOperation(before)) = before { Some(&**before) } else { None };

@@ -1,5 +1,6 @@
-//! The events of volume operations. They have the type `volume`, like the engine's events about local volumes, but the
-//! scope `swarm` and actions that the engine does not use.
+//! Builds the Docker events for volume operations, such as backups and restores. These events have the type `volume`,
+//! as the engine's events about local volumes do. Clients can recognize them by the scope `swarm` and by the actions
+//! `operation_start` and `operation_end`, which the engine does not use.
 
 use crate::convert;
 use docker_api::{Actor, GoDuration, GoTime};
@@ -8,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
 
-/// Returns the action and the actor of each event for a stored operation: one per volume when the operation is created,
-/// and again when its outcome is decided.
+/// Returns the events for a created or updated operation, as pairs of action and actor. Each volume gets one event when
+/// the operation is created and a second event when the outcome is decided.
 pub(super) fn events(
     state: &Snapshot,
     before: Option<&VolumeOperation>,

@@ -54,7 +54,7 @@ struct Shared {
     options: LogOptions,
     format: LogFormat,
     out: mpsc::Sender<Bytes>,
-    /// Limits the number of concurrent readers that do not follow.
+    /// Limits the number of concurrent reads without the `follow` option.
     permits: Semaphore,
     /// The reasons why some logs could not be retrieved.
     missing: Mutex<BTreeSet<String>>,
@@ -175,7 +175,7 @@ impl LogCollector {
         self.reading.push(reading);
     }
 
-    /// Returns whether a task has logs that are not open yet, and if so marks them as open.
+    /// Returns whether the caller should start reading the task's logs. If so, adds the task to `opened`.
     fn admit(&mut self, task: &Task, options: LogOptions) -> bool {
         if self.opened.contains(&task.id) {
             return false;
@@ -192,15 +192,16 @@ impl LogCollector {
             return false;
         }
         if self.opened.len() >= TASKS_MAX {
-            self.shared
-                .record_missing(format!("there are more than {TASKS_MAX} tasks: request the logs of a single task"));
+            self.shared.record_missing(format!(
+                "one request can read the logs of at most {TASKS_MAX} tasks: request the logs of a single task"
+            ));
             return false;
         }
         self.opened.insert(task.id.clone());
         true
     }
 
-    /// Follows new tasks from their first line. Returns when no more output is possible.
+    /// Watches for new tasks and streams their logs from the first line. Returns when no more output is possible.
     async fn follow_new_tasks(&mut self, store: &Arc<dyn StoreClient>, mut changes: Changes) {
         let options = LogOptions { tail: None, ..self.shared.options };
         while !self.reading.is_empty() || self.may_continue(&store.local()) {
@@ -288,7 +289,7 @@ impl Shared {
                 }
                 Err(_) => {
                     self.record_missing(format!(
-                        "task {}: its node has sent nothing for {TAIL_IDLE_TIMEOUT:?}",
+                        "task {}: timed out: its node sent no logs for {TAIL_IDLE_TIMEOUT:?}",
                         task.id
                     ));
                     return last;

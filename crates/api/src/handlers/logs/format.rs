@@ -7,7 +7,7 @@ use model::Task;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
-/// The characters that Go escapes in a query, except the space, which becomes a plus sign.
+/// The characters that Go percent-encodes in a URL query. The space is not in this set, because Go writes it as `+`.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
 
 /// The options for formatting log lines.

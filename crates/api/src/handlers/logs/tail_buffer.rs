@@ -5,7 +5,8 @@ use model::Task;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The largest `tail` that is merged across tasks. Above it, `tail` applies to each task separately, as in Docker.
+/// The largest `--tail` value that applies to the merged lines of all tasks. A larger value applies to each task
+/// separately, as in Docker.
 pub(super) const LINES_MAX: u64 = 10_000;
 /// The maximum size of the buffered lines.
 const BYTES_MAX: usize = 64 << 20;
@@ -41,7 +42,7 @@ impl TailBuffer {
 
     /// Adds the next line of a task.
     pub(super) fn push(&mut self, cursor: &mut TaskCursor, line: LogLine) {
-        // Preserve the order of a task's lines even if its clock was set back.
+        // Preserve the order of a task's lines even if its node's clock was set back.
         cursor.last = (cursor.last.0.max(line.at_unix_ns), cursor.number, cursor.last.2 + 1);
         self.bytes += line.data.len();
         self.lines.insert(cursor.last, (cursor.task.clone(), line));

@@ -1,4 +1,5 @@
-//! Rejects endpoint options that would have no effect on a swarm network, before a container's request reaches the engine.
+//! Validates requests that attach a container to a swarm network, before they are forwarded to the engine. A request is
+//! rejected if it sets an endpoint option that swarm networks do not support.
 
 use crate::transport::reply::{Reply, full};
 use crate::transport::request::Request;

@@ -114,8 +114,8 @@ impl NetworkMembers {
         nodes.into_iter().map(peer).collect()
     }
 
-    /// Returns the services by name, with their tasks. Tasks on this node use the engine's endpoint ID, to match the
-    /// container list.
+    /// Returns the services by name, with their tasks. A task on the local node gets the same endpoint ID as its entry
+    /// in `local_containers`. Other tasks use their task ID.
     fn services(&self, network: &Network, local_containers: &Containers) -> BTreeMap<String, NetworkService> {
         let ids: BTreeMap<&str, &str> =
             local_containers.values().map(|c| (c.name.as_str(), c.endpoint_id.as_str())).collect();
@@ -173,7 +173,8 @@ impl Api {
         let path = format!("/networks/{name}");
         let result = tokio::time::timeout(ENGINE_TIMEOUT, self.engine_json(&path)).await;
         let Ok(Ok(mut backing)) = result else { return Containers::new() };
-        // A local network may have the same name.
+        // Check that this engine network implements the swarm network. An unrelated local network may have the same
+        // name.
         let is_backing = backing.get("Labels").is_some_and(|labels| labels[SWARM_NETWORK_LABEL] == network.id.as_str());
         let containers = backing.remove("Containers").filter(|_| is_backing);
         containers.and_then(|c| serde_json::from_value(c).ok()).unwrap_or_default()

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use store::Snapshot;
 
-/// Counts the addresses of a network, in time proportional to the number in use.
+/// Counts the used and available addresses of a network. The cost is linear in the number of used addresses.
 pub(super) fn network_status(state: &Snapshot, network: &Network) -> NetworkStatus {
     let subnet = |s: &Subnet| {
         let held = state.held_addresses(&network.id, s.subnet.network()..=s.subnet.broadcast());
