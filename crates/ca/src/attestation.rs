@@ -139,11 +139,13 @@ impl IssuanceClaim {
         let Some(attestation) = attestations.next() else {
             return Ok(IssuanceClaim::unattested(crate::serial::index_from_serial(cert.raw_serial())));
         };
-        let (state_index, code) = parse_attestation_name(attestation)
-            .filter(|_| attestations.next().is_none())
-            .ok_or_else(|| InvalidPeer::new(
-                "its swarm-grant-* subject alternative name, which proves that a manager approved the certificate, is \
-                 malformed or repeated"))?;
+        let (state_index, code) =
+            parse_attestation_name(attestation).filter(|_| attestations.next().is_none()).ok_or_else(|| {
+                InvalidPeer::new(
+                    "its swarm-grant-* subject alternative name, which proves that a manager approved the \
+                     certificate, is malformed or repeated",
+                )
+            })?;
         let claims = AttestedClaims {
             cluster_id: &peer.cluster_id,
             node_id: &peer.node_id,
