@@ -1,5 +1,5 @@
-//! The session with a manager: heartbeats, the assignment stream and status reports. If any part fails, the whole
-//! session is reopened with the next manager. Tasks are unaffected.
+//! The agent's session with a manager: heartbeats, the assignment stream and status reports. If any part fails, the
+//! whole session is reopened with the next manager. The node's tasks keep running meanwhile.
 
 use crate::assignment_set::{ApplyOutcome, AssignmentUpdate, UpdateAssembler};
 use crate::handle::WorkerHandle;
@@ -24,11 +24,11 @@ use tonic::transport::Channel;
 
 /// Timeout for connecting and for the first response of every call (SwarmKit's dispatcher RPC timeout).
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Backoff before trying another manager. SwarmKit's backoff grows to 8 s; this one is shorter to reduce the time for
-/// which the node is down.
+/// Backoff before trying another manager. SwarmKit's backoff grows to 8 s; the lower maximum here lets a node reconnect
+/// sooner.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
-/// A session that stays open this long resets the backoff. Time spent connecting does not count, because overloaded
-/// managers need the backoff most.
+/// A session that stays open this long resets the backoff. Time spent connecting does not count: a slow connection
+/// attempt may mean that the managers are overloaded, and retrying sooner would add to their load.
 const STABLE_SESSION_AGE: Duration = Duration::from_secs(5);
 /// How often the node description is checked for changes (as in SwarmKit).
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
@@ -36,14 +36,14 @@ const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a manager may offer stale assignments before the agent tries another.
 const MAX_TIME_BEHIND: Duration = Duration::from_secs(3);
-/// Delay before reopening the assignment stream after a gap.
+/// Delay before reopening the assignment stream after a gap (a missed update).
 const GAP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Bounds for the heartbeat period that a manager requests.
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(50);
 const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
 /// Delay before reopening the streams of log subscriptions and exec calls.
 const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Timeout for delivering the goodbye message.
+/// Timeout for delivering the goodbye message, which notifies the manager that the agent is stopping.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The reason why a session ended.
@@ -59,7 +59,7 @@ enum SessionEnd {
     Closed(&'static str),
     #[error("{0}")]
     InvalidUpdate(#[from] crate::assignment::InvalidUpdate),
-    #[error("the manager is behind: its assignments are older than this node's")]
+    #[error("the manager is behind: it sent outdated task assignments; trying the next manager")]
     Behind,
     #[error("reconnecting because the node's certificate was renewed")]
     Outdated,
@@ -79,14 +79,15 @@ struct Session {
     description: Mutex<NodeDescription>,
 }
 
-/// Keeps reopening an optional stream. A manager that does not offer logs or exec is still usable.
+/// Reopens an optional stream whenever it ends. A failure does not end the session, because a manager that does not
+/// offer logs or exec is still usable.
 async fn keep_listening<F>(name: &str, mut listen: impl FnMut() -> F) -> Infallible
 where
     F: Future<Output = Result<(), tonic::Status>>,
 {
     loop {
         if let Err(status) = listen().await {
-            tracing::debug!("the stream of {name} failed: {status}");
+            tracing::debug!("the manager's stream of {name} failed, reopening it: {status}");
         }
         tokio::time::sleep(LISTEN_RETRY_DELAY).await;
     }
@@ -191,7 +192,7 @@ impl Session {
         let (context, worker) = (Arc::clone(&self.context), self.worker.clone());
         let node = RequestContext { context, worker, channel: channel.clone() };
         let logs = keep_listening("log subscriptions", || logs::listen(&node, &session_id, &session_tasks));
-        let calls = keep_listening("calls", || exec::listen(&node, &session_id, group));
+        let calls = keep_listening("exec and volume requests", || exec::listen(&node, &session_id, group));
         let cleanup = images::clean_up(&self.context, &self.worker, client(&channel), &session_id);
         let ended = tokio::select! {
             biased;
@@ -228,7 +229,8 @@ impl Session {
         let _ = self.context.engine_unavailable.subscribe().wait_for(|current| *current == unavailable).await;
     }
 
-    /// Describes this node. An unresponsive engine must not keep the node out of the cluster.
+    /// Builds the node description. If the engine fails or is slow, the last known engine information is used, so that
+    /// the node can still open a session.
     async fn describe(&self) -> NodeDescription {
         let engine = match timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await {
             Ok(Ok(description)) => description,
@@ -314,8 +316,8 @@ impl Session {
         let mut disk_full = self.context.disk_full.subscribe();
         loop {
             let sent = self.description.lock().clone();
-            // Wait only if the TLS information is unchanged. A change made before this loop subscribed must be sent
-            // immediately.
+            // The TLS information may have changed before this function subscribed to it. In that case, skip the wait
+            // and send the change immediately.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
                 // If the engine's information is still missing from the description, retry soon.
                 let wait =

@@ -2,8 +2,9 @@
 //!
 //! The managers allocate the addresses of these containers, as they do for tasks. The engine requests an address when
 //! it starts such a container, without identifying the container. The agent therefore finds out afterward which
-//! container has the address, and reports that container to the managers, which inform the other nodes. Every report
-//! lists all of the node's attachments, so no state needs to be kept, and the next report makes up for a lost report.
+//! container has the address, and reports that container to the managers. The managers then inform the other nodes.
+//! Every report lists all of the node's attachments. The agent need not track changes, and a lost report is made up for
+//! by the next one.
 
 use crate::{AgentContext, TASK_LABEL};
 use async_trait::async_trait;
@@ -33,9 +34,10 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay after a failure of the engine or a manager.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// An allocated address that no container uses after this long is released, because the container failed to start.
+/// How long an allocated address may stay unused. After that, the agent assumes that the container failed to start, and
+/// releases the address.
 const UNUSED_ADDRESS_TTL: Duration = Duration::from_secs(60);
-/// Replaces `UNUSED_ADDRESS_TTL` when `spare_address` looks for an address to reuse because no manager is reachable.
+/// How long an allocated address may stay unused before `spare_address` offers it to another container.
 const SPARE_ADDRESS_TTL: Duration = Duration::from_secs(5);
 /// Interval of reports to the managers when nothing has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,7 +49,8 @@ const NO_MANAGER: &str = "cannot allocate an address on the swarm network, becau
 /// still have those messages stored with its containers.
 const OLD_WORDING: &str = " the addresses on its networks, and ";
 
-/// The node's standalone containers. They belong to the engine, whether or not the node is in a swarm.
+/// Obtains and tracks the addresses of the node's standalone containers. These containers can exist whether or not the
+/// node is in a swarm.
 #[derive(Default)]
 pub struct StandaloneContainers {
     /// The current manager session, if any.
@@ -55,19 +58,20 @@ pub struct StandaloneContainers {
     sources: OnceLock<StateSources>,
     /// Allocated addresses that no container is known to use yet.
     pending: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
-    /// All addresses allocated through this allocator that containers use or may soon use. This includes the address of
-    /// a task's container that a user connected to a network manually.
+    /// The addresses that `allocate` handed out, kept while they are recent or in use. A task's container also gets
+    /// such an address if a user connects it to a network manually.
     allocated_here: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
-    /// Whether the engine is unreachable. There may then be no manager session, and the engine itself may be waiting
-    /// for an address.
+    /// Whether the engine is unreachable. The agent opens no manager session in that state. Address requests then wait
+    /// only briefly for a session, because the engine may be blocked on such a request.
     engine_lost: OnceLock<watch::Receiver<bool>>,
     /// Notified when an address is allocated.
     allocated: tokio::sync::Notify,
     outward: watch::Sender<OutwardAddresses>,
 }
 
-/// The addresses, on internal swarm networks, of standalone containers that have outside connectivity through another,
-/// non-internal network. Only the engine knows about those other networks. The values are the engine's endpoint IDs.
+/// The addresses of "outward" containers. A standalone container on an internal swarm network is outward if it is also
+/// on a non-internal network, which gives it outside connectivity. Only the engine knows about that second network.
+/// Each key is an internal network and the container's address on it. Each value is the engine's endpoint ID.
 pub(crate) type OutwardAddresses = BTreeMap<(NetworkId, IpAddr), String>;
 
 /// The desired network state from the managers, and the network driver's state.
@@ -197,8 +201,8 @@ impl StandaloneContainers {
                         .parse()
                         .map_or(AddressReply::Rejected(response.refusal), AddressReply::Allocated);
                 }
-                Ok(Err(status)) => tracing::debug!("address request failed, retrying: {status}"),
-                Err(_) => tracing::debug!("address request timed out, retrying"),
+                Ok(Err(status)) => tracing::debug!("failed to get a container's IP from a manager, retrying: {status}"),
+                Err(_) => tracing::debug!("failed to get a container's IP from a manager, retrying: timed out"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -256,8 +260,8 @@ fn addresses_in_use(driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {
         .collect()
 }
 
-/// Starts the containers that the engine failed to restart because it could not get an address. After a boot, the
-/// engine is up before the managers are reachable. Never returns.
+/// Starts the containers that the engine failed to restart because it could not get an address. This happens after a
+/// boot, when the engine is up before the managers are reachable. Never returns.
 pub(crate) async fn restart_failed_containers(context: Arc<AgentContext>) {
     let mut session = context.networks.node.standalone.session.subscribe();
     // The context owns the sender, so this cannot fail.
@@ -346,8 +350,8 @@ impl Reporter {
             self.members.clear();
         }
         let driver = standalone.driver();
-        // Drop the addresses of removed endpoints before querying the engine, because such an address may soon be
-        // reused and the engine may be slow to respond.
+        // Drop the addresses of removed endpoints first. The engine queries below may be slow, and another container
+        // could reuse such an address in the meantime.
         standalone.outward.send_if_modified(|known| {
             let before = known.len();
             known.retain(|_, engine_endpoint| driver.endpoints.contains_key(engine_endpoint));
@@ -457,9 +461,10 @@ fn outward(
         .collect()
 }
 
-/// Builds the report, and returns it with a flag that is `false` while the container of a new address has not been
-/// identified. Returns `None` if an address that the managers already know has no identified container, because the
-/// report would drop that container's name.
+/// Returns the attachments to report, and whether the container of every endpoint has been identified.
+///
+/// Returns `None` if the agent has yet to identify a container that the managers already know. A report sent now would
+/// erase that container's name from the managers' record.
 fn build_report(
     desired: &DesiredNetworks,
     driver: &DriverState,
@@ -474,9 +479,9 @@ fn build_report(
         let is_known = |e: &&PackedEndpoint| {
             is_local_standalone(e, desired) && e.is_ready && e.addresses().iter().any(|a| addresses.contains(a))
         };
-        // A task's container is reported only if a user connected it to this network manually. The lack of a task
-        // record for the address is not proof of a manual connection, because the managers may not have announced a
-        // starting task yet.
+        // A task's container is reported only if a user connected it to this network manually. In that case, either
+        // `allocate` handed out the address, or the managers list it as standalone. Any other address may belong to a
+        // starting task that the managers have not announced yet.
         let is_allocated_here = || addresses.iter().any(|a| allocated_here.contains(&(network.clone(), *a)));
         let is_known_to_managers = || desired.endpoints_on(network).any(|e| is_known(&e));
         match member {

@@ -15,8 +15,9 @@ const VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct SavedState {
     pub(crate) version: u32,
+    /// The position in the managers' assignment stream up to which updates have been applied.
     pub(crate) position: Option<Position>,
-    /// The tasks, with the agent's status instead of the managers'.
+    /// The assigned tasks. Each has the status that the agent observed, not the status that the managers sent.
     pub(crate) tasks: Vec<Task>,
     /// The plugins that the agent installed.
     pub(crate) plugins: OwnedPlugins,
@@ -35,7 +36,8 @@ pub enum StateFileError {
     },
     /// The file cannot be decoded.
     #[error(
-        "the agent's state file {} is damaged ({reason}); remove it and start again: the managers will resend the node's assignments, and its containers keep running meanwhile",
+        "the agent's state file {} is damaged ({reason}); remove it and restart the Swarmlite daemon: the managers \
+         will resend the node's tasks, and containers keep running meanwhile",
         path.display()
     )]
     Damaged {

@@ -2,8 +2,8 @@
 //! container.
 //!
 //! The states and their texts are SwarmKit's (agent/exec/controller.go, moby daemon/cluster/executor/container). A task
-//! becomes `Rejected` if it cannot be prepared, and `Failed` if it fails from `Starting` onward. It keeps the message
-//! of its last good state, and the error describes the failure.
+//! becomes `Rejected` if it cannot be prepared, and `Failed` if it fails from `Starting` onward. In both cases, the
+//! status keeps its previous `message`, and `err` describes the failure.
 
 use crate::validate;
 use engine::{ContainerPhase, ContainerState, EngineError, Health};
@@ -60,12 +60,12 @@ pub struct StepInput<'a> {
     pub status: &'a TaskStatus,
     /// The observed container.
     pub observed: &'a ObservedContainer,
-    /// Whether the agent stopped the container because it was unhealthy. Engines differ in the health that they report
-    /// for a stopped container.
+    /// Whether the agent stopped the container because it was unhealthy. The agent has to remember this, because not
+    /// every engine still reports a stopped container as unhealthy.
     pub was_unhealthy: bool,
-    /// Whether an engine shutdown stopped the container, as far as is known.
+    /// Whether the container appears to have stopped because the engine shut down.
     pub was_interrupted: bool,
-    /// Whether the container is known never to have been started, so that it can be recreated.
+    /// Whether it is certain that the container never started. Such a container is recreated if it disappears.
     pub is_unstarted: bool,
     /// How long to delay the next transition, because the container is not listening yet or is still draining.
     pub pause: Duration,
@@ -80,7 +80,7 @@ pub enum NextStep {
     Do(Action),
 }
 
-/// An operation for the runner to perform.
+/// An operation for the task's runner, which is the loop that calls [`step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Find and inspect the container.
@@ -219,7 +219,7 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
         }),
         (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
         (Preparing, ObservedContainer::Present(_)) => NextStep::SetStatus(new_status(input, Ready, "prepared", now)),
-        // If a `Ready` task has no container, a user removed it before it started, so it is safe to create another.
+        // If a `Ready` task has no container, a user removed the container. It never ran, so it is safe to recreate.
         (Preparing | Ready, _) => {
             if matches!(input.observed, ObservedContainer::Absent) {
                 NextStep::Do(Action::Prepare)
@@ -260,7 +260,7 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
     }
 }
 
-/// Reports the container's process and ports if they have changed, and keeps the task's state and its timestamp.
+/// Reports the container's process and ports if they have changed. The state and timestamp of the status stay the same.
 fn report_new_process(input: StepInput<'_>, message: &str, now: Timestamp) -> NextStep {
     let status = new_status(input, input.status.state, message, now);
     if status.container == input.status.container && status.ports == input.status.ports {
@@ -277,7 +277,7 @@ fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp)
     if code == 0 && !unhealthy && container.error.is_empty() {
         // Many processes exit with code 0 on a stop signal, without having finished their work.
         if input.was_interrupted {
-            return new_status(input, TaskState::Shutdown, "stopped with the container engine", now);
+            return new_status(input, TaskState::Shutdown, "stopped by container engine shutdown", now);
         }
         return new_status(input, TaskState::Complete, "finished", now);
     }

@@ -1,9 +1,9 @@
-//! Collects the proxy's traffic samples until the agent reports them.
+//! Buffers traffic samples from the node's HTTP proxy until the agent reports them to a manager.
 
 use model::TrafficSample;
 use tokio::sync::watch;
 
-/// Unreported samples are dropped once they cover this much time, which bounds their size while there is no manager.
+/// Unreported samples are dropped once they cover this much time. This bounds memory use while no manager is reachable.
 const MAX_PENDING_MICROS: u64 = 60_000_000;
 
 /// The traffic that has not been reported yet. Clones share their state.
@@ -13,8 +13,8 @@ pub struct TrafficInbox(watch::Sender<TrafficSample>);
 // === impl TrafficInbox ===
 
 impl TrafficInbox {
-    /// Adds the traffic since the previous sample. If a request is waiting for a ready task, the agent reports
-    /// immediately.
+    /// Adds the traffic since the previous sample. If the proxy is holding a request because its service has no ready
+    /// task, the agent reports the traffic immediately.
     pub fn record(&self, sample: TrafficSample) {
         self.0.send_modify(|pending| {
             if pending.services.is_empty() || pending.interval_micros >= MAX_PENDING_MICROS {

@@ -1,7 +1,8 @@
-//! Reports the usage of this node and its tasks, and its proxy's traffic, to the session's manager.
+//! Sends two kinds of reports to the manager: the resource usage of this node and its tasks, and the traffic through
+//! this node's proxy.
 //!
-//! Resources and traffic have separate loops, so that a slow engine never delays the traffic report that wakes a
-//! service that is scaled to zero.
+//! Traffic reports are urgent, because they wake services that are scaled to zero. Each kind of report therefore has
+//! its own loop, and a slow container engine delays only the resource reports.
 
 use crate::requests::RequestContext;
 use engine::{UsageReading, UsageTarget};
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The intervals until a manager has sent its own.
+/// The default intervals, used until a manager sends a schedule.
 const NORMAL_INTERVAL: Duration = Duration::from_secs(10);
 const FAST_INTERVAL: Duration = Duration::from_secs(2);
 /// Bounds for the intervals that a manager requests.
@@ -22,7 +23,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 /// The minimum time between two reports of traffic.
 const MIN_TRAFFIC_GAP: Duration = Duration::from_millis(20);
-/// The error message with which a manager of an earlier release denies a call that is not in its authorization table.
+/// The error that managers of earlier releases return for an unknown RPC.
 const UNKNOWN_CALL_MESSAGE: &str = "permission denied: this RPC is not open to anybody";
 
 struct Reporter<'a> {
@@ -30,6 +31,7 @@ struct Reporter<'a> {
     schedule: Mutex<Schedule>,
 }
 
+/// The reporting intervals. `fast` applies to traffic, new tasks and the tasks of `fast_services`.
 #[derive(Clone)]
 struct Schedule {
     normal: Duration,
@@ -64,8 +66,9 @@ impl Reporter<'_> {
         loop {
             let schedule = self.schedule.lock().clone();
             let is_full_pass = host.is_new() || last_full_pass.elapsed() >= schedule.normal;
-            // A full pass samples the host and all running tasks. Send its report even if it is empty: the report tells
-            // the managers that this node is reporting, and would therefore also report traffic if it had any.
+            // A full pass samples the host and all running tasks. Send its report even if it is empty. As long as these
+            // reports arrive, the managers can take the absence of traffic reports to mean that the node has no
+            // traffic.
             let must_report = is_full_pass && host.attempts > 0;
             let samples = self.sample_tasks(&mut tasks, &schedule, is_full_pass).await;
             let mut report = UsageReport { tasks: samples, ..UsageReport::default() };
@@ -177,7 +180,7 @@ impl RateMeter {
         let previous = self.last.replace(reading)?;
         let (old, new, seconds) = (previous.counters, reading.counters, (reading.at - previous.at).as_secs_f64());
         let rate = |old: u64, new: u64| (new.saturating_sub(old) as f64 / seconds).round() as u64;
-        // The counters start again when a container is restarted outside the swarm.
+        // Skip the sample if the counters were reset, which happens when a user restarts the container directly.
         (seconds > 0.0 && new.cpu_nanos >= old.cpu_nanos).then(|| ResourceSample {
             nano_cpus: rate(old.cpu_nanos, new.cpu_nanos),
             memory_bytes: new.memory_bytes,

@@ -2,8 +2,8 @@
 
 use model::{Mount, MountKind, Task, TemplateContext, TemplateValue};
 
-/// Validates a task as far as possible without the engine. Docker's executor rejects such a task before accepting it,
-/// with the same messages (moby daemon/cluster/executor/container/validate.go).
+/// Validates a task as far as possible without the engine. Docker's executor makes these checks before it accepts a
+/// task, and uses the same messages (moby daemon/cluster/executor/container/validate.go).
 ///
 /// # Errors
 /// Returns the message for an invalid mount or template.
@@ -13,8 +13,8 @@ pub(crate) fn validate_task(task: &Task) -> Result<(), String> {
     let id = task.node_id.as_ref().map(ToString::to_string).unwrap_or_default();
     let (node, mut uses_engine_info) = (TemplateContext { id, ..TemplateContext::default() }, false);
     let expanded = container.expanded(|value| {
-        // Values from the engine (hostname, OS, architecture) are still empty here, so a condition on one may select
-        // the wrong branch. Errors are therefore ignored if the template uses any of them.
+        // Values from the engine (hostname, OS, architecture) are still empty here, so an `if` in the template may take
+        // the wrong branch. Errors are therefore ignored if the template uses any of these values.
         uses_engine_info |= needs_engine_info(value);
         node.value(task, value)
     });
@@ -30,7 +30,8 @@ pub(crate) fn needs_engine_info(value: &TemplateValue) -> bool {
     matches!(value, NodeHostname | NodeOs | NodeArchitecture)
 }
 
-/// Validates a mount. The container API would treat a volume with an absolute source as a bind mount, and vice versa.
+/// Validates a mount. The container API would treat a volume with an absolute source as a bind mount, and a bind mount
+/// with a relative source as a volume.
 fn check_mount(mount: &Mount) -> Result<(), String> {
     let (source, target) = (mount.source.as_str(), mount.target.as_str());
     let absolute = source.starts_with('/');

@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of concurrent volume calls. They do not count against the limit for exec calls.
 const MAX_CALLS: usize = 64;
-/// Maximum number of calls beyond `MAX_CALLS` that can be sent an error response concurrently.
+/// Calls beyond `MAX_CALLS` get an error response. This is the maximum number of such responses in flight.
 const MAX_REJECTIONS: usize = 16;
 /// Maximum number of concurrent queries (calls that are not part of a volume operation). The limit keeps queries from
 /// delaying operations.
@@ -33,10 +33,10 @@ const MAX_QUERIES: usize = 32;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for pulling all images of a request.
 const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// The directory beside the agent's state file in which restic caches the metadata of backup repositories.
+/// The directory in which restic, the backup tool, caches repository metadata. It is next to the agent's state file.
 const CACHE_DIR: &str = "restic-cache";
 
-/// The state of volume calls, which successive sessions share.
+/// The state that all volume calls share. It outlives individual manager sessions.
 pub(crate) struct VolumeCalls {
     pub(crate) limiter: RequestLimiter,
     queries: Semaphore,
@@ -76,7 +76,8 @@ pub(crate) async fn serve(
     let (volume, done_bytes) = (volumes.first().copied().cloned(), Arc::new(AtomicU64::new(0)));
     let calls = &node.context.volume_calls;
     let run = async {
-        // A progress query must not cancel the request that it asks about.
+        // A request with a fence (a fencing token) cancels the previous request of the same volume operation. A
+        // progress query must not cancel anything, so its fence is ignored.
         let Some(fence) = fence.filter(|_| !matches!(request, VolumeRequest::Progress { .. })) else {
             let _permit = calls.queries.try_acquire().map_err(|_| too_many_calls())?;
             return execute(node, request, &VolumeWork::new(Arc::clone(&done_bytes), ())).await;
@@ -95,7 +96,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Returns the volumes that a request names, starting with the one that its progress refers to.
+/// Returns the volumes that a request names, with the volume for progress reports first.
 fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
     use VolumeRequest as R;
     match request {
@@ -234,8 +235,8 @@ async fn check_no_writers(engine: &dyn Engine, volume: &VolumeName) -> Result<()
     }
 }
 
-/// Removes a volume. The engine refuses that while any container refers to it, so this first removes the containers
-/// that ended tasks have left behind. It removes nothing if another container uses the volume.
+/// Removes a volume. The engine cannot remove a volume that a container refers to, so the leftover containers of
+/// finished tasks are removed first. If any other container uses the volume, nothing is removed.
 async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), VolumeFailure> {
     let engine = &node.context.engine;
     let users = engine.volume_users(volume).await?;

@@ -1,5 +1,6 @@
-//! Follows the engine's events, lists all containers periodically in case an event was lost, and reports when the
-//! engine has been unavailable for `UNAVAILABLE_AFTER`.
+//! Watches the container engine and forwards its events to the agent's worker. Because events can be lost, the watcher
+//! also lists the node's containers periodically. It sets the `engine_unavailable` flag once the engine has not
+//! responded for `UNAVAILABLE_AFTER`.
 
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::{AgentContext, names};
@@ -13,8 +14,9 @@ use tokio::time::Instant;
 
 /// Backoff after an engine failure.
 const RETRY: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
-/// The engine is considered unavailable after this long without a response. The agent then ends its session so that the
-/// node is marked down, because it can neither start nor stop tasks. An engine restart or upgrade takes less time.
+/// The engine is considered unavailable after this long without a response. Without an engine, the agent can neither
+/// start nor stop tasks. It therefore ends its manager session, and the node is marked down. The timeout is long enough
+/// to allow for an engine restart or upgrade.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Watches the engine. Never returns.
@@ -68,7 +70,7 @@ async fn follow(context: &AgentContext, worker: &WorkerHandle) -> Result<(), eng
     worker.send(WorkerMessage::EngineReconnected).await;
     let forward = async {
         while let Some(event) = events.next().await {
-            // The runner already knows about the containers that it creates.
+            // Skip `create` events: the agent already knows about the containers that it creates.
             if event.action != "create" {
                 worker.send(WorkerMessage::Event(event)).await;
             }
@@ -81,8 +83,8 @@ async fn follow(context: &AgentContext, worker: &WorkerHandle) -> Result<(), eng
     }
 }
 
-/// Lists the containers periodically, and returns once that has failed for too long. This detects a hung engine, whose
-/// event stream stays open.
+/// Lists the containers periodically, and returns once the engine has not responded for `UNAVAILABLE_AFTER`. The event
+/// stream cannot reveal a hung engine, because the stream stays open.
 async fn list_periodically(context: &AgentContext, worker: &WorkerHandle, label: &str) -> engine::EngineError {
     let mut last_response = Instant::now();
     loop {

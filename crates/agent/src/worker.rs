@@ -1,5 +1,8 @@
-//! The worker owns the assignment set and every task's status. It writes each change to disk before acting on it or
-//! reporting it to a manager.
+//! The agent's central loop, which owns the assignment set and every task's status.
+//!
+//! The assignment set ("the set") holds the tasks, secrets and configs that the managers have assigned to this node.
+//! For each task, the worker spawns a runner that manages the task's container or plugin. The worker writes each change
+//! to disk before acting on the change or reporting it to a manager.
 
 use crate::assignment::Assignment;
 use crate::assignment_set::{ApplyOutcome, AssignmentSet};
@@ -38,7 +41,7 @@ pub(crate) struct Worker {
     runners: BTreeMap<TaskId, RunnerHandle>,
     /// Whether a manager has confirmed the set since startup. Only then may anything outside the set be removed.
     synced: bool,
-    /// Whether the leftover files of deleted tasks have been swept.
+    /// Whether the leftover secret and config files of deleted tasks have been cleaned up.
     files_swept: bool,
     /// Containers without a task that are being removed.
     orphans: BTreeSet<String>,
@@ -149,9 +152,8 @@ impl Worker {
                 }
             }
             WorkerMessage::Finished(id) => {
-                // A stale assignment set may have assigned the task to this node again in the meantime. The task's
-                // runner has ended, so a new runner will be started. Copy the terminal status into the set, so that the
-                // new runner sees it.
+                // A runner finishes after its task has left the set. If a stale update has since added the task back,
+                // the task will get a new runner. Copy the terminal status into the set for that runner to start from.
                 if let Some(ended) = self.runners.remove(&id)
                     && let Some(task) = self.set.task_mut(&id)
                 {
@@ -163,8 +165,8 @@ impl Worker {
                 let has_container = |r: &&RunnerHandle| runner::container_of(&r.status) == Some(event.id.as_str());
                 match self.runners.values().find(has_container) {
                     Some(runner_handle) => runner_handle.wakeup.notify_one(),
-                    // The agent knows the IDs of its own containers before they start, so something else created this
-                    // container. It may have replaced the container of any task, so wake all runners.
+                    // An unknown container has started. The agent did not create it, because the agent records a
+                    // container's ID before starting it. Wake all runners, in case it replaced a task's container.
                     None if event.action == "start" => self.runners.values().for_each(|r| r.wakeup.notify_one()),
                     None => {}
                 }
@@ -204,8 +206,8 @@ impl Worker {
         }
     }
 
-    /// Saves the set with the agent's statuses. A write error must not stop tasks, because the file matters only after
-    /// a restart without managers.
+    /// Saves the set with the agent's statuses. A write error is only logged, and tasks keep running. The file is
+    /// needed only if the agent restarts while no manager is reachable.
     async fn save(&self) {
         let AgentContext { config, env, .. } = &*self.context;
         let (tasks, plugins) = (self.tasks(), self.plugins.clone());
@@ -309,7 +311,8 @@ impl Worker {
         RunnerHandle { directives, wakeup, status }
     }
 
-    /// Resends the status of each task for which the manager's copy is behind, because the manager missed a report.
+    /// Checks the tasks that a manager just sent. If a task arrived with an outdated status, the manager missed a
+    /// report, and the current status is sent again.
     fn resend_newer_statuses(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(runner_handle), Some(task)) = (self.runners.get(&id), self.set.task(&id)) else { continue };
@@ -323,8 +326,8 @@ impl Worker {
         }
     }
 
-    /// Removes this node's containers that have no task. Waits until a manager has confirmed the set, so that an agent
-    /// that lost its disk does not remove the containers of its tasks.
+    /// Removes this node's containers that have no task. Does nothing until a manager has confirmed the set: an agent
+    /// that lost its state file starts with an empty set, and would remove containers that are still needed.
     fn sweep_containers(&mut self, containers: Vec<ContainerSummary>) {
         if !self.synced || self.context.config.injected_bugs.adopt_nothing.is_on() {
             return;
@@ -335,7 +338,7 @@ impl Worker {
                 match context.engine.files().list(context.config.node_id.as_str()).await {
                     Ok(tasks) if tasks.is_empty() => {}
                     Ok(tasks) => handle.send(WorkerMessage::FilesListed(tasks)).await,
-                    Err(error) => tracing::warn!("failed to list leftover task files: {error}"),
+                    Err(error) => tracing::warn!("failed to list leftover secret and config files: {error}"),
                 }
             });
         }
@@ -382,7 +385,7 @@ impl Worker {
         });
     }
 
-    /// Removes the files of tasks that were deleted while this agent was not running.
+    /// Removes the secret and config files of tasks that were deleted while this agent was not running.
     fn sweep_files(&self, tasks: Vec<String>) {
         let node = self.context.config.node_id.as_str();
         let known = |task: &String| self.runners.keys().any(|id| id.as_str() == task);
@@ -392,9 +395,12 @@ impl Worker {
         self.group.spawn("agent files", async move {
             for set_id in set_ids {
                 match context.engine.files().remove(&set_id).await {
-                    Ok(()) => tracing::info!(task = set_id.owner(), "removed the files of a deleted task"),
+                    Ok(()) => tracing::info!(task = set_id.owner(), "removed a deleted task's secret and config files"),
                     Err(error) => {
-                        tracing::warn!(task = set_id.owner(), "failed to remove the files of a deleted task: {error}")
+                        tracing::warn!(
+                            task = set_id.owner(),
+                            "failed to remove a deleted task's secret and config files: {error}"
+                        )
                     }
                 }
             }
@@ -417,8 +423,8 @@ impl Worker {
         self.plugins.claim(claim, supersedes)
     }
 
-    /// Removes the plugins that no task needs. A plugin is needed by an assigned task that is not being removed, and by
-    /// a task that has yet to disable it.
+    /// Removes the plugins that no task needs. An assigned task needs its plugin unless the task is being removed. A
+    /// task that is still stopping also needs its plugin, in order to disable it.
     fn sweep_plugins(&mut self) {
         if !self.synced || self.plugins.0.is_empty() {
             return;

@@ -41,7 +41,7 @@ async fn agent_without_state_file_adopts_after_sync() {
     let mut fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    // The manager's set carries the running status.
+    // The manager will assign the task with the `Running` status that the agent reported.
     let known = Task { status: fixture.manager().status(&task_id(1)), ..task(1, "web") };
     fixture.stop().await;
     fixture.disk.files.lock().clear();
@@ -76,8 +76,8 @@ async fn run_container(fixture: &Fixture, name: &str, labels: Vec<(String, Strin
     id
 }
 
-/// Runs a user's container from an image that `docker commit` made of a task's container, so it has that container's
-/// labels.
+/// Runs a user's container that has the labels of task `n`. Such a container results when a user saves a task's
+/// container with `docker commit` and runs the image.
 async fn run_committed(fixture: &Fixture, name: &str, n: u8) -> String {
     let labels = [
         ("com.docker.swarm.task", String::new()),
@@ -104,7 +104,7 @@ async fn only_own_orphaned_containers_are_removed() {
     fixture.manager().set_alive(false);
     fixture.start().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(fixture.engine.containers().len(), 6, "nothing is removed before a manager confirmed the set");
+    assert_eq!(fixture.engine.containers().len(), 6, "nothing is removed before a manager sends assignments");
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.manager().set_alive(true);
     fixture.until_state(1, TaskState::Running).await;
@@ -149,9 +149,9 @@ async fn recreated_container_is_stopped_if_old_is_renamed() {
     fixture.manager().assign(1, vec![web.clone()]);
     fixture.until_state(1, TaskState::Running).await;
     fixture.stop().await;
-    // The embedded engine cannot rename containers. A copy with another name therefore stands in for the renamed old
-    // container, and the original stands in for its replacement. Only the container ID in the manager's task status
-    // links the copy to the task.
+    // Simulate a tool that stops and renames the task's container, then starts a replacement under the old name. The
+    // test engine cannot rename containers, so create a stopped container named `kept` and put its ID in the task's
+    // status. To the agent, the container that is still running now looks like the replacement.
     let renamed = NewContainer { name: "kept".into(), ..fixture.engine.created(&web.name()).unwrap() };
     let id = fixture.engine.create(&renamed).await.unwrap();
     fixture.engine.start(&id).await.unwrap();

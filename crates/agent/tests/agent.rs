@@ -1,4 +1,6 @@
 //! Tests of the agent through its public API, with a mock manager, the embedded engine and virtual time.
+//!
+//! The embedded engine simulates containers in memory. Image names such as `exit:1` or `fail:pull` select the behavior.
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -99,7 +101,7 @@ async fn shutdown_keeps_container_and_remove_deletes_it() {
     for n in 1..=3 {
         fixture.until_state(n, TaskState::Shutdown).await;
     }
-    fixture.until("the third is gone", |w| w.engine.containers().len() == 2).await;
+    fixture.until("the container of task 3 is removed", |w| w.engine.containers().len() == 2).await;
     let codes: Vec<_> = fixture.engine.containers().iter().map(|c| (c.phase, c.exit_code)).collect();
     assert_eq!(codes, [(ContainerPhase::Exited, Some(0)), (ContainerPhase::Exited, Some(137))]);
     assert_eq!(fixture.manager().status(&task_id(2)).container.unwrap().exit_code, Some(137));
@@ -171,7 +173,7 @@ async fn final_states_and_messages_match_docker() {
         assert_eq!((status.message.as_str(), status.err.as_str()), (*message, *err), "{}", task.spec.image_reference());
         assert_in_order(&fixture.manager().states(&task.id));
     }
-    // The task stayed in `Starting` for the second that its health check takes.
+    // Task 7 stayed in `Starting` until its health check passed, which takes one second.
     let starts = fixture.engine.starts();
     let started = starts.iter().find(|s| s.name.contains("web.7.")).unwrap().at;
     assert!(fixture.manager().status(&task_id(7)).at.0 >= u64::try_from(started.as_nanos()).unwrap() + 1_000_000_000);
@@ -188,10 +190,10 @@ async fn killed_or_removed_container_fails_its_task() {
     fixture.engine.faults().remove_container(&task(2, "web").name());
     fixture.until_state(1, TaskState::Failed).await;
     fixture.until_state(2, TaskState::Failed).await;
-    assert!(started_at.elapsed() < Duration::from_secs(1), "events report it immediately");
+    assert!(started_at.elapsed() < Duration::from_secs(1), "engine events must reveal both failures immediately");
     assert_eq!(fixture.manager().status(&task_id(1)).err, "task: non-zero exit (9)");
     assert_eq!(fixture.manager().status(&task_id(2)).err, format!("No such container: {}", task(2, "web").name()));
-    // The agent restarts nothing. The orchestrator does that with a new task.
+    // The agent does not restart containers. It is up to the orchestrator to create replacement tasks.
     assert_eq!(fixture.engine.starts().len(), 2);
 }
 
@@ -200,7 +202,7 @@ async fn resync_recovers_from_a_lost_event() {
     let fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    // Let the start's events pass first.
+    // Wait until the container's start events have been delivered, so that the lost event is its exit.
     tokio::time::sleep(Duration::from_secs(1)).await;
     fixture.engine.faults().lose_events(1);
     fixture.engine.faults().kill(&task(1, "web").name(), 9);
@@ -247,7 +249,7 @@ async fn agent_backs_off_from_overloaded_manager() {
     let delays: Vec<Duration> = attempts.windows(2).map(|two| two[1] - two[0] - Duration::from_secs(5)).collect();
     assert!(delays[0] < Duration::from_millis(200), "{delays:?}");
     assert!(delays.iter().any(|delay| *delay > Duration::from_secs(1)), "{delays:?}");
-    fixture.until("it has a session", |w| w.manager().state.lock().heartbeats > 0).await;
+    fixture.until("the agent has a session", |w| w.manager().state.lock().heartbeats > 0).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,7 +268,7 @@ async fn session_carries_info_heartbeats_and_goodbye() {
     let heartbeats = |w: &Fixture| w.manager().state.lock().heartbeats;
     let before = heartbeats(&fixture);
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert!((19..=21).contains(&(heartbeats(&fixture) - before)), "one each half second");
+    assert!((19..=21).contains(&(heartbeats(&fixture) - before)), "expected a heartbeat every 500 ms");
     assert_eq!(fixture.manager().state.lock().descriptions[0].engine.version, "embedded");
     fixture.stop().await;
     assert_eq!(fixture.manager().state.lock().goodbyes, 1);
@@ -459,7 +461,7 @@ async fn transient_engine_failures_are_retried() {
     faults.lose_response_next(EngineCall::Remove, 1);
     fixture.manager().assign(1, vec![]);
     fixture
-        .until("it is gone", |w| w.engine.containers().is_empty() && w.agent.as_ref().unwrap().tasks().is_empty())
+        .until("task 1 is gone", |w| w.engine.containers().is_empty() && w.agent.as_ref().unwrap().tasks().is_empty())
         .await;
     // Persistent engine failures reject the task, so that another node can try.
     faults.fail_next(EngineCall::Create, 100, boom());
@@ -486,7 +488,7 @@ async fn damaged_state_file_error_explains_recovery() {
     let (config, env, link) = (fixture.config.clone(), fixture.env.clone(), fixture.connector.clone());
     let started = swarmlite_agent::Agent::start(config, env, engine, link, Arc::default(), &fixture.tasks).await;
     let error = started.err().unwrap().to_string();
-    assert!(error.contains("/agent/state is damaged") && error.contains("remove it and start again"), "{error}");
+    assert!(error.contains("/agent/state is damaged") && error.contains("remove it and restart"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -517,21 +519,21 @@ async fn logs_are_published_to_subscribers() {
     assert_eq!((lines.len(), lines[449].as_str(), error.as_str()), (450, "lines:450: line 450\n", ""));
 
     fixture.manager().subscribe(open("tail", 1, false, 2));
-    fixture.until("the tail is there", |w| published(w, "tail").1).await;
+    fixture.until("the last two lines are published", |w| published(w, "tail").1).await;
     assert_eq!(published(&fixture, "tail").0, ["lines:450: line 449\n", "lines:450: line 450\n"]);
 
     fixture.manager().subscribe(open("follow", 1, true, 0));
     fixture.manager().subscribe(open("closed", 1, true, 1));
-    fixture.until("the closed one began", |w| !published(w, "closed").0.is_empty()).await;
+    fixture.until("subscription `closed` has a line", |w| !published(w, "closed").0.is_empty()).await;
     fixture.manager().subscribe(Body::Close("closed".into()));
     tokio::time::sleep(Duration::from_secs(1)).await;
     fixture.engine.faults().kill(&task(1, "").name(), 4);
-    fixture.until("the end is there", |w| published(w, "follow").1).await;
+    fixture.until("subscription `follow` ends", |w| published(w, "follow").1).await;
     assert_eq!(published(&fixture, "follow").0, ["ended with code 4\n"]);
     assert!(!published(&fixture, "closed").1 && published(&fixture, "closed").0.len() == 1);
 
     let container = fixture.engine.containers()[0].id.clone();
-    fixture.engine.remove(&container).await.expect("removed by hand");
+    fixture.engine.remove(&container).await.expect("failed to remove the container");
     fixture.manager().subscribe(open("removed", 1, false, -1));
     fixture.until("the empty log ends", |w| published(w, "removed").1).await;
     assert_eq!(published(&fixture, "removed"), (Vec::new(), true, String::new()));

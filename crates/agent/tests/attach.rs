@@ -1,4 +1,4 @@
-//! Tests of tasks on swarm networks, with the embedded engine.
+//! Tests of tasks on swarm networks, with the embedded (in-memory) container engine.
 
 use crate::common::{self, Fixture, task, with_desired};
 use engine::embedded::EngineCall;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use swarmlite_agent::{NodeNetworks, remove_everything};
 use tokio::time::Instant;
 
-/// Returns a task with the address `10.0.N.7` on each of these networks.
+/// Returns a task with the address `10.0.N.7` on each network N in `networks`.
 fn on_networks(n: u8, networks: &[usize]) -> Task {
     let mut task = task(n, "web");
     for number in networks {
@@ -60,7 +60,7 @@ async fn networks_are_created_first_and_removed_last() {
     // Task 2 still needs the network `back`, so only `front` is removed.
     fixture.manager().assign(1, vec![with_desired(task, TaskState::Shutdown), on_networks(2, &[2])]);
     fixture.until_state(2, TaskState::Running).await;
-    fixture.until("only that one is left", |fixture| networks(fixture) == ["back"]).await;
+    fixture.until("only `back` is left", |fixture| networks(fixture) == ["back"]).await;
     fixture.stop().await;
     remove_everything(&fixture.config, &fixture.env, &fixture.engine).await.unwrap();
     assert_eq!(networks(&fixture), [""; 0]);
@@ -125,7 +125,8 @@ async fn recreated_network_waits_only_if_attachable() {
         fixture.networks.desired.send_replace(Some(Arc::new(desired_networks)));
         fixture.manager().assign(1, vec![old.clone(), new.clone()]);
         if attachable {
-            // Standalone containers find an attachable network by name, so the new one cannot use a different name.
+            // Standalone containers find an attachable network by name, so the new network needs the exact name
+            // `front`. Its task must wait until the old network is removed.
             let waits = |w: &Fixture| w.manager().status(&common::task_id(2)).err.contains("active endpoints");
             fixture.until("the new task waits", waits).await;
         } else {
@@ -135,7 +136,7 @@ async fn recreated_network_waits_only_if_attachable() {
         fixture.manager().assign(1, vec![with_desired(old, TaskState::Shutdown), new.clone()]);
         fixture.until_state(2, TaskState::Running).await;
         let is_new = |network: &NewNetwork| network.labels["com.swarmlite.network"] == id::<NetworkId>(2).to_string();
-        fixture.until("only the new one is left", |w| w.engine.created_networks().iter().all(is_new)).await;
+        fixture.until("only network 2 is left", |w| w.engine.created_networks().iter().all(is_new)).await;
     }
 }
 
@@ -171,7 +172,7 @@ async fn with_front_recreated() -> (Fixture, Task) {
     (fixture, old)
 }
 
-/// Returns the engine's names of the networks of a task's container.
+/// Returns the names of the engine networks that a task's container is attached to.
 fn network_names(fixture: &Fixture, task: &Task) -> Vec<String> {
     fixture.engine.created(&task.name()).unwrap().networks.into_iter().map(|endpoint| endpoint.network).collect()
 }
@@ -196,7 +197,8 @@ async fn network_regains_its_name_after_cleanup() {
 #[tokio::test(start_paused = true)]
 async fn container_joins_recreated_network_after_restart() {
     let (mut fixture, old) = with_front_recreated().await;
-    // The container is connected to its second network when it starts.
+    // List the recreated network second. A container joins its second network only when it starts, which here is after
+    // the agent has restarted.
     let new = on_networks(2, &[3, 2]);
     fixture.manager().assign(1, vec![old.clone(), with_desired(new.clone(), TaskState::Ready)]);
     fixture.until_state(2, TaskState::Ready).await;
@@ -236,7 +238,7 @@ struct ServiceSetup {
     is_removed: bool,
 }
 
-/// Returns a fixture whose node is assigned one task of this service, and that task.
+/// Starts an agent and assigns it one task of this service. Returns the fixture and the task.
 async fn assigned(service: ServiceSetup) -> (Fixture, Task) {
     let (fixture, task) = (Fixture::started(1).await, on_networks(1, &[1]));
     let mut desired = no_networks();
@@ -280,7 +282,7 @@ async fn shutdown_delay_applies_only_with_ready_peers() {
             ("others are ready", with_others(&[false, true]), default),
             ("the service sets a delay", with_delay(second * 5), second * 5),
             ("the service disables the delay", with_delay(Duration::ZERO), Duration::ZERO),
-            ("it is the last one", with_others(&[]), Duration::ZERO),
+            ("no other task", with_others(&[]), Duration::ZERO),
             ("no other is ready", with_others(&[false, false]), Duration::ZERO),
             ("the service was removed", ServiceSetup { is_removed: true, ..with_others(&[true]) }, Duration::ZERO),
         ] {
@@ -325,7 +327,7 @@ async fn task_is_running_once_listening_or_timed_out() {
     for (case, published_port, listens_after, at_least, at_most) in [
         ("it listens soon", None, Some(300), 300, 500),
         ("it never listens", None, None, 1000, 1200),
-        ("it takes long, and will listen", Some(8080), Some(3000), 3000, 3200),
+        ("its port is published, and it listens late", Some(8080), Some(3000), 3000, 3200),
         ("its port is published, but it never listens", Some(8080), None, 5000, 5200),
     ] {
         let (fixture, _) = assigned(ServiceSetup { published_port, ..ServiceSetup::default() }).await;

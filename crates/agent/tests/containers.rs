@@ -12,7 +12,7 @@ fn with_container(mut task: Task, change: impl FnOnce(&mut model::ContainerSpec)
 }
 
 fn created(fixture: &Fixture, task: &Task) -> NewContainer {
-    fixture.engine.created(&task.name()).expect("its container is there")
+    fixture.engine.created(&task.name()).expect("the task should have a container")
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ fn set_policy(fixture: &Fixture, grace_period_ms: u64, needed: &[&str]) {
     fixture.manager().state.lock().images = Some(CheckImagesResponse { grace_period_ms, needed });
 }
 
-/// Runs one task for each image, and then deletes all but the first.
+/// Runs one task for each image, and then deletes every task except the first.
 async fn run_and_delete(fixture: &Fixture, images: &[&str]) {
     fixture.manager().assign(1, (1..).zip(images).map(|(n, image)| task(n, image)).collect());
     for (n, _) in (1..).zip(images) {
@@ -66,6 +66,7 @@ async fn disk_pressure_removes_only_as_many_images_as_necessary() {
     set_policy(&fixture, 60 * MINUTE_MS, &[]);
     run_and_delete(&fixture, &["web:3", "old:2", "old:1"]).await;
     assert_eq!(images_after(&fixture, 90).await.len(), 3);
+    // Leave just under 15% of the 100 GiB disk free. Removing one image is enough to end the disk pressure.
     fixture.engine.set_disk_free_bytes((15 << 30) - 1);
     assert_eq!(images_after(&fixture, 30).await.len(), 2);
 }

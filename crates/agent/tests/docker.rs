@@ -1,5 +1,5 @@
-//! Tests of the agent on a real dockerd, for behavior that the embedded engine cannot verify. See `common/docker.rs`
-//! for how it is located; the tests fail with an explanation if there is none.
+//! Tests of the agent on a real dockerd, for behavior that the in-memory test engine cannot verify. `common/docker.rs`
+//! locates dockerd. The tests fail with an explanation if dockerd is not running.
 
 use crate::common::docker::{host, make_image, sh};
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
@@ -68,7 +68,7 @@ async fn tasks_survive_agent_restart_and_clean_up() {
     fixture.until("the agent has no task", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
     let waited = tokio::time::Instant::now();
     while !engine.list(&label).await.unwrap().is_empty() {
-        assert!(waited.elapsed() < Duration::from_secs(30), "something is left");
+        assert!(waited.elapsed() < Duration::from_secs(30), "some containers were not removed");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     fixture.stop().await;

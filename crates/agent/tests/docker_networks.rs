@@ -18,10 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_agent::remove_everything;
 
-/// Set to the test host's directory when this binary runs inside that host.
+/// The test runs its own binary again inside a simulated host. In that second process, this environment variable holds
+/// the host's directory.
 const INSIDE: &str = "SWARMLITE_TEST_INSIDE";
 
-/// Resolves a service name and fetches a page from its address, immediately after the container starts.
+/// The client task's script. It resolves a service name and fetches a page from its address, immediately after the
+/// container starts.
 const CLIENT: &str = "a=$(busybox nslookup -type=a shop | busybox awk '/^Name/ {n=1} n && /^Address/ {print $2; exit}'); \
                       printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 $a 8080 > /page; echo $a > /address; exec sleep 1000";
 
@@ -40,8 +42,8 @@ fn on_networks(n: u8, endpoints: &[(usize, &str)], script: &str) -> Task {
     task
 }
 
-/// Runs the body of the test inside the test host: starts an agent and a data path, then checks that a client task can
-/// fetch a page from a web service by name.
+/// Runs the body of the test inside the test host: starts an agent and its networking (`DataPath`), then checks that a
+/// client task can fetch a page from a web service by name.
 #[tokio::main]
 async fn run_node(dir: &Path) {
     let host = format!("unix://{}", dir.join("docker.sock").display());
@@ -97,7 +99,7 @@ async fn run_node(dir: &Path) {
     remove_everything(&fixture.config, &fixture.env, &*engine).await.unwrap();
     fixture.networks.leave();
     let namespaces = || std::fs::read_dir("/run/netns").unwrap().count();
-    fixture.until("nothing is left in the kernel", |_| namespaces() == 0).await;
+    fixture.until("all network namespaces are removed", |_| namespaces() == 0).await;
 }
 
 #[test]

@@ -47,7 +47,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
         (installed.enabled, installed.remote.as_str(), &installed.env[..]),
         (true, &first[..], &["LEVEL=high".to_owned()][..])
     );
-    assert!(registry.received_credentials(), "credentials go with the pull");
+    assert!(registry.received_credentials(), "the pull must send the credentials");
     let described = engine.describe().await.unwrap().engine.plugins;
     assert!(
         described.contains(&("Volume".into(), name.clone())),
@@ -88,10 +88,10 @@ async fn plugin_is_installed_upgraded_and_removed() {
     fixture.manager().assign(1, vec![]);
     let waited = Instant::now();
     while engine.plugin(&name).await.unwrap().is_some() {
-        assert!(waited.elapsed() < Duration::from_secs(30), "the plugin is left");
+        assert!(waited.elapsed() < Duration::from_secs(30), "the plugin was not removed");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // A plugin that is not in the registry rejects the task.
+    // The task is rejected if its plugin is not in the registry.
     fixture.manager().assign(1, vec![plugin(5, &name, &registry.reference("none"), |_| {})]);
     fixture.until_state(5, TaskState::Rejected).await;
     fixture.stop().await;

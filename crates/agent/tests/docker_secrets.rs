@@ -1,5 +1,7 @@
-//! Tests of secrets and configs in real containers. See `common/docker.rs` for how the engine is located; the test
-//! fails with an explanation if there is none. It needs root, as the agent does.
+//! Tests of secrets and configs in real containers. The main test needs root and a running Docker Engine, which
+//! `common/docker.rs` locates.
+//!
+//! A test named `attack_NN_*` covers attack number NN in `docs/internals/security.md`.
 #![allow(clippy::disallowed_methods)] // inspects the host directly
 
 use crate::common::docker::{host, make_image, sh};
@@ -129,7 +131,7 @@ async fn attack_24_secrets_in_real_containers() {
     assert_eq!(stat("/run/secrets/deep/er/key"), "0:1 444");
     assert_eq!(stat("/abs/key"), "1000:1001 440");
     assert_eq!(stat("/etc/app/conf.ini"), "0:1 444");
-    node.until("it prints", || !node.output(1).is_empty()).await;
+    node.until("the container prints its secret", || !node.output(1).is_empty()).await;
     assert_eq!(node.output(1), [format!("{MARKER} 1 v1")]);
     assert_eq!(node.exec(1, "cat /etc/app/conf.ini"), format!("{MARKER} c v1"));
     let mounts = node.exec(1, "cat /proc/mounts");
@@ -137,9 +139,10 @@ async fn attack_24_secrets_in_real_containers() {
         let line = mounts.lines().find(|l| l.split(' ').nth(1) == Some(path)).unwrap();
         let options: Vec<&str> = line.split(' ').nth(3).unwrap().split(',').collect();
         assert_eq!(line.split(' ').nth(2), Some("tmpfs"), "{line}");
-        // The engine drops `nosuid` and similar flags when it makes a bind mount read-only.
+        // Check only for `ro`: the engine drops `nosuid` and similar flags when it makes a bind mount read-only.
         assert!(options.contains(&"ro"), "{line}");
     }
+    // `C` in a command stands for the container's name.
     let try_exec =
         |command: &str| sh(&format!("docker exec {} || echo refused", command.replace("C", &task(1, IMAGE).name())));
     assert!(try_exec("--user 2000:2000 C cat /run/secrets/key 2>/dev/null").ends_with("refused"), "another user");
@@ -154,7 +157,7 @@ async fn attack_24_secrets_in_real_containers() {
     assert_eq!(node.exec(1, "cat /run/secrets/deep/er/key"), format!("{MARKER} 2 v1"));
     node.world.manager().set_alive(true);
 
-    // An in-place update changes both the directory and the separately mounted file, and then sends the signal.
+    // Update the secret in place. The agent rewrites both `/run/secrets/key` and `/abs/key`, then sends SIGUSR1.
     set_payloads(&node.world, &[secret(1, 2), secret(2, 1), config()]);
     node.assign(secret_task(1, 2));
     let v2 = format!("{MARKER} 1 v2");

@@ -1,4 +1,6 @@
 //! Tests of the commands that a manager runs in a node's task containers.
+//!
+//! A test named `attack_NN_*` covers attack number NN in `docs/internals/security.md`.
 
 use crate::common::{ExecCall, Fixture, node_id, task, task_id};
 use engine::{Engine as _, Execs as _, NewContainer, NewExec};
@@ -31,7 +33,7 @@ fn input(bytes: &[u8]) -> ManagerMessage {
 
 async fn first_response(fixture: &Fixture, operation: What) -> Body {
     let mut call = fixture.manager().call(operation).await;
-    call.output.recv().await.expect("an answer")
+    call.output.recv().await.expect("the agent should respond")
 }
 
 async fn created(fixture: &Fixture, container: &str, args: &[&str]) -> String {
@@ -53,7 +55,7 @@ async fn running() -> (Fixture, String) {
     let fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    let container = fixture.manager().status(&task_id(1)).container.expect("it runs").id;
+    let container = fixture.manager().status(&task_id(1)).container.expect("the task has a container").id;
     (fixture, container)
 }
 
@@ -171,13 +173,13 @@ async fn disconnect_releases_permit_of_stalled_command() {
         let exec = created(&fixture, &container, &["stall"]).await;
         let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;
         assert!(matches!(replies.recv().await, Some(Body::Started(_))));
-        // More than the command's input buffer holds.
+        // Send more than the command's input buffer holds.
         for _ in 0..4 {
             to.send(input(&[0; 64 << 10])).await.expect("the call is open");
         }
         drop(to);
         let ends = async { while replies.recv().await.is_some() {} };
-        tokio::time::timeout(Duration::from_secs(60), ends).await.expect("the agent notices");
+        tokio::time::timeout(Duration::from_secs(60), ends).await.expect("the call ends after the disconnect");
     }
 }
 
@@ -207,7 +209,7 @@ async fn log_details_are_sent_with_the_first_line() {
             let state = w.manager().state.lock();
             state.published.iter().filter(|p| p.subscription_id == id).filter_map(|p| p.batch.clone()).collect()
         };
-        fixture.until("all is there", |w| published(w).last().is_some_and(|b| b.end)).await;
+        fixture.until("the log ends", |w| published(w).last().is_some_and(|b| b.end)).await;
         published(&fixture).into_iter().flat_map(|b| b.lines).map(|l| l.details).collect::<Vec<_>>()
     };
     let with = lines("with", true).await;
@@ -267,7 +269,7 @@ async fn attack_07_exec_ends_on_ca_rotation() {
     let exec = created(&fixture, &container, &["cat"]).await;
     let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;
     assert!(matches!(replies.recv().await, Some(Body::Started(_))));
-    // The new root CA is trusted, but does not sign yet.
+    // The node trusts the new root CA, but still has a certificate from the old one. The call stays open.
     fixture.connector.tls.send_replace(Some(signed_by(1, "one and two")));
     to.send(input(b"still here")).await.expect("the call is open");
     assert!(matches!(replies.recv().await, Some(Body::Output(_))));
@@ -289,7 +291,7 @@ async fn idle_exec_is_closed() {
     tokio::time::sleep(Duration::from_secs(11 * 3600)).await;
     to.send(input(b"still here")).await.expect("the call is open");
     assert!(matches!(replies.recv().await, Some(Body::Output(_))));
-    let last = tokio::time::timeout(Duration::from_secs(13 * 3600), replies.recv()).await.expect("in time");
+    let last = tokio::time::timeout(Duration::from_secs(13 * 3600), replies.recv()).await.expect("the call ends");
     assert_eq!(
         failure_of(&last.expect("a final message")),
         (408, "the exec session was closed after 12 h of inactivity")

@@ -116,7 +116,7 @@ async fn leaving_takes_one_grace_period() {
     assert!(started_at.elapsed() < Duration::from_secs(12), "{:?}", started_at.elapsed());
 }
 
-/// Returns whether there is a session, and the ID of the last one.
+/// Returns whether the agent is connected to a manager, and the ID of its most recent session.
 fn session(fixture: &Fixture) -> (bool, String) {
     let info = fixture.agent.as_ref().unwrap().session().borrow().clone();
     (info.connected, info.session_id)
@@ -132,8 +132,8 @@ async fn long_engine_outage_suspends_the_session() {
     }
     let (_, first) = session(&fixture);
     let faults = fixture.engine.faults();
-    // The session survives several short outages, each about as long as an engine restart or upgrade, because their
-    // durations are not added together.
+    // The session survives several short outages, each about as long as an engine restart or upgrade. Only a continuous
+    // outage of a minute ends the session.
     for _ in 0..3 {
         faults.stop_engine(false);
         tokio::time::sleep(Duration::from_secs(30)).await;

@@ -10,7 +10,7 @@ use swarmlite_agent::{AgentConfig, remove_everything};
 
 const NET: &str = "net:latest";
 
-/// Returns a task of the service `web` that runs the plugin `net` from `remote`. A higher `n` is newer.
+/// Returns a task of the service `web` that runs the plugin `net` from `remote`. `n` is also its creation time.
 fn plugin(n: u8, remote: &str) -> Task {
     plugin_with(n, remote, |_| {})
 }
@@ -62,12 +62,12 @@ async fn plugin_is_installed_enabled_disabled_and_removed() {
     assert_eq!((status.message.as_str(), status.container, status.running_at.is_some()), ("started", None, true));
     assert!(fixture.engine.containers().is_empty());
 
-    // A stopped task's plugin stays installed, as a stopped container is kept.
+    // A stopped task's plugin stays installed, just as a stopped task's container is kept.
     fixture.manager().assign(1, vec![with_desired(new.clone(), TaskState::Shutdown)]);
     fixture.until_state(1, TaskState::Shutdown).await;
     assert!(has_plugin(&fixture, "registry/net:1", false));
     fixture.manager().assign(1, vec![with_desired(new, TaskState::Remove)]);
-    fixture.until("it is removed", |w| net_plugin(w).is_none()).await;
+    fixture.until("the plugin is removed", |w| net_plugin(w).is_none()).await;
     fixture.manager().assign(1, vec![]);
     fixture.until("the task is deleted", |w| w.agent.as_ref().unwrap().tasks().is_empty()).await;
 }
@@ -115,7 +115,7 @@ async fn foreign_plugins_are_never_touched() {
     fixture.manager().assign(1, vec![plugin(1, "registry/net:1")]);
     fixture.until_state(1, TaskState::Rejected).await;
     assert_eq!(fixture.manager().status(&task_id(1)).err, format!("plugin already exists: {NET}"));
-    // A second service cannot take the plugin of the first.
+    // A service cannot take over a plugin that another service installed.
     let other = |task: Task| {
         let mut task = of_service('x', task);
         Arc::make_mut(&mut task.spec).plugin_mut().unwrap().name = "log".into();
@@ -179,14 +179,14 @@ async fn failed_upgrade_keeps_the_old_plugin() {
     assert_eq!(fixture.manager().status(&task_id(2)).err, "error resolving plugin reference: fail:pull: not found");
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(fixture.manager().status(&task_id(1)).state, TaskState::Running);
-    // With the same reference and an unreachable registry, the installed plugin is used.
+    // If the registry is unreachable, a new task with the same remote reference uses the installed plugin.
     fixture.engine.faults().fail_next(EngineCall::PluginPull, 100, EngineError::Failed("connection refused".into()));
     fixture.manager().assign(1, vec![with_desired(old(), TaskState::Shutdown), plugin(3, "registry/net:1")]);
     fixture.until_state(3, TaskState::Running).await;
     fixture.engine.faults().clear();
     // Without an installed plugin, the pull is retried a few times and then fails.
     fixture.manager().assign(1, vec![]);
-    fixture.until("nothing is there", |w| net_plugin(w).is_none()).await;
+    fixture.until("the plugin is removed", |w| net_plugin(w).is_none()).await;
     fixture.engine.faults().fail_next(EngineCall::PluginPull, 100, EngineError::Failed("connection refused".into()));
     fixture.manager().assign(1, vec![plugin(5, "registry/net:1")]);
     fixture.until_state(5, TaskState::Rejected).await;
@@ -219,7 +219,7 @@ async fn restarted_agent_adopts_its_plugins() {
     fixture.stop().await;
     fixture.manager().assign(1, vec![]);
     fixture.start().await;
-    fixture.until("it is removed", |w| net_plugin(w).is_none()).await;
+    fixture.until("the plugin is removed", |w| net_plugin(w).is_none()).await;
 }
 
 // Promise: plugin-restart
@@ -234,7 +234,7 @@ async fn failed_removal_is_retried_after_restart() {
     assert!(net_plugin(&fixture).is_some());
     fixture.stop().await;
     fixture.start().await;
-    fixture.until("it is removed", |w| net_plugin(w).is_none()).await;
+    fixture.until("the plugin is removed", |w| net_plugin(w).is_none()).await;
 }
 
 // Promise: plugin-life
@@ -255,7 +255,7 @@ async fn plugin_lifecycle_survives_any_call_fault() {
             assert!(has_plugin(&fixture, "registry/net:1", true), "{n} {kind}");
             fixture.manager().assign(1, vec![with_desired(task, TaskState::Remove)]);
             fixture.until_state(1, TaskState::Shutdown).await;
-            fixture.until("it is removed", |w| net_plugin(w).is_none()).await;
+            fixture.until("the plugin is removed", |w| net_plugin(w).is_none()).await;
         }
     }
 }
@@ -273,7 +273,7 @@ async fn leaving_removes_only_owned_plugins() {
     let other = AgentConfig::new(node_id(2), "/agent/other".into());
     remove_everything(&other, &fixture.env, &fixture.engine).await.unwrap();
     assert!(fixture.engine.plugin(NET).await.unwrap().is_some());
-    // A failed removal keeps the ownership record, so it can be retried.
+    // After a failed removal, the node still owns the plugin, so a second attempt removes it.
     fixture.engine.faults().fail_next(EngineCall::PluginRemove, 1, EngineError::Failed("in use".into()));
     remove_everything(&fixture.config, &fixture.env, &fixture.engine).await.unwrap_err();
     assert!(fixture.engine.plugin(NET).await.unwrap().is_some());
@@ -290,7 +290,7 @@ async fn plugin_installed_manually_during_outage_is_kept() {
     let unavailable = EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
     faults.fail_next(EngineCall::PluginPull, 3, unavailable);
     fixture.manager().assign(1, vec![plugin(1, "registry/net:1")]);
-    fixture.until("it was tried", |w| !w.manager().status(&task_id(1)).err.is_empty()).await;
+    fixture.until("a pull has failed", |w| !w.manager().status(&task_id(1)).err.is_empty()).await;
     let manual =
         PluginState { id: "1".repeat(64), name: NET.into(), remote: "mine:1".into(), enabled: true, env: vec![] };
     faults.install_plugin(manual.clone());
@@ -302,7 +302,7 @@ async fn plugin_installed_manually_during_outage_is_kept() {
     assert_eq!(fixture.engine.plugins(), [manual]);
 }
 
-/// The clocks of successive leaders differ, so a later task may have an earlier creation time.
+/// The clocks of successive leaders can differ, so a later task may have an earlier creation time.
 // Promise: plugin-update
 #[tokio::test(start_paused = true)]
 async fn newer_spec_wins_plugin_despite_clock_skew() {

@@ -1,5 +1,5 @@
-//! Tests that a task recovers when `docker system prune` removes its container, networks or image before it starts.
-//! They run in virtual time.
+//! Tests that a task recovers when `docker system prune` removes its container, networks or image before the task
+//! starts. The tests run in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::EngineError;

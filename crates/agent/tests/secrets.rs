@@ -1,4 +1,7 @@
-//! Tests that secrets and configs are written before their container, removed with it, and kept only in memory.
+//! Tests the secret and config files of tasks. The files must exist before the container starts, must be removed when
+//! the task ends, and must never reach the disk.
+//!
+//! A test named `attack_NN_*` covers attack number NN in `docs/internals/security.md`.
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -25,12 +28,12 @@ fn payload(id: PayloadId) -> Payload {
     testing::payload(id, text.into_bytes())
 }
 
-/// Replaces the manager's payloads.
+/// Sets the payloads (secret and config contents) that the mock manager sends.
 fn set_payloads(fixture: &Fixture, ids: &[PayloadId]) {
     fixture.manager().state.lock().payloads = ids.iter().map(|id| (id.clone(), payload(id.clone()))).collect();
 }
 
-/// Adds this version of the secret, and the config, to a task.
+/// Makes a task use the test config and the given version of the test secret.
 fn with_secret(mut task: Task, version: u64) -> Task {
     let file = |path: &str| FileTarget { path: path.parse().unwrap(), uid: 1, gid: 2, mode: FileMode::DEFAULT };
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
@@ -167,8 +170,8 @@ async fn rejected_signal_is_not_retried() {
 #[tokio::test(start_paused = true)]
 async fn task_waits_for_payload_and_fails_if_deleted() {
     let mut fixture = Fixture::started(1).await;
-    // The host reboots after the task is prepared but before it starts. The files are lost, and the data is not on
-    // disk.
+    // The host reboots after the task is prepared but before it starts. The files and the agent's copy of the data were
+    // only in memory, so the task must wait for a manager.
     set_payloads(&fixture, &[secret(1), config()]);
     fixture.manager().assign(1, vec![with_desired(with_secret(task(1, "web"), 1), TaskState::Ready)]);
     fixture.until_state(1, TaskState::Ready).await;
@@ -206,7 +209,7 @@ async fn attack_24_files_of_deleted_tasks_are_removed() {
     fixture.disk.files.lock().clear();
     fixture.manager().assign(1, vec![with_secret(task(1, "web"), 1)]);
     fixture.start().await;
-    fixture.until("only its own are left", |w| files(w) == expected(1)).await;
+    fixture.until("only the files of task 1 are left", |w| files(w) == expected(1)).await;
     assert_eq!(fixture.engine.files().note(&other).await.unwrap().as_deref(), Some("theirs"));
     // Leaving removes all of this node's files.
     fixture.stop().await;
@@ -222,7 +225,7 @@ async fn attack_23_conflicting_targets_are_rejected() {
     set_payloads(&fixture, &[secret(1), config()]);
     let mut bad = with_secret(task(1, "web"), 1);
     let container = Arc::make_mut(&mut bad.spec).container_mut().unwrap();
-    let ConfigTarget::File(target) = &mut container.configs[0].target else { panic!("it is a file") };
+    let ConfigTarget::File(target) = &mut container.configs[0].target else { panic!("expected a file") };
     target.path = "/run/secrets/key".parse().unwrap();
     fixture.manager().assign(1, vec![bad]);
     fixture.until_state(1, TaskState::Rejected).await;

@@ -1,4 +1,7 @@
 //! Tests of the requests that move, back up, restore and remove volumes. They use the embedded engine and virtual time.
+//!
+//! A move or restore first copies the data into a staging volume (`data.1`). Activation then puts the staged data into
+//! the real volume (`data`).
 
 use crate::common::{ExecCall, Fixture, task, task_id, with_desired};
 use engine::embedded::{BackupStorage, EngineCall, RepositoryFault};
@@ -119,7 +122,7 @@ fn channel(node: &Fixture, stream: DuplexStream) -> DataChannel {
     DataChannel { manager: "127.0.0.1:1".parse().unwrap(), ticket: "ticket".into() }
 }
 
-/// Runs one pass, and returns the outcomes of the sender and the receiver.
+/// Copies the volume once from `source` to `target`, and returns the outcomes of the sender and the receiver.
 async fn copy(source: &Fixture, target: &Fixture, staging: &StagingVolume, pass: CopyPass) -> (Outcome, Outcome) {
     let (sending, receiving) = tokio::io::duplex(16);
     let send = VolumeRequest::Send { volume: name("data"), pass, channel: channel(source, sending) };
@@ -204,8 +207,8 @@ async fn stage_checks_space_and_names() {
     assert_fails(call(&node, stage_request(1 << 30)).await, "not enough disk space");
     assert!(node.engine.volume_names().is_empty());
     // Staging needs space for the data that is still to be copied, plus a margin of 64 MiB and 5% of the volume's size.
-    // Only the margin is free here, so a request for 100 bytes fails until the staging volume already holds those
-    // bytes.
+    // Leave only that margin free. A request for 100 bytes then fails while the staging volume is empty, and succeeds
+    // once the 100 bytes have been copied.
     stage(&node).await;
     node.engine.set_free_bytes((64 << 20) + 5);
     assert_fails(call(&node, stage_request(100)).await, "not enough disk space");

@@ -1,5 +1,5 @@
-//! Tests that a container does not start while the container of a stopped or removed task still writes to its volume.
-//! They run in virtual time.
+//! Tests that a new task does not start while an old task that writes to the same volume is still shutting down. The
+//! tests run in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -8,7 +8,7 @@ use model::{Mount, MountKind, Task, TaskState, testing};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A task of the given service that mounts the volume and takes 40 s to stop.
+/// Returns a task of the given service. The task mounts the volume and takes 40 s to stop.
 fn writer(n: u8, service: u64, volume: &str) -> Task {
     let mut task = Task { service_id: testing::id(service), ..task(n, "stubborn") };
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
@@ -27,7 +27,7 @@ fn reader(n: u8, service: u64, volume: &str) -> Task {
 async fn world_running(tasks: Vec<Task>) -> Fixture {
     let (fixture, count) = (Fixture::started(1).await, tasks.len());
     fixture.manager().assign(1, tasks);
-    fixture.until("all run", |w| w.running().len() == count).await;
+    fixture.until("all tasks are running", |w| w.running().len() == count).await;
     fixture.until_state(1, TaskState::Running).await;
     fixture
 }

@@ -1,14 +1,16 @@
-//! The message formats. Names and errors come from users, registries and nodes, so they must never be interpreted as
-//! markup.
+//! Renders alerts as webhook messages in the Slack, ntfy and Alertmanager formats. Alerts contain untrusted names and
+//! error texts from users, registries and nodes. The receiver must never interpret that text as markup.
 
 use control::alerts::{AlertKind, WebhookFormat, severity};
 use model::{Alert, Timestamp};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// The size limit for the lines of a chat message. Discord has the lowest limit, 2,000 characters for the whole text.
+/// The maximum total size of the alert lines in a chat message. Discord has the lowest limit, 2,000 characters for the
+/// whole text.
 const CHAT_BYTES_MAX: usize = 1750;
-/// The size limit for the lines of an ntfy message. ntfy turns a body above 4,096 bytes into an attachment.
+/// The maximum total size of the alert lines in an ntfy message. ntfy turns a body above 4,096 bytes into an
+/// attachment.
 const NTFY_BYTES_MAX: usize = 3500;
 /// Go's zero time, which Alertmanager sends as the end of a firing alert.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
@@ -60,7 +62,8 @@ fn lines(alerts: &[&Alert], escape: fn(&str) -> String, bytes_max: usize) -> Str
     let (mut lines, mut bytes) = (Vec::new(), 0);
     for alert in alerts {
         let state = if alert.resolved_at.is_some() { "resolved" } else { severity(alert.is_critical) };
-        // The details and the advice after the first clause no longer apply to a resolved alert.
+        // For a resolved alert, cut the message at its first semicolon. The details and advice that follow no longer
+        // apply.
         let clauses = alert.message.split_once("; ").filter(|_| alert.resolved_at.is_some());
         let text = clauses.map_or(alert.message.as_str(), |(first, _)| first);
         let line = format!("{}: {}", state.to_uppercase(), escape(text));
@@ -76,7 +79,8 @@ fn lines(alerts: &[&Alert], escape: fn(&str) -> String, bytes_max: usize) -> Str
 }
 
 /// Escapes text so that it cannot end the code block, or form a mention or a link. Angle brackets are replaced with
-/// look-alike characters instead of Slack's `&lt;` and `&gt;`, which Mattermost shows literally in a code block.
+/// look-alike characters. Slack's escapes `&lt;` and `&gt;` would not work, because Mattermost shows them literally in
+/// a code block.
 fn escape_chat(text: &str) -> String {
     text.replace('`', "'")
         .replace('<', "\u{2039}")

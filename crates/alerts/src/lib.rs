@@ -2,8 +2,8 @@
 //!
 //! **Owns** the message formats, the HTTP request, and the loops that send messages.
 //!
-//! **Must never** decide which problems exist, which `control::alerts` does, or put the webhook's URL into a log or an
-//! error.
+//! **Must never** put the webhook's URL into a log or an error, or decide which problems exist. Detecting problems is
+//! the job of `control::alerts`.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! The loops that send alerts: one on the leader, and one on every manager for the loss of quorum.
+//! The two loops that send alerts. The leader calls `run`, which periodically evaluates the swarm's state and reports
+//! problems. Every manager calls `watch_quorum`, which reports the loss of quorum.
 
 #[cfg(test)]
 mod tests;
@@ -14,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum interval between two evaluations.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval between evaluations is this many times the duration of the last evaluation, clamped between
-/// `PASS_INTERVAL` and `PASS_INTERVAL_MAX`. This limits the load in a large swarm.
+/// The ratio of idle time to evaluation time, which limits the load in a large swarm. The resulting interval is clamped
+/// between `PASS_INTERVAL` and `PASS_INTERVAL_MAX`.
 const IDLE_RATIO: u32 = 50;
 /// The maximum interval between two evaluations.
 const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
@@ -75,8 +76,9 @@ async fn save(store: &dyn StoreClient, clock: &dyn Clock, state: AlertState) {
     }
 }
 
-/// Reports when the manager `own_id` loses and regains contact with a quorum, until dropped. Nothing can be stored
-/// without a quorum, so each manager keeps this alert in memory and sends it independently.
+/// Sends an alert when this manager (`own_id`) loses or regains contact with a quorum. Runs until the future is
+/// dropped. Nothing can be stored without a quorum, so each manager keeps this alert in memory and sends it
+/// independently.
 pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &NodeId, sender: &impl Sender) {
     // `reported` is the firing alert that the webhook has received, if any. `changed_at` is when the quorum was lost or
     // regained, if that change has not been reported yet.

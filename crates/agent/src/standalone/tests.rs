@@ -1,3 +1,5 @@
+//! Tests how standalone containers (those that are not swarm tasks) get addresses and are reported to the managers.
+
 use super::*;
 use crate::testing::task_id;
 use model::EndpointRecord;
@@ -94,7 +96,7 @@ fn report_lists_only_standalone_containers() {
     let desired = desired_networks();
     let driver = driver(&["10.0.1.5", "10.0.1.6", "10.0.1.7"]);
     let at = |address: &str, name: Option<&str>| (address.to_owned(), name.map(str::to_owned));
-    // The second address belongs to a task that the managers have deleted. The container of the third is not known yet.
+    // 10.0.1.6 belongs to a task that the managers have deleted. The container with 10.0.1.7 is not identified yet.
     let members = [member("10.0.1.6", &[TASK_LABEL])];
     assert_eq!(reported(&desired, &driver, &members), Some((vec![at("10.0.1.7", None)], false)));
     let members = [member("10.0.1.6", &[TASK_LABEL]), member("10.0.1.7", &[])];
@@ -110,6 +112,7 @@ fn report_waits_for_names_of_known_containers() {
     assert!(reported(&desired, &driver, &[member("10.0.1.7", &[])]).is_some_and(|(_, is_complete)| is_complete));
 }
 
+/// A standalone container on an internal swarm network is "outward" if it is also on a non-internal network.
 #[test]
 fn external_engine_network_makes_container_outward() {
     let mut desired = desired_networks();
@@ -118,7 +121,7 @@ fn external_engine_network_makes_container_outward() {
         let (end, member) = member(address, &[]);
         (end, NetworkMember { networks: networks.iter().map(|n| (*n).to_owned()).collect(), ..member })
     };
-    // The first address belongs to a task, and the container of the last is not known yet.
+    // 10.0.1.5 belongs to a task. The container with 10.0.1.9 is not identified yet.
     let members = [
         on("10.0.1.5", &["n", "own"]),
         on("10.0.1.6", &["n"]),
@@ -128,7 +131,7 @@ fn external_engine_network_makes_container_outward() {
     let network = |id: &str, internal| NetworkState { id: id.into(), internal, ..NetworkState::default() };
     let networks = [network("n", true), network("closed", true), network("own", false)];
     let outward = |desired: &DesiredNetworks| outward(desired, &driver, &members.iter().cloned().collect(), &networks);
-    assert_eq!(outward(&desired), OutwardAddresses::new(), "containers on a non-internal network are unrestricted");
+    assert_eq!(outward(&desired), OutwardAddresses::new(), "the swarm network is not internal yet");
     let front = desired.networks.values_mut().next().unwrap();
     Arc::make_mut(front).spec.internal = true;
     let id = front.id.clone();

@@ -1,3 +1,5 @@
+//! Tests the task state machine: the next step for each combination of goal, task state and observed container.
+
 use super::*;
 use crate::testing::test_task;
 use model::{Attachment, Limits, ResourceRequirements, TaskSpec};
@@ -182,7 +184,7 @@ fn engine_shutdown_does_not_complete_a_task() {
     let describe = |observed: &ObservedContainer| {
         line(&step(StepInput { was_interrupted: true, ..step_input(&task, TaskGoal::Running, &status, observed) }, NOW))
     };
-    assert_eq!(describe(&exited(0)), "shutdown `stopped with the container engine`");
+    assert_eq!(describe(&exited(0)), "shutdown `stopped by container engine shutdown`");
     assert_eq!(describe(&exited(143)), "failed `was running` err `task: non-zero exit (143)`");
 }
 
@@ -248,7 +250,7 @@ fn draining_delays_the_stop() {
     let up = running(Health::Healthy);
     for goal in [TaskGoal::Stopped, TaskGoal::Removed, TaskGoal::Deleted] {
         assert_eq!([next(goal, &up, 700), next(goal, &up, 0)], ["pause(700ms)", "stop 10s"]);
-        assert_eq!(next(goal, &exited(0), 700), "shutdown `shutdown`", "there is nothing to wait for");
+        assert_eq!(next(goal, &exited(0), 700), "shutdown `shutdown`", "an exited container needs no draining");
     }
 }
 
@@ -260,7 +262,7 @@ fn status_includes_container_and_ports() {
     let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Starting, &observed) else { panic!() };
     assert_eq!(status.container, Some(ContainerStatus { id: "c".into(), pid: 42, ..Default::default() }));
     assert_eq!((status.ports, status.at), (ports, NOW));
-    // A manually restarted container has a new process ID. The status follows, but keeps its timestamp.
+    // A manually restarted container has a new process ID. The status is updated, but keeps its timestamp.
     let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Running, &observed) else { panic!() };
     assert_eq!((status.state, status.at), (TaskState::Running, Timestamp::default()));
 }
@@ -385,7 +387,7 @@ proptest! {
         }
     }
 
-    /// With a cooperative engine, every task converges in a bounded number of steps.
+    /// If all engine calls succeed, every task converges in a bounded number of steps.
     #[test]
     fn every_task_converges(goal in any_goal(), state in 2usize..14, observed in any_observed()) {
         let mut status = status(TaskState::ALL[state]);
@@ -407,8 +409,8 @@ proptest! {
                 NextStep::Do(Action::Wait) => {
                     let is_running = matches!(&observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
                     let reported_running = status.state == TaskState::Starting || status.state == TaskState::Running;
-                    // A task's desired state never moves back to `Ready`. If the container is running while the goal is
-                    // `Ready`, the agent therefore did not start it.
+                    // The status must agree with the container, unless the container runs while the goal is `Ready`.
+                    // The agent cannot have started such a container, because a goal never moves back to `Ready`.
                     prop_assert!(is_running == reported_running || is_running && goal == TaskGoal::Ready);
                     prop_assert!(status.state >= TaskState::Ready);
                     prop_assert!(!is_running || goal.is_live());

@@ -8,14 +8,15 @@ use model::{TaskId, TaskState, VolumeFailure};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The time limit for a command. The engine cannot stop a command, so it may keep running after that.
+/// The time limit for a command. The engine cannot stop a command, so the command may outlive this limit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Poll interval while waiting for the exit code.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The amount of output that an error includes.
 const TAIL_BYTES: usize = 512;
 const TAIL_LINES: usize = 5;
-/// The size of the header of an output frame. Its last four bytes are the length of the frame's data.
+/// The size of a frame header in Docker's multiplexed output stream. The header's last four bytes are the length of the
+/// frame's data.
 const HEADER_BYTES: usize = 8;
 
 /// The end of a command's output, without the frame headers.

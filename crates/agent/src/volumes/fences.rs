@@ -1,4 +1,6 @@
-//! Runs the requests of each volume operation one at a time, and rejects those of an outdated leader.
+//! Serializes the requests of each volume operation, such as a move or a backup. Every request carries a fence: the
+//! operation's ID and a version. A request with a lower version than the latest request is rejected, so that an
+//! outdated leader cannot interfere.
 
 use engine::VolumeWork;
 use model::{OperationFence, TransferProgress, VolumeFailure, VolumeName, VolumeOperationId};
@@ -39,7 +41,7 @@ impl Fences {
         done_bytes: Arc<AtomicU64>,
         request: impl FnOnce(VolumeWork) -> F,
     ) -> Result<T, VolumeFailure> {
-        let superseded = || VolumeFailure::transient("a newer request for the volume operation replaced this one");
+        let superseded = || VolumeFailure::transient("canceled by a newer request for the same volume operation");
         let (cancel, canceled) = oneshot::channel();
         let turn = {
             let mut operations = self.0.lock();

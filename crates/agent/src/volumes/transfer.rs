@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 /// The time limit for connecting, which may include waiting for the other node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A transfer fails after this long without traffic or local progress. It is generous, because one node is idle while
-/// the other flushes its disk. A lost node is detected much earlier, by the manager.
+/// A transfer fails after this long without traffic or local progress. The timeout is long because one node is idle
+/// while the other flushes its disk. If a node goes down, the manager detects that much sooner.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The interval at which a transfer's activity is checked.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(5);

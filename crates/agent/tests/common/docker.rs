@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-/// Locates the test engine as all tests do: `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST`, then the host's own engine,
-/// then the one started by `cargo xtask docker up`. It must be on this host.
+/// Returns the test engine's address, which must be a Unix socket. Uses `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST`
+/// if either is set. Otherwise, tries Docker's default socket, then the engine that `cargo xtask docker up` starts.
 pub(crate) fn host() -> String {
     let named = ["SWARMLITE_TEST_DOCKER_HOST", "DOCKER_HOST"].map(|name| std::env::var(name).unwrap_or_default());
     let default_sockets =

@@ -59,10 +59,10 @@ pub(crate) struct ManagerState {
     pub(crate) reports_to_reject: usize,
     /// While set, session requests hang, and their times are recorded here.
     pub(crate) unanswered_sessions: Option<Vec<tokio::time::Instant>>,
-    /// Reports with a status of this task are permanently rejected.
+    /// The manager rejects every report that includes this task.
     pub(crate) rejected_task: Option<TaskId>,
     pub(crate) published: Vec<log_proto::PublishRequest>,
-    /// The response to image checks. If `None`, the manager acts like one of an earlier release.
+    /// The response to image checks. If `None`, the call fails as unimplemented, as in earlier releases.
     pub(crate) images: Option<proto::CheckImagesResponse>,
 }
 
@@ -107,12 +107,12 @@ impl MockManager {
         manager
     }
 
-    /// With `false`, breaks all sessions and rejects new ones until called with `true`.
+    /// Simulates the manager going down or coming back. While it is down, open sessions fail and new ones are rejected.
     pub(crate) fn set_alive(&self, alive: bool) {
         self.alive.send_replace(alive);
     }
 
-    /// Assigns exactly these tasks, at the next index of this term.
+    /// Replaces the node's assignments with `tasks`. The update carries the Raft term `term` and the next log index.
     pub(crate) fn assign(&self, term: u64, tasks: Vec<Task>) {
         let message = {
             let mut state = self.state.lock();
@@ -281,7 +281,7 @@ impl Dispatcher for MockManager {
         }
         let updates = request.into_inner().updates;
         if updates.iter().any(|u| state.rejected_task.as_ref().is_some_and(|t| t.as_str() == u.task_id)) {
-            return Err(Status::permission_denied("not the node's"));
+            return Err(Status::permission_denied("the task is not assigned to this node"));
         }
         for update in updates {
             state.statuses.push((update.task_id.parse().unwrap(), rmp_serde::from_slice(&update.status).unwrap()));
@@ -400,7 +400,7 @@ pub(crate) struct RoundRobinConnector {
     pub(crate) failures: Mutex<Vec<String>>,
     /// This node's TLS information.
     pub(crate) tls: watch::Sender<Option<NodeTls>>,
-    /// The streams that connections for volume data return, by ticket.
+    /// The streams for `connect_volume_data` to return, keyed by the transfer's ticket.
     pub(crate) data_streams: Mutex<BTreeMap<String, DuplexStream>>,
 }
 
@@ -411,7 +411,7 @@ impl ManagerConnector for RoundRobinConnector {
         let manager = self
             .managers
             .get(next % self.managers.len().max(1))
-            .ok_or_else(|| ManagerUnreachable("there is none".into()))?;
+            .ok_or_else(|| ManagerUnreachable("the fixture has no managers".into()))?;
         if !*manager.alive.borrow() {
             return Err(ManagerUnreachable(format!("{} is dead", manager.name)));
         }
@@ -420,7 +420,7 @@ impl ManagerConnector for RoundRobinConnector {
         let ours = Mutex::new(Some(ours));
         let connector = tower::service_fn(move |_| {
             let ours = ours.lock().take();
-            async move { ours.map(TokioIo::new).ok_or_else(|| io::Error::other("used up")) }
+            async move { ours.map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was already used")) }
         });
         let endpoint = Endpoint::from_static("http://manager.test");
         endpoint.connect_with_connector(connector).await.map_err(|e| ManagerUnreachable(e.to_string()))

@@ -1,5 +1,5 @@
-//! A registry with two versions of one plugin. It implements just enough of the distribution API for an engine to pull
-//! them.
+//! A test registry that serves two versions of one Docker plugin. It implements just enough of the distribution API for
+//! an engine to pull them.
 #![allow(clippy::disallowed_methods)] // the test uses real files and its own server
 
 use super::docker::sh;
@@ -14,8 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 
-/// The plugin's source. It opens its socket and handles SIGTERM, because PID 1 in a container has no default signal
-/// handlers.
+/// The source code of the plugin, which only listens on its socket. It needs a SIGTERM handler, because it runs as PID
+/// 1, and PID 1 ignores signals that have no handler.
 const PROGRAM: &str = r#"unsafe extern "C" {
     safe fn signal(number: i32, handler: usize) -> usize;
     safe fn _exit(code: i32) -> !;
@@ -146,7 +146,8 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
     let mut head = Vec::new();
     while let Ok(byte) = stream.read_u8().await {
         head.push(byte);
-        // The engine tries TLS first, and falls back to HTTP if it gets a plain-text response.
+        // 0x16 starts a TLS handshake. The engine tries TLS first, and falls back to HTTP if it gets a plain-text
+        // response.
         if head[0] == 0x16 {
             let _hello = stream.read(&mut [0; 4096]).await;
             let _ignored = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await;
@@ -159,7 +160,7 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
         let text = String::from_utf8_lossy(&std::mem::take(&mut head)).into_owned();
         let mut parts = text.split(' ');
         let (method, path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-        // The value is the base64 of `u:hunter2`, in lowercase.
+        // The expected value is `u:hunter2` in base64, lowercased like the rest of the request.
         let is_authenticated = text.to_ascii_lowercase().contains("authorization: basic dtpodw50zxiy");
         content.saw_credentials.fetch_or(is_authenticated, Ordering::SeqCst);
         let found = content.find(path);
