@@ -115,30 +115,31 @@ impl Identity {
 
     /// Returns this identity with different trusted roots.
     ///
-    /// # Errors
-    /// Fails if the certificate does not chain to one of them. It must be renewed first.
+    /// # Errors Fails if the certificate does not chain to one of the new roots. In that case, renew the certificate
+    /// first.
     pub fn with_trust(&self, roots_pem: String) -> Result<Identity, IdentityError> {
         Identity::new(self.cert_chain_pem.clone(), self.key_pem.clone(), roots_pem)
     }
 
-    /// Returns the root that signed the certificate. This is a trusted root, or one that a trusted root has
-    /// cross-signed.
+    /// Returns the root CA that signed the certificate. It is either trusted directly or cross-signed by a trusted
+    /// root.
     pub fn issuer(&self) -> &RootDescription {
         &self.issuer
     }
 
-    /// Returns the log index of the cluster state from which the certificate was issued, or zero if it records none.
+    /// Returns the Raft log index at which the certificate was issued, or zero if the certificate does not record it.
     pub fn state_index(&self) -> u64 {
         self.issuance.claimed_index()
     }
 
-    /// Returns the certificate's claim about the cluster state from which it was issued. Managers verify this claim.
+    /// Returns the certificate's unverified claim that a manager issued it at a given Raft log index. Managers verify
+    /// the claim.
     pub fn issuance(&self) -> &IssuanceClaim {
         &self.issuance
     }
 
-    /// Returns the time from the certificate's issue to its expiry. This is the validity that was requested from the
-    /// CA, which does not include the backdating.
+    /// Returns the certificate's lifetime from issue to expiry, as requested from the CA. The validity period is
+    /// longer, because the CA backdates its start.
     pub fn expiry(&self) -> Duration {
         self.not_after.saturating_sub(self.issued_at())
     }
@@ -155,8 +156,8 @@ impl Identity {
     }
 
     /// Estimates the time of issue by adding `BACKDATE` to the start of the validity period. An external CA may
-    /// backdate less than the built-in CA, which makes the estimate too late. It is therefore capped at the middle of
-    /// the validity period.
+    /// backdate less than the built-in CA, which makes the estimate too late. The estimate is therefore capped at the
+    /// middle of the validity period.
     fn issued_at(&self) -> Duration {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add(BACKDATE.min(lifetime / 2))
@@ -205,7 +206,8 @@ impl Identity {
     /// # Errors
     /// Fails if a file is missing, unreadable, or does not match the others.
     pub async fn load(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Identity>, IdentityError> {
-        // The staging file is written first and atomically, so it holds what the other files were about to contain.
+        // A staging file means that `save` was interrupted. The file was written atomically and holds the whole new
+        // identity, so finish saving that identity.
         if let Some(identity) = read(disk, data_dir, NEXT_FILE).await?.as_deref().and_then(parse_staged_identity) {
             identity.save(disk, data_dir).await?;
             return Ok(Some(identity));

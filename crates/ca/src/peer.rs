@@ -93,7 +93,8 @@ impl InvalidPeer {
 // === impl Peer ===
 
 impl Peer {
-    /// Parses the first certificate of a PEM text without verifying it, for example this node's own.
+    /// Parses the first certificate of a PEM text, such as the local node's certificate file. The chain is not
+    /// verified.
     ///
     /// # Errors
     /// Fails if there is no certificate, or if it does not name exactly one node, role and cluster.

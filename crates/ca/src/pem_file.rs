@@ -109,9 +109,9 @@ impl PemFile {
     }
 }
 
-/// Puts each `BEGIN` and `END` marker on its own line. This repairs two common cases: `cat` joins two markers if the
-/// first file has no final newline, and text from an environment variable may have no newlines or a literal `\n` in
-/// their place.
+/// Puts each `BEGIN` and `END` marker on its own line. This repairs two common problems. First, `cat` joins two markers
+/// if a file has no final newline. Second, in text from an environment variable, newlines may be missing or written as
+/// a literal `\n`.
 pub(crate) fn normalize_markers(text: &str) -> String {
     let is_marker = |part: &str| (part.starts_with("BEGIN ") || part.starts_with("END ")) && !part.contains('\n');
     let text = text.replace("\\n", "\n");

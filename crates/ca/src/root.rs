@@ -29,7 +29,8 @@ impl RootDescription {
     }
 }
 
-/// Describes the last root certificate in a PEM text, which is the one that signs. Returns `None` if there is none.
+/// Describes the last root certificate in a PEM text. The last root is the CA that signs new certificates. Returns
+/// `None` if the text is not a valid list of roots.
 pub fn describe_root(roots_pem: &str) -> Option<RootDescription> {
     let der = root_certificates(roots_pem).ok()?.pop()?;
     parse(&der).ok().map(|cert| RootDescription::of(&cert))

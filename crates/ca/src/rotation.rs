@@ -24,8 +24,8 @@ const VALIDITY_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The external CA's signing profile for CA certificates (SwarmKit `ExternalCrossSignProfile`).
 const CROSS_SIGN_PROFILE: &str = "CA";
-/// `basicConstraints` with `CA:TRUE`. cfssl ignores it and uses only the profile, but other services that implement the
-/// protocol read it, so it is sent as in SwarmKit.
+/// The X.509 extension `basicConstraints` with `CA:TRUE`, sent in cross-signing requests as SwarmKit does. cfssl uses
+/// only the profile, but other CAs that implement cfssl's API read the extension.
 const IS_CA: Extension = Extension { id: "2.5.29.19", critical: true, value: "30030101ff" };
 
 /// An error from validating a new root CA. Where SwarmKit has the same error, the message matches SwarmKit's.
@@ -79,8 +79,8 @@ pub enum RejectedRoot {
     TrialTls(#[from] TlsError),
 }
 
-/// Validates a user-provided PEM root certificate and key by checking that nodes will accept the certificates that it
-/// signs. Text around the PEM blocks is dropped.
+/// Validates a user-provided PEM root certificate and key. It signs a test certificate to check that nodes will accept
+/// certificates from this root. Text around the PEM blocks is dropped.
 ///
 /// # Errors
 /// Fails if the root is unusable.
@@ -206,7 +206,7 @@ pub fn parse_cross_sign_response(
     Ok(crossed_pem)
 }
 
-/// Signs a test certificate with `root` and verifies it as a node that trusts `trusted_pem` would.
+/// Signs a test certificate with `root` and verifies it against the roots in `trusted_pem`, as a node would.
 fn verify_test_certificate(
     root: &RootCa,
     intermediate_pem: Option<&str>,

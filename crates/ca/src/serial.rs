@@ -3,12 +3,12 @@
 use rcgen::SerialNumber;
 use seams::Rand;
 
-/// The first byte of a node certificate's serial number. It keeps the number positive. The serial number of a generated
-/// root is shorter and never starts with this byte.
+/// The first byte of a node certificate's serial number. It keeps the number positive. It also distinguishes the number
+/// from a generated root CA's serial number, which is shorter and never starts with this byte.
 const INDEXED_SERIAL: u8 = 0x01;
 
-/// Generates the serial number of a node certificate: random bytes that embed the log index of the cluster state from
-/// which it is issued. RFC 5280 allows 20 bytes.
+/// Generates the serial number of a node certificate: the marker byte, `index` in 8 bytes, and 11 random bytes. `index`
+/// is the Raft log index at which the certificate is issued. RFC 5280 allows at most 20 bytes.
 pub(crate) fn indexed_serial(index: u64, rand: &dyn Rand) -> SerialNumber {
     let mut bytes = [0; 20];
     rand.fill(&mut bytes);

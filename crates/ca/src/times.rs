@@ -21,8 +21,8 @@ pub fn format_utc(unix: Duration) -> String {
     }
 }
 
-/// Returns an error message if a certificate is not valid at `now`. `owner` completes the phrase "the certificate of
-/// …".
+/// Returns an error message if a certificate is not valid at `now`. `owner` names the certificate's holder, such as
+/// "node x".
 pub fn validity_error(owner: &str, validity: (Duration, Duration), now: Duration) -> Option<String> {
     let (from, until) = validity;
     if now > until {

@@ -3,6 +3,9 @@
 //! Both ends of a connection between nodes are Swarmlite, so these connections use only TLS 1.3 and HTTP/2, with *ring*
 //! as the crypto provider. Validity periods are checked against [`Clock`]. Session resumption is off, so every
 //! connection verifies the certificate again.
+//!
+//! A *member* is a node that has joined the cluster. An *attestation* is a DNS name in a certificate that proves that a
+//! manager requested the certificate.
 
 use crate::attestation::IssuanceClaim;
 use crate::encoding::{certificates, parse_single_block};
@@ -73,7 +76,7 @@ struct ManagerVerifier {
     webpki: Arc<WebPkiServerVerifier>,
     cluster: Option<ClusterId>,
     node: Option<NodeId>,
-    /// The attestation key, if this node has it.
+    /// The key that verifies attestations, if this node has it.
     attestation_key: Option<AttestationKey>,
 }
 
@@ -81,8 +84,8 @@ struct ManagerVerifier {
 #[derive(Debug)]
 struct MemberVerifier(Arc<dyn ClientCertVerifier>);
 
-/// Accepts any server certificate. It is used to fetch the root certificate, which is verified by its digest, and for
-/// backends inside the swarm.
+/// Accepts any server certificate. A joining node uses this verifier to fetch the root certificate, and then checks the
+/// root against the digest in its join token. Connections to web servers inside the swarm also use this verifier.
 #[derive(Debug)]
 struct AcceptAnyServer(Arc<CryptoProvider>);
 
@@ -93,8 +96,8 @@ pub fn manager_server_name() -> ServerName<'static> {
 }
 
 /// Builds a manager's server configuration. A joining client may connect without a certificate. A presented certificate
-/// must chain to a trusted root and not be expired, or the handshake fails. The authorization table decides what an
-/// anonymous client may call.
+/// must chain to a trusted root and not be expired, or the handshake fails. The `rpc` crate decides what an anonymous
+/// client may call.
 ///
 /// # Errors
 /// Fails if the identity is unusable.
@@ -252,10 +255,12 @@ pub(crate) fn server_verifier(roots_pem: &str) -> Result<Arc<WebPkiServerVerifie
         .map_err(|e| TlsError::Material(e.to_string()))
 }
 
-/// Returns the time at which members verify a chain: now, or the latest `notBefore` if that is in the future.
+/// Returns the time against which a member checks a chain's validity. This is `now`, or the chain's latest `notBefore`
+/// if that is in the future.
 ///
-/// A future `notBefore` means that the issuer's clock was ahead. The node must not be locked out of the cluster until
-/// that time arrives. The expiry still applies, and the node renews its certificate as soon as it can.
+/// A future `notBefore` means that the issuer's clock was ahead. The node that holds the certificate must not be locked
+/// out of the cluster until that time arrives. The expiry still applies, and the node renews its certificate as soon as
+/// it can.
 fn verification_time<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
     let begins = chain.into_iter().filter_map(|cert| parse(cert).ok().map(|cert| validity(&cert).0));
     UnixTime::since_unix_epoch(Duration::from_secs(begins.map(|t| t.as_secs()).fold(now.as_secs(), u64::max)))

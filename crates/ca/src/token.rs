@@ -1,4 +1,7 @@
-//! Join tokens: `SWMTKN-1-<digest of the root certificate>-<secret>`.
+//! Generation, parsing and validation of join tokens: `SWMTKN-1-<digest of the root certificate>-<secret>`.
+//!
+//! A cluster has two permanent tokens, one for workers and one for managers. Users can create further tokens that have
+//! an expiry, a use limit or node labels.
 
 use crate::encoding::{base36, is_base36};
 use model::{Cluster, JoinTokens, NodeId, Role, Timestamp};
@@ -85,8 +88,8 @@ pub enum TokenRejection {
     UsedUp,
 }
 
-/// Validates a presented token and returns what it grants. The token's digest is compared in constant time with that of
-/// every token of the cluster, so the timing reveals nothing about the valid tokens.
+/// Validates a presented token and returns what it grants. The token is hashed and compared in constant time with the
+/// hash of every token of the cluster. The timing therefore reveals nothing about the valid tokens.
 ///
 /// # Errors
 /// Fails if the token is unknown, expired or used up.
@@ -134,10 +137,10 @@ pub fn token_digest(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
-/// Derives a joining node's ID from its secret, so that a retry yields the same node. The ID is public and reveals
-/// nothing about the secret.
+/// Derives a joining node's ID from a secret that the node generated, so that a retried join gets the same ID. The ID
+/// is public and reveals nothing about the secret.
 pub fn node_id_from_secret(secret: &str) -> Option<NodeId> {
-    // 16 bytes in 25 digits, like every ID.
+    // Like every object ID, a node ID is 16 bytes written as 25 base-36 digits.
     base36(&Sha256::digest(secret.as_bytes())[..16], SECRET_CHARS).parse().ok()
 }
 

@@ -1,14 +1,15 @@
 //! Rate limiting of invalid join tokens.
 //!
-//! A token's secret has 128 bits, so it cannot be guessed. The limit protects the managers' time and log, because each
-//! attempt costs a linearizable read.
+//! A token's secret has 128 bits, so it cannot be guessed. The limit exists to keep invalid attempts from overloading
+//! the managers and flooding their logs. Each attempt costs a linearizable Raft read.
 
 use sources::{RateLimit, network_of};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The limit per source. The burst allows a user who mistypes a token to retry a few times.
+/// The limit per source (an IPv4 address or an IPv6 /64 network). The burst allows a user who mistypes a token to retry
+/// a few times.
 const SOURCE_LIMIT: RateLimit = RateLimit { interval: Duration::from_secs(6), burst: 10 };
 /// The limit across all sources.
 const TOTAL_LIMIT: RateLimit = RateLimit { interval: Duration::from_millis(20), burst: 500 };
@@ -21,6 +22,7 @@ const SOURCES_MAX: usize = 4096;
 pub struct JoinTokenLimiter {
     /// The time at which each source regains its full burst. Entries in the past can be dropped.
     by_source: BTreeMap<IpAddr, Duration>,
+    /// The time at which the global limit regains its full burst.
     total: Duration,
     failures: u64,
     rejected: u64,

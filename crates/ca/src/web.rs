@@ -1,4 +1,4 @@
-//! TLS certificates for web sites. They are signed by public CAs, never by the swarm's own.
+//! TLS certificates for web sites. They are signed by public CAs, never by the swarm's CA.
 
 use crate::authority::{IssueError, serial, validity as validity_from};
 use crate::peer::{parse, validity};
@@ -19,9 +19,9 @@ use x509_parser::extensions::GeneralName;
 
 /// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737, 6.2).
 pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
-/// The suffix for looking up a TLS-ALPN-01 challenge response, which is stored under the host name plus this suffix.
+/// The suffix appended to a host name to form the lookup key of its TLS-ALPN-01 challenge response.
 pub const ACME_PORT_SUFFIX: &str = ":443";
-/// The validity of a self-signed certificate, which no client trusts anyway.
+/// The validity of a self-signed certificate. A long period is harmless, because no client trusts the certificate.
 const SELF_SIGNED_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The AES-128 cipher suites, for processors with AES instructions.
@@ -112,8 +112,8 @@ impl WebServerConfigs {
     }
 }
 
-/// Builds an HTTPS client configuration that trusts these PEM roots. Roots that rustls cannot parse are skipped,
-/// because system trust stores contain some.
+/// Builds an HTTPS client configuration that trusts these PEM roots. System trust stores contain some roots that rustls
+/// cannot parse. These roots are skipped.
 ///
 /// # Errors
 /// Fails if no root is usable.
@@ -174,7 +174,7 @@ pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Arc<
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest.as_ref())];
     let certificate = params.self_signed(&key).map_err(IssueError::Signing)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    // Skip rustls's check that the key matches the certificate, because it rejects the ACME extension.
+    // Skip rustls's check that the key matches the certificate, because that check rejects the ACME extension.
     let key = provider().key_provider.load_private_key(key).map_err(IssueError::Key)?;
     Ok(Arc::new(CertifiedKey::new(vec![certificate.der().clone()], key)))
 }
@@ -260,9 +260,9 @@ mod tests {
             let (mut hello, mut acceptor) = (Vec::new(), Acceptor::default());
             client.write_tls(&mut hello).unwrap();
             acceptor.read_tls(&mut hello.as_slice()).unwrap();
-            let Ok(Some(accepted)) = acceptor.accept() else { panic!("a whole hello") };
+            let Ok(Some(accepted)) = acceptor.accept() else { panic!("incomplete ClientHello") };
             let config = configs.for_client(&accepted.client_hello());
-            let Ok(connection) = accepted.into_connection(config) else { panic!("a cipher that both know") };
+            let Ok(connection) = accepted.into_connection(config) else { panic!("no common cipher suite") };
             connection.negotiated_cipher_suite().unwrap().suite()
         };
         let (chacha, aes_128) = (CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, CipherSuite::TLS13_AES_128_GCM_SHA256);

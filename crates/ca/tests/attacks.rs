@@ -53,7 +53,7 @@ fn attack_01_partial_or_wrong_tokens_fail_alike() {
     let tokens = generate_join_tokens(&root.cert_pem, &OsRand);
     let mut cluster = cluster(&root, tokens.clone());
     let custom = JoinToken::generate(&root.cert_pem, &OsRand).to_string();
-    cluster.security.tokens.insert("made".into(), custom_token(&custom, Role::Worker));
+    cluster.security.tokens.insert("custom".into(), custom_token(&custom, Role::Worker));
     for whole in [&tokens.worker, &tokens.manager, &custom] {
         for end in 0..whole.len() {
             assert_eq!(admit(&whole[..end], &cluster, Timestamp(2)), Err(TokenRejection::Unknown));
@@ -75,14 +75,14 @@ fn attack_02_token_grants_only_its_role_and_labels() {
     let mut cluster = cluster(&root, tokens.clone());
     let custom = JoinToken::generate(&root.cert_pem, &OsRand).to_string();
     let labels = [("zone".to_owned(), "a".to_owned())].into();
-    cluster.security.tokens.insert("made".into(), CustomJoinToken { labels, ..custom_token(&custom, Role::Worker) });
+    cluster.security.tokens.insert("custom".into(), CustomJoinToken { labels, ..custom_token(&custom, Role::Worker) });
     let role = |token: &str| admit(token, &cluster, Timestamp(2)).unwrap().role;
     assert_eq!(
         (role(&tokens.worker), role(&tokens.manager), role(&custom)),
         (Role::Worker, Role::Manager, Role::Worker)
     );
     let grant = admit(&custom, &cluster, Timestamp(2)).unwrap();
-    assert_eq!((grant.token_id.as_deref(), grant.labels["zone"].as_str()), (Some("made"), "a"));
+    assert_eq!((grant.token_id.as_deref(), grant.labels["zone"].as_str()), (Some("custom"), "a"));
 }
 
 #[test]
@@ -92,10 +92,10 @@ fn attack_03_expired_or_used_up_token_is_rejected() {
     let custom = JoinToken::generate(&root.cert_pem, &OsRand).to_string();
     let token =
         CustomJoinToken { expires_at: Some(Timestamp(10)), uses_left: Some(1), ..custom_token(&custom, Role::Worker) };
-    cluster.security.tokens.insert("made".into(), token);
+    cluster.security.tokens.insert("custom".into(), token);
     let at = |cluster: &Cluster, now| admit(&custom, cluster, Timestamp(now)).map(|grant| grant.role);
     assert_eq!((at(&cluster, 9), at(&cluster, 10)), (Ok(Role::Worker), Err(TokenRejection::Expired)));
-    cluster.security.tokens.get_mut("made").unwrap().uses_left = Some(0);
+    cluster.security.tokens.get_mut("custom").unwrap().uses_left = Some(0);
     assert_eq!(at(&cluster, 9), Err(TokenRejection::UsedUp));
     cluster.security.prune_tokens(Timestamp(9));
     assert_eq!(at(&cluster, 9), Err(TokenRejection::UsedUp));
@@ -133,7 +133,7 @@ impl OperatorCa {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "an operator's authority");
+        params.distinguished_name.push(DnType::CommonName, "operator CA");
         let pem = params.self_signed(&key).unwrap().pem();
         OperatorCa { pem, issuer: Issuer::new(params, key) }
     }
@@ -194,8 +194,8 @@ async fn attack_29_api_requires_certificate_from_its_ca() {
             .unwrap();
         assert_eq!(viewer.access, ApiAccess::Viewer);
         for (case, credentials) in [
-            ("none", None),
-            ("another authority's", Some(other_ca.sign("ada", &[], 2100))),
+            ("no client certificate", None),
+            ("signed by another CA", Some(other_ca.sign("ada", &[], 2100))),
             ("expired", Some(operator.sign("ada", &[], 2020))),
         ] {
             let rejected = handshake(&operator, credentials.as_ref(), version).await;

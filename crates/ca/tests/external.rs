@@ -1,4 +1,7 @@
 //! Tests of requests to an external CA and of the validation of its responses.
+//!
+//! The external CA implements cfssl's API. Each request for a node certificate includes an *attestation*: a DNS name
+//! with a Raft log index and a MAC, which proves that a manager requested the certificate.
 
 use crate::common::{FixedClock, HOUR, NOW, handshake, id, root};
 use model::{AttestationKey, Cluster, ClusterSpec, ExternalCa, Role, RootCa, RootRotation, Timestamp, testing};
@@ -97,7 +100,7 @@ fn cfssl_request_and_response_yield_an_identity() {
         let subject = json!({"CN": "n".repeat(25), "names": [{"OU": role_name, "O": "c".repeat(25)}]});
         assert_eq!((&sent["subject"], &sent["profile"]), (&subject, &json!("")));
         assert_eq!((&sent["hosts"][0], &sent["hosts"][1]), (&json!(role_name), &json!("n".repeat(25))));
-        assert_eq!(sent["certificate_request"], json!(csr_pem.replace('\r', "")), "the node's own request");
+        assert_eq!(sent["certificate_request"], json!(csr_pem.replace('\r', "")), "the node's CSR is forwarded");
 
         let leaf = sign(&cluster.root_ca, request.body(), |_| {});
         let chain = request.validate_response(200, &response(&leaf), NOW).unwrap();
@@ -108,7 +111,8 @@ fn cfssl_request_and_response_yield_an_identity() {
         let attestation_key = cluster.security.attestation.as_ref();
         assert_eq!(issuance(&identity).verified_index(attestation_key), Some(77));
         assert_eq!(issuance(&identity).verified_index(Some(&generate_attestation_key(&OsRand))), None);
-        // Renewal is due on time, although the certificate was backdated by less than an hour.
+        // This CA backdates by 5 minutes instead of the usual hour. Renewal is still due at about 50–80% of the 24-hour
+        // validity.
         let due = identity.renew_at(&OsRand);
         assert!(due > NOW + 11 * HOUR && due < NOW + 20 * HOUR, "{due:?}");
     }
@@ -138,7 +142,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
         Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem())
     };
     let serial = |params: &mut CertificateParams| {
-        // Imitate the built-in CA's serial format, with an index far in the future.
+        // Imitate the built-in CA's serial format, which embeds a Raft log index. Use the highest possible index.
         let mut serial = [0xff; 20];
         serial[0] = 1;
         params.serial_number = Some(rcgen::SerialNumber::from_slice(&serial));
@@ -153,7 +157,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
         ("another key with a manager's attestation", forged(&own.key, &|_| {}, &nothing)),
         ("no attestation", forged(&own.key, &unattested, &nothing)),
         ("no attestation, and an indexed serial number", forged(&own.key, &unattested, &serial)),
-        ("a later state", forged(&manager.key, &later, &nothing)),
+        ("a later log index", forged(&manager.key, &later, &nothing)),
         ("another node", forged(&manager.key, &|r| r["subject"]["CN"] = json!("m".repeat(25)), &nothing)),
     ] {
         let identity = identity.unwrap_or_else(|e| panic!("{case}: {e}"));
@@ -166,7 +170,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
     let identity = Identity::new(chain, worker.key.key_pem(), cluster.trusted_roots_pem()).unwrap();
     assert_eq!(identity.role, Role::Manager);
     assert_eq!(issuance(&identity).verified_index(Some(&required)), None);
-    // A manager also rejects that certificate when it connects as a client.
+    // A genuine manager also rejects a server that presents the forged certificate.
     let (at, any) = (|| Arc::new(FixedClock(NOW)) as Arc<dyn seams::Clock>, swarmlite_ca::ExpectedServer::AnyManager);
     let connect = |server: &Identity| {
         let client = manager_client_config(&caller, at(), &any, Some(required.clone())).unwrap();
@@ -175,7 +179,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
     assert!(connect(&caller).await.is_ok());
     let rejected = connect(&identity).await.unwrap_err().to_string();
     assert!(rejected.contains("NotGranted"), "{rejected}");
-    // Two attestations, one of which is valid.
+    // A certificate with two attestations is rejected, even if one of them is valid.
     let two = forged(
         &manager.key,
         &|r| r["hosts"][1] = json!(format!("swarm-grant-{:016x}-{}", 1, "0".repeat(32))),
@@ -202,9 +206,9 @@ fn responses_that_differ_from_request_are_rejected() {
     };
     for (case, status, body, expected) in [
         ("no JSON", 404, b"<html>".to_vec(), "its response (HTTP status 404) is not from a cfssl"),
-        ("nothing", 200, Vec::new(), "is not from a cfssl signing service"),
+        ("empty body", 200, Vec::new(), "is not from a cfssl signing service"),
         (
-            "a refusal",
+            "rejected by the CA",
             200,
             json!({"success": false, "result": null, "errors": [{"code": 5200, "message": "policy\u{1b}[31m"}]})
                 .to_string()
@@ -214,7 +218,7 @@ fn responses_that_differ_from_request_are_rejected() {
         ("no reason", 500, b"{}".to_vec(), "no reason given (HTTP status 500)"),
         ("another status", 500, signed(&|_| {}), "no reason given (HTTP status 500)"),
         ("no certificate", 200, response("junk"), "1 to 4"),
-        ("too many", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
+        ("too many certificates", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
         ("another key", 200, signed_for(&other_key), "public key differs"),
         (
             "another role",
@@ -231,19 +235,19 @@ fn responses_that_differ_from_request_are_rejected() {
         ("the root itself", 200, response(&cluster.root_ca.cert_pem), "public key differs"),
         ("no attestation", 200, signed_for(&name(2, "swarm-grant")), "its names differ from the requested ones"),
         (
-            "one name more",
+            "an extra DNS name",
             200,
             signed(&|p| p.subject_alt_names.push(SanType::DnsName("swarm-manager".try_into().unwrap()))),
             "its names differ",
         ),
         (
-            "an address",
+            "an extra IP address",
             200,
             signed(&|p| p.subject_alt_names.push(SanType::IpAddress([10, 0, 0, 1].into()))),
             "its names differ",
         ),
         (
-            "a URI in a name's place",
+            "a URI instead of a DNS name",
             200,
             signed(&|p| p.subject_alt_names[1] = SanType::URI("spiffe://other".try_into().unwrap())),
             "its names differ",
@@ -262,14 +266,14 @@ fn responses_that_differ_from_request_are_rejected() {
             "not a client and server certificate",
         ),
         (
-            "an authority",
+            "a CA certificate",
             200,
             signed(&|p| p.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained)),
             "not a client and server certificate",
         ),
-        ("too short", 200, signed(&|p| p.not_after = at(NOW + HOUR / 2)), "in less than an hour"),
-        ("over", 200, signed(&|p| p.not_after = at(NOW - HOUR / 2)), "in less than an hour"),
-        ("not yet", 200, signed(&|p| p.not_before = at(NOW + HOUR)), "it is not valid before"),
+        ("expires too soon", 200, signed(&|p| p.not_after = at(NOW + HOUR / 2)), "in less than an hour"),
+        ("expired", 200, signed(&|p| p.not_after = at(NOW - HOUR / 2)), "in less than an hour"),
+        ("not valid yet", 200, signed(&|p| p.not_before = at(NOW + HOUR)), "it is not valid before"),
     ] {
         let rejected = request.validate_response(status, &body, NOW).expect_err(case).to_string();
         assert!(rejected.contains(expected), "{case}: {rejected}");
@@ -287,7 +291,7 @@ fn signer_is_derived_from_cluster_state() {
     let mut cluster = cluster(root());
     let is_local = |cluster: &Cluster| matches!(Signer::for_cluster(cluster), Ok(Signer::Local(_)));
     assert!(!is_local(&cluster));
-    // A rotation to a root that no external CA signs for.
+    // Start a rotation to a root that has no external CA. The built-in CA then signs.
     let new = root();
     let cross_signed_pem = cross_sign(&new, &cluster.root_ca, NOW, &OsRand).unwrap();
     cluster.security.root_rotation = Some(RootRotation { new, cross_signed_pem, started_at: Timestamp(1) });
@@ -314,8 +318,8 @@ fn external_ca_cross_signs_the_new_root() {
     let good = sign(&old, &request, |p| p.not_after = at(NOW + 1000 * HOUR));
     assert!(crossed(&good).unwrap().contains("BEGIN CERTIFICATE"));
     for (case, pem) in [
-        ("no authority", sign(&old, &request, |p| p.is_ca = IsCa::ExplicitNoCa)),
-        ("another root's", sign(&root(), &request, |_| {})),
+        ("not a CA certificate", sign(&old, &request, |p| p.is_ca = IsCa::ExplicitNoCa)),
+        ("signed by another root", sign(&root(), &request, |_| {})),
         ("another key", sign(&old, &cross_sign_request(&root()).unwrap(), |_| {})),
         ("another name", sign(&old, &request, |p| p.distinguished_name.push(DnType::CountryName, "XX"))),
     ] {

@@ -37,7 +37,7 @@ fn certificate_follows_grant_and_ignores_csr() {
     assert!(names.contains("swarm-worker") && names.contains(id::<NodeId>('w').as_str()), "{names}");
     assert!(!names.contains("swarm-manager"), "{names}");
     let renew = identity.renew_at(&OsRand);
-    assert!(renew >= NOW + HOUR && renew <= NOW + 2 * HOUR * 8 / 10, "50-80 % of the time from issue to end");
+    assert!(renew >= NOW + HOUR && renew <= NOW + 2 * HOUR * 8 / 10, "renewal is due at 50-80% of the lifetime");
     assert_eq!((identity.expiry(), identity.state_index()), (2 * HOUR, 0));
     assert!(!format!("{identity:?}").contains("PRIVATE"));
 }
@@ -103,7 +103,7 @@ async fn identity_survives_a_crash_during_renewal() {
         new.save(&log, dir.path()).await.unwrap();
         log.0.into_inner().unwrap()
     };
-    assert_eq!(writes.len(), 5, "four writes, and the last step removes what the first one wrote");
+    assert_eq!(writes.len(), 5, "expected four writes and the removal of the staging file");
     for done in 0..=writes.len() {
         let dir = tempfile::tempdir().unwrap();
         old.save(&FileDisk, dir.path()).await.unwrap();
@@ -116,8 +116,8 @@ async fn identity_survives_a_crash_during_renewal() {
         }
         let expected = if done == 0 { &old } else { &new };
         assert_eq!(Identity::load(&FileDisk, dir.path()).await.unwrap().as_ref(), Some(expected), "after {done} steps");
-        assert_eq!(Identity::load(&FileDisk, dir.path()).await.unwrap().as_ref(), Some(expected), "and again");
-        assert!(!dir.path().join(NEXT_FILE).exists(), "the renewal was finished");
+        assert_eq!(Identity::load(&FileDisk, dir.path()).await.unwrap().as_ref(), Some(expected), "on a second load");
+        assert!(!dir.path().join(NEXT_FILE).exists(), "loading must remove the staging file");
     }
 }
 
@@ -206,15 +206,15 @@ async fn handshake_succeeds_only_with_expected_peers() {
     assert_eq!(handshake(server(&foreign), unverified).await.unwrap(), None);
 
     for (case, server, client) in [
-        ("another node than wanted", server(&manager), client(&worker, &ExpectedServer::Manager(id('x')))),
+        ("an unexpected node ID", server(&manager), client(&worker, &ExpectedServer::Manager(id('x')))),
         ("a worker as server", server(&worker), client(&manager, &any)),
         ("a server of another root", server(&foreign), client(&worker, &any)),
-        ("a joiner at another root's", server(&foreign), anonymous),
+        ("a joining node, and a server of another root", server(&foreign), anonymous),
         ("a client of another root", server(&manager), client(&foreign, &any)),
         ("a server of another cluster", server(&other_cluster), client(&worker, &any)),
         ("expired at the server", server_config(&manager, later.clone()).unwrap(), client(&worker, &any)),
         ("expired at the client", server(&manager), client_config(&worker, later, &any).unwrap()),
-        ("not valid yet for a joiner", server(&manager), anonymous_client_config(&root.cert_pem, earlier).unwrap()),
+        ("not valid yet when joining", server(&manager), anonymous_client_config(&root.cert_pem, earlier).unwrap()),
     ] {
         assert!(handshake(server, client).await.is_err(), "{case}");
     }

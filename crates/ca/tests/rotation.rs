@@ -1,4 +1,6 @@
 //! Tests of root CA rotation from both ends of a connection, and of certificates that must be rejected.
+//!
+//! The number in an `attack_NN` test name refers to the attack list in docs/internals/security.md.
 
 use crate::common::{self, FixedClock, HOUR, NOW, handshake, id, issue, root};
 use model::{Cluster, Role, RootCa, RootRotation, Timestamp, testing};
@@ -76,7 +78,7 @@ async fn nodes_in_adjacent_rotation_phases_can_connect() {
     assert!(handshake(served_by(&done), joining_client(&after.root_ca)).await.is_ok());
     assert!(handshake(served_by(&newcomer), joining_client(&before.root_ca)).await.is_err());
 
-    // The information that a node reports.
+    // Check the issuer, trusted root and Raft log index that each node reports.
     assert_eq!(renewed.issuer(), &swarmlite_ca::describe_root(&during.signing_root().cert_pem).unwrap());
     assert_eq!(renewed.issuer(), done.issuer());
     assert_ne!(renewed.issuer(), trusts_both.issuer());
@@ -97,7 +99,7 @@ async fn attack_08_old_root_is_rejected_after_rotation() {
         Identity::new(stale.cert_chain_pem.clone(), stale.key_pem.clone(), during.trusted_roots_pem()).unwrap();
     assert!(!can_connect(&lenient, &server).await);
 
-    // An established connection is verified again.
+    // When the rotation ends, `still_trusts` also rejects the old certificate on an established connection.
     let chain = |identity: &Identity| -> Vec<_> {
         let pems = pem::parse_many(&identity.cert_chain_pem).unwrap();
         pems.into_iter().map(|p| rustls_pki_types::CertificateDer::from(p.into_contents())).collect()
@@ -120,7 +122,7 @@ async fn attack_08_expired_or_foreign_certificates_fail() {
     };
     let manager = issue(&root, 'c', 'm', Role::Manager);
     let worker = issue(&root, 'c', 'w', Role::Worker);
-    assert!(handshake(server(&manager), client(&worker, NOW)).await.is_ok(), "the control");
+    assert!(handshake(server(&manager), client(&worker, NOW)).await.is_ok(), "valid peers must connect");
     let late = server_config(&manager, Arc::new(FixedClock(NOW + 3 * HOUR))).unwrap();
     for (case, server, client) in [
         ("expired by the server's clock", late, client(&worker, NOW)),
@@ -165,7 +167,8 @@ async fn members_accept_not_yet_valid_certificates() {
     let year = 24 * 365 * HOUR;
     for (client, server) in [
         (identity_of(&before, 'w', Role::Worker), identity_of(&before, 'm', Role::Manager)),
-        // The current root and the cross-signed certificate are also not valid yet.
+        // During a rotation, the chain includes a cross-signed certificate. With the clock set back, that certificate
+        // and the root are not valid yet either.
         (identity_of(&before, 'o', Role::Manager), identity_of(&during, 'n', Role::Manager)),
         (identity_of(&during, 'n', Role::Manager), identity_of(&before, 'o', Role::Manager)),
     ] {
@@ -192,7 +195,7 @@ async fn attack_09_self_signed_wrongly_named_and_older_handshakes_fail() {
     let any = ExpectedServer::AnyManager;
     let client = client_config(&worker, clock(), &any).unwrap();
 
-    // A self-signed certificate with the right names, at either end.
+    // A certificate with the right names from the attacker's own root is rejected, both as server and as client.
     let own = RootCa { ..common::root() };
     let forged = issue(&own, 'c', 'm', Role::Manager);
     assert!(handshake(server_config(&forged, clock()).unwrap(), client.clone()).await.is_err());
@@ -211,7 +214,7 @@ async fn attack_09_self_signed_wrongly_named_and_older_handshakes_fail() {
     };
     let named = handshake(server_config(&worker, clock()).unwrap(), client).await;
     let text = named.unwrap_err().to_string();
-    assert!(text.contains("not valid for name \"swarm-manager\""), "the name is what was wrong: {text}");
+    assert!(text.contains("not valid for name \"swarm-manager\""), "expected a name mismatch: {text}");
     let old = handshake(server_config(&manager, clock()).unwrap(), plain(&[&rustls::version::TLS12])).await;
     let text = old.unwrap_err().to_string();
     assert!(text.contains("ProtocolVersion") || text.contains("protocol"), "{text}");
@@ -248,8 +251,8 @@ fn attack_13_only_the_key_is_taken_from_a_csr() {
         ("another kind of key", bigger),
         ("two requests", format!("{good}{good}")),
         ("trailing data", format!("{good}more")),
-        ("a huge one", format!("{good}{}", "A".repeat(1 << 20))),
-        ("nothing", String::new()),
+        ("oversized input", format!("{good}{}", "A".repeat(1 << 20))),
+        ("empty input", String::new()),
     ] {
         assert!(Csr::parse(&bad).is_err(), "{case}");
     }

@@ -48,10 +48,10 @@ struct GlobalArgs {
 enum Command {
     /// Run the Swarmlite daemon (one per node)
     Daemon(Box<daemon::DaemonArgs>),
-    /// Run this node's data path for swarm networks (started by the daemon, and outlives it)
+    /// Run this node's data path for swarm networks (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
     DataPath(Box<daemon::DataPathArgs>),
-    /// Run the HTTP reverse proxy for services with routes (started by the daemon, and outlives it)
+    /// Run the HTTP reverse proxy for services with routes (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
     Proxy(Box<daemon::ProxyArgs>),
     /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
@@ -202,8 +202,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let Cli { global, command } = cli;
     let target = global.target.clone().or_env(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
     match &command {
-        // `daemon` and `dev` check only the flags for a remote target, so that they work in a shell whose environment
-        // variables select a remote swarm.
+        // These commands act on the local host, so they reject a remote target. `daemon` and `dev` check only the
+        // flags. They therefore still work if environment variables select a remote swarm.
         Command::Daemon(_) => global.target.require_local("daemon")?,
         Command::Dev(_) => global.target.require_local("dev")?,
         Command::Restore(_) => target.require_local("restore")?,
@@ -237,7 +237,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Returns the name of a command that acts on the node that receives it, rather than on the whole swarm.
+/// Returns the command's name if it acts on one specific node, such as `join`. Returns `None` for other commands.
 fn node_command(command: &Command) -> Option<&'static str> {
     use swarm::SwarmCommand;
     match command {

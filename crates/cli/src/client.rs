@@ -27,9 +27,8 @@ pub(crate) const API_VERSION: &str = "1.52";
 const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// Timeout for opening a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the headers of a streamed response, or for a complete buffered response. It is longer than the daemon's
-/// own timeouts (20 s for a join, and the wait for a leader during a write), so that the daemon's more specific error
-/// arrives first.
+/// Timeout for the headers of a streamed response, or for a complete buffered response. The daemon has shorter timeouts
+/// for joining (20 s) and for finding a leader during a write, so its more specific error arrives first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest response that the client buffers in memory.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -218,7 +217,8 @@ impl Client {
         Client { host, tunnel: None, tls, net, tasks }.with_fallbacks(Vec::new(), None)
     }
 
-    /// Sets the managers to try in order if an SSH host is unavailable, and the swarm that they must belong to.
+    /// Sets the fallback managers, which are tried in order if the SSH host is unavailable. They must belong to the
+    /// swarm `swarm_id`.
     pub(crate) fn with_fallbacks(mut self, fallbacks: Vec<Destination>, swarm_id: Option<String>) -> Client {
         if let Host::Ssh(first) = &self.host {
             self.tunnel = Some(Arc::new(Tunnel::new((**first).clone(), fallbacks, swarm_id, self.tasks.clone())));
@@ -226,7 +226,7 @@ impl Client {
         self
     }
 
-    /// Returns the address of the daemon in use, which is that of a fallback after a failover.
+    /// Returns the address of the daemon in use. After a failover, this is a fallback manager's address.
     pub(crate) fn host(&self) -> Host {
         self.tunnel.as_ref().map_or_else(|| self.host.clone(), |tunnel| Host::Ssh(Box::new(tunnel.destination())))
     }
@@ -362,7 +362,8 @@ impl Client {
         operation: &str,
         work: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        // The login has its own timeout, because the user may have to answer prompts.
+        // Log in over SSH before `timeout` starts, because the user may have to answer prompts. The login has a
+        // separate timeout.
         if let Some(tunnel) = &self.tunnel {
             tunnel.open().await?;
         }
@@ -419,6 +420,7 @@ impl Client {
             // A TLS port responds to plain HTTP with an alert, which does not parse as HTTP.
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port requires TLS, use --tlsverify")),
             // The server verifies the client certificate only after the client has finished its side of the handshake.
+            // A rejection therefore appears here and not in `connect`.
             (_, Some(reason)) => ClientError::Tls { host: self.host(), reason },
             _ => broken(e.to_string()),
         })?;
@@ -526,8 +528,8 @@ fn error_message(body: &[u8]) -> Option<String> {
     (!text.is_empty()).then(|| with_swarmlite_commands(&without_rpc_prefix(text)))
 }
 
-/// Removes gRPC's `rpc error: code = … desc = ` from an error message, also where it follows other text. The API
-/// includes it to match Docker, but it means nothing to a user.
+/// Removes gRPC's `rpc error: code = … desc = ` from an error message, wherever it occurs. The API includes this prefix
+/// to match Docker, but it means nothing to a user.
 pub(crate) fn without_rpc_prefix(message: &str) -> String {
     let parts = message.split_once("rpc error: code = ").and_then(|(before, rest)| {
         let (code, description) = rest.split_once(" desc = ")?;
@@ -540,7 +542,7 @@ pub(crate) fn without_rpc_prefix(message: &str) -> String {
 }
 
 /// Replaces `docker` with `swarmlite` in the commands that Docker's standard error messages suggest. By default
-/// `docker` talks to the engine, where `docker swarm init` would start a second swarm. All other messages stay
+/// `docker` talks to Docker Engine, where `docker swarm init` would start a second swarm. All other messages stay
 /// unchanged, because they may quote user input.
 fn with_swarmlite_commands(message: &str) -> String {
     use docker_api::errors::{ALREADY_IN_SWARM, JOIN_TIMEOUT, LOCKED, NO_SWARM};

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PATH: &str = "/swarmlite/alerts";
-/// The timeout of `alert test`, which exceeds the daemon's timeouts for its two messages.
+/// The timeout of `alert test`. It gives the daemon enough time to send both the test alert and its resolution.
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 const VIEW: TableView = TableView {
@@ -118,7 +118,7 @@ fn to_row(alert: &AlertSummary, now: Duration) -> Row {
 }
 
 impl AlertFlags {
-    /// Applies the flags to the swarm's labels, which the daemon validates. An empty value removes its label.
+    /// Stores each flag's value in a swarm label. The daemon validates the values. An empty value removes its label.
     pub(crate) fn apply(&self, labels: &mut BTreeMap<String, String>) {
         for (label, value) in [
             ("swarmlite.alert.secret", &self.alert_secret),

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
-/// How long `rotate-gossip-key` waits. A rotation has two phases (distributing the new key, then switching to it), and
-/// an unresponsive node delays each by ten minutes.
+/// How long `rotate-gossip-key` waits. A rotation has two phases: distributing the new key, and switching to it. An
+/// unresponsive node delays each phase by ten minutes.
 const ROTATION_WAIT_TIMEOUT: Duration = Duration::from_secs(25 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -167,7 +167,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Prepares a data directory from a backup. No daemon is needed, and none may be using the directory.
+/// Prepares a data directory from a backup. This command does not need a daemon. The directory must not be in use.
 pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliError> {
     let key = args.key.read(ctx).await?;
     let file = read(ctx, &args.file).await?;
@@ -185,11 +185,11 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         let hint = if text.contains("IP address to advertise") { " - specify one with --advertise-addr" } else { "" };
         CliError::text(format!("{text}{hint}"))
     })?;
-    // Describe the state in the file, because the restored state lists only the new manager.
+    // Decrypt the file again to list the former managers. The restored state lists only the new manager.
     let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
     ctx.line(describe(&backup))?;
     ctx.line(format_args!(
-        "Restored into {}: node {} is its only manager, at {}.\n\nStart the daemon on that directory:\n\n    systemctl start swarmlite     # or swarmlite daemon --data-dir {}\n",
+        "Restored into {}: node {} is the swarm's only manager, at {}.\n\nStart the daemon on that directory:\n\n    systemctl start swarmlite     # or swarmlite daemon --data-dir {}\n",
         data_dir.display(),
         restored.node_id,
         restored.advertise_addr,

@@ -1,5 +1,5 @@
-//! The `swarmlite dashboard` command, which serves the dashboard on the loopback interface. Its `login` subcommand
-//! manages the logins for dashboards that daemons serve on `--dashboard-addr`.
+//! The `swarmlite dashboard` command, which serves the dashboard on the loopback interface. A daemon can also serve the
+//! dashboard, on its `--dashboard-addr`. The `login` subcommand manages the logins for that dashboard.
 
 use super::ShowArgs;
 use super::join_token::ttl;
@@ -166,7 +166,8 @@ async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
     }
 }
 
-/// The dashboard backend of this command. It lets a browser reach the daemon after signing in with a printed link.
+/// The dashboard backend of this command. A browser signs in with the link that the command prints. The backend then
+/// connects the browser to the daemon.
 struct LocalDashboard {
     client: Client,
     port: u16,

@@ -84,7 +84,7 @@ fn format_event(event: serde_json::Value, json: bool, template: Option<&GoTempla
     Ok(line)
 }
 
-/// Renames the fields whose Go names, which templates use, differ from their JSON names.
+/// Renames JSON fields to the names in Docker's Go struct, because `--format` templates use the Go names.
 fn with_go_names(mut event: serde_json::Value) -> serde_json::Value {
     if let Some(fields) = event.as_object_mut() {
         for (json, go) in [("scope", "Scope"), ("time", "Time"), ("timeNano", "TimeNano")] {

@@ -20,7 +20,8 @@ pub(crate) struct InspectFlags {
     pub(crate) pretty: bool,
 }
 
-/// Fields that the daemon omits when they are unset. Docker's templates see them as nil and can test them.
+/// Fields that the daemon omits when they are unset. In the Docker CLI, a `--format` template can still refer to these
+/// fields, and gets nil.
 const OPTIONAL_FIELDS: [(&str, &[&str]); 3] = [
     ("service", &["PreviousSpec", "UpdateStatus", "ServiceStatus", "JobStatus"]),
     ("node", &["ManagerStatus"]),
@@ -93,7 +94,8 @@ pub(crate) async fn show(
     if failures.is_empty() { Ok(()) } else { Err(CliError::text(failures.join("\n"))) }
 }
 
-/// Renders a template, adding fields that Docker's Go types have and the JSON lacks, such as `ID` for a network's `Id`.
+/// Renders a template. Templates are written for Docker's Go structs, which have more fields than the JSON. If
+/// rendering fails, it is retried with those fields added: first `ID` (a network's `Id`), and then [`OPTIONAL_FIELDS`].
 fn render_template(template: &GoTemplate, kind: &str, mut object: Value) -> Result<String, TemplateError> {
     let rendered = match (template.render(&object), object.get("Id").cloned()) {
         (Err(_), Some(id)) => {

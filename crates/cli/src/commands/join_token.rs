@@ -135,8 +135,7 @@ async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) ->
             ctx.line(format!("Successfully rotated {role} join token.\n"))?;
         }
     }
-    // Fetch the swarm before `/info`, even without `--quiet`: on a worker or a locked manager, this is the request that
-    // fails with a useful error.
+    // Always request `/swarm` before `/info`. On a worker or a locked manager, only `/swarm` fails with a useful error.
     let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
     let token = swarm::token(&swarm, role)?;
     if quiet {

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The timeout for a command other than a build. Compressing a large image takes the longest.
+/// The timeout for a command other than a build. It is long enough to compress a large image.
 const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 fn command() -> Command {
@@ -49,18 +49,18 @@ pub(super) fn untag_in_background(tags: &BTreeSet<String>) {
     drop(command.spawn());
 }
 
-/// Builds images with the features that the user's `docker build` has.
+/// Runs `docker build` with options that suit the installed Docker version.
 pub(crate) struct ImageBuilder {
     /// Whether to enable BuildKit explicitly. Docker 20.10 includes BuildKit, but uses it only on request. Later
     /// versions use it whenever it is installed.
     requests_buildkit: bool,
-    /// Whether `docker build` accepts `--load`, which only buildx does. Without that flag, a remote buildx builder
-    /// would not copy its result to the engine, and the tag would still refer to the old image.
+    /// Whether `docker build` accepts `--load`. Only buildx has this flag. Without it, a remote buildx builder would
+    /// not copy its result to the engine, and the tag would still refer to the old image.
     has_load_flag: bool,
 }
 
 impl ImageBuilder {
-    /// Queries the features.
+    /// Detects which features the user's `docker build` supports.
     pub(crate) async fn detect() -> io::Result<ImageBuilder> {
         let (version, help) = futures::future::try_join(output(&["--version"]), output(&["build", "--help"])).await?;
         let is_chosen = std::env::var_os("DOCKER_BUILDKIT").is_some();

@@ -33,7 +33,8 @@ pub(crate) struct ExportedImage {
 /// The layers that the swarm has, by their uncompressed digests.
 type KnownLayers = BTreeMap<Digest, Layer>;
 
-/// A loopback port, and a temporary tag with which `docker push` sends an image there. Dropping it removes the tag.
+/// The destination of `docker push`: a loopback listener, and a temporary image tag that contains the listener's
+/// address. Dropping this value removes the tag.
 struct PushTarget {
     listener: Box<dyn Listener>,
     tag: String,
@@ -62,7 +63,8 @@ impl ExportedImage {
         format!("{}@{}", self.name, self.manifest.config)
     }
 
-    /// Assembles an image from its configuration. `read_layer` is called with the index of each layer that is not known.
+    /// Assembles an image from its configuration. `read_layer` is called with the index of each layer that is not in
+    /// `known`.
     fn assemble(
         name: &str,
         config_file: SpooledBlob,
@@ -169,21 +171,22 @@ async fn export_with_push(
 /// Exports an image with `docker save`.
 async fn export_with_save(name: &str, platform: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
     let mut archive = temporary_file()?;
-    // This fails before Docker 28, and if the image does not have the platform.
+    // `--platform` fails if Docker is older than version 28 or the image lacks that platform. Then retry without it.
     if docker::run(&["save", "--platform", platform, name], archive.try_clone()?.into()).await.is_err() {
         archive = temporary_file()?;
         let saved = docker::run(&["save", name], archive.try_clone()?.into()).await;
         saved.map_err(|error| if error.to_string().contains("/dev/stdout") { cannot_write(error) } else { error })?;
     }
     let (name, known) = (name.to_owned(), known.clone());
-    // Compression can take minutes, during which the main thread must keep the connection to the swarm alive.
+    // Compress on a separate thread. This can take minutes, and the main thread must keep the connection to the swarm
+    // alive.
     seams::DedicatedRuntime::new("compression", 1).run(async move { read_archive(&archive, &name, &known) }).await
 }
 
 fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
     archive.rewind()?;
-    // Skip symbolic links. Docker 20.10 uses them only when a layer occurs more than once in an image, and only the
-    // first occurrence is read.
+    // Skip symbolic links. Docker 20.10 writes them only for repeated layers. They are not needed, because `assemble`
+    // reads only the first occurrence of a layer.
     let mut extents = BTreeMap::new();
     for entry in tar::Archive::new(archive).entries_with_seek()? {
         let entry = entry?;

@@ -1,8 +1,9 @@
 //! A temporary, write-only registry that receives one `docker push` on a loopback port.
 //!
 //! It implements the push requests of the OCI distribution specification. Other users of the machine can connect to the
-//! port, but they cannot read anything. They cannot change the image either, because every upload is filed under its
-//! computed digest, and the caller starts from the digest that `docker push` prints.
+//! port, but they cannot read anything. They cannot change the image either, because every upload is stored under the
+//! digest of its content. The CLI looks up the manifest by the digest that `docker push` prints, and reads only the
+//! blobs that this manifest references.
 
 use super::spool::{SpoolWriter, SpooledBlob};
 use bytes::Bytes;
@@ -70,7 +71,7 @@ impl LoopbackRegistry {
                     Err(error) => return error,
                 },
                 () = tokio::time::sleep(CONNECT_TIMEOUT), if !has_connected => {
-                    return io::Error::other("the engine did not connect");
+                    return io::Error::other("Docker Engine did not connect to the CLI's temporary registry");
                 }
             }
         }
@@ -104,7 +105,7 @@ impl LoopbackRegistry {
         })
     }
 
-    /// Keeps an upload for the next request, and responds with the location at which it continues.
+    /// Stores an unfinished upload, and responds with the URL for its next request.
     fn suspend(&self, upload: SpoolWriter) -> response::Builder {
         let mut contents = self.0.lock();
         contents.last_upload_id += 1;

@@ -14,7 +14,7 @@ pub(super) fn architecture(platform: &str) -> &str {
     platform.split('/').nth(1).unwrap_or_default()
 }
 
-/// Converts the kernel's name of an architecture, which nodes report, to an image platform.
+/// Converts the architecture that a node reports (`x86_64`) to an image platform (`linux/amd64`).
 fn image_platform(machine: &str) -> String {
     let architecture = match machine {
         "x86_64" => "amd64",
@@ -39,7 +39,7 @@ impl NodePlatforms {
         Ok(NodePlatforms(counts))
     }
 
-    /// Returns the platform of the most nodes. In a tie, the alphabetically first platform wins.
+    /// Returns the most common platform among the nodes. In a tie, the alphabetically first platform wins.
     pub(crate) fn most_common(&self) -> &str {
         self.0.iter().rev().max_by_key(|(_, nodes)| **nodes).map_or("linux", |(platform, _)| platform)
     }

@@ -1,4 +1,4 @@
-//! Uploads an exported image to the swarm.
+//! Uploads an exported image to the swarm, in chunks that are identified by their digests.
 
 use super::export::ExportedImage;
 use super::spool::SpooledBlob;

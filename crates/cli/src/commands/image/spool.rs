@@ -23,7 +23,7 @@ pub(super) struct SpooledBlob {
     pub(super) blob: Blob,
 }
 
-/// Adds the directory and advice to the error of a temporary file.
+/// Wraps a write error in a message that names the temporary directory and suggests a fix.
 pub(super) fn cannot_write(error: io::Error) -> io::Error {
     let dir = std::env::temp_dir();
     io::Error::other(format!(

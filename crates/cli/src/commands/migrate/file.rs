@@ -1,4 +1,7 @@
-//! `migrate export` and `migrate import`, which carry a Docker swarm in an encrypted file.
+//! `migrate export` and `migrate import`, which transfer a Docker swarm's state in an encrypted file.
+//!
+//! This module also has the hidden commands `migrate save-tasks` and `migrate restore-tasks`. They encrypt and decrypt
+//! a copy of a Docker node's task database (`tasks.db`), which `migrate --undo` needs.
 
 use super::host::{Host, MAX_FILE_BYTES};
 use super::{ask_key, ask_unlock_key, find_node, import, pair, prepare, report};
@@ -74,17 +77,17 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
     let is_locked = Host::Local.get::<ClusterInfo>("/swarm").await?.spec.encryption_config.auto_lock_managers;
     let unlock_key = if is_locked { Some(ask_unlock_key().await?) } else { None };
     let mut swarm = Host::Local.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
-    // Reject unhealthy nodes now. The import needs a replacement for every node, including a lost one, and by then it
-    // is too late to remove that node from the Docker swarm.
+    // Reject unhealthy nodes now. Otherwise, the import could require a replacement for a lost node. At that point, it
+    // is too late to remove the node from the Docker swarm.
     prepare::require_healthy(&swarm.nodes).map_err(with_advice("No file was written."))?;
     let mut findings = report::check(ctx, &mut swarm);
     findings
         .differences
-        .push("anonymous volumes start empty; the export does not check whether the nodes have any".into());
+        .push("anonymous volumes will be empty after the import; check whether your services use any".into());
     report::print(ctx, &swarm, &findings)?;
     report::require_no_blockers(&findings).map_err(with_advice("No file was written."))?;
     let content = migrate::encrypt(&swarm, &key, &seams::real::OsRand);
-    write(ctx, &args.file, content.map_err(|error| CliError::text(format!("cannot encode the swarm: {error}")))?)
+    write(ctx, &args.file, content.map_err(|error| CliError::text(format!("cannot create the export: {error}")))?)
         .await?;
     open(ctx, &args.file, &key).await?;
     ctx.line(format!("Written to {} and verified.", args.file.display()))?;
@@ -99,7 +102,7 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
 pub(super) async fn import(ctx: &Context, args: &ImportArgs) -> Result<(), CliError> {
     let key = match &args.key_file {
         Some(path) => read_key(ctx, path).await?,
-        None => ask_key("the key of the file", KeyFormat::Backup).await?,
+        None => ask_key("the encryption key of the export file", KeyFormat::Backup).await?,
     };
     let mut swarm = open(ctx, &args.file, &key).await?;
     if !ctx.client.is_swarmlite().await? {
@@ -147,7 +150,10 @@ fn match_nodes(
                 ids.insert(old.id.clone(), new.id.clone());
                 findings.blockers.extend(health_problem(new).map(|problem| problem + ": bring the node back"));
                 if new.spec.role != old.spec.role {
-                    findings.differences.push(format!("node {name} is replaced by a {}", new.spec.role));
+                    findings.differences.push(format!(
+                        "Docker node {name} is a {}, but its replacement in this swarm is a {}",
+                        old.spec.role, new.spec.role
+                    ));
                 }
             }
             Err(_) => match swarm.services.iter().find(|service| swarm.needs_node(service, &old.id)) {
@@ -163,18 +169,19 @@ fn match_nodes(
     }
     if ids.values().collect::<BTreeSet<_>>().len() < ids.len() {
         findings.blockers.push(
-            "several Docker nodes have the same replacement: give each a different node with --node OLD=NEW".into(),
+            "several Docker nodes map to one node of this swarm: give each its own node with --node OLD=NEW".into(),
         );
     }
     if ids.len() < nodes.len() && swarm.services.iter().any(|service| service.spec.mode.global_job.is_some()) {
         findings
             .differences
-            .push("global jobs will run on the nodes of this swarm that have no match in the Docker swarm".into());
+            .push("this swarm has nodes that the Docker swarm did not have; global jobs will run on them".into());
     }
     Ok(ids)
 }
 
-/// Checks that this swarm has only objects from the file, so that no name, subnet or port is taken.
+/// Adds a blocker for each object in the target swarm that does not come from the export file. Such an object could
+/// conflict with an imported name, subnet or port.
 async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Findings) -> Result<(), CliError> {
     let mut imported: BTreeSet<String> = swarm.dependency_requests().into_iter().map(|request| request.id).collect();
     imported.extend(swarm.services.iter().map(|service| service.id.clone()));
@@ -192,7 +199,8 @@ async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Find
     Ok(())
 }
 
-/// Applies Docker's settings. The swarm keeps its own labels and external CAs, and autolock stays on if it is on.
+/// Applies the Docker swarm's settings to the target swarm. The target keeps its labels and external CAs. Autolock is
+/// enabled if either swarm uses it.
 async fn apply_settings(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliError> {
     let (current, mut spec): (ClusterInfo, _) = (ctx.client.get("/swarm", &[]).await?, swarm.settings());
     spec.labels.extend(current.spec.labels);
@@ -204,7 +212,7 @@ async fn apply_settings(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliErr
 
 /// Runs `migrate save-tasks`. The tasks in the copy are reset, so that they start again after an undo.
 pub(super) async fn save_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
-    let key = ask_key("the key of the task database", KeyFormat::Backup).await?;
+    let key = ask_key("the encryption key for the copy of Docker's tasks.db", KeyFormat::Backup).await?;
     let mut database = Vec::from(read(ctx, &args.source).await?);
     migrate::task_db::rewind(&mut database).map_err(|error| cannot_read(&args.source, error))?;
     write(ctx, &args.target, key.seal(&seams::real::OsRand, TASK_DATABASE_CONTEXT, &database)).await
@@ -212,7 +220,7 @@ pub(super) async fn save_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result
 
 /// Runs `migrate restore-tasks`.
 pub(super) async fn restore_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
-    let key = ask_key("the key of the task database", KeyFormat::Backup).await?;
+    let key = ask_key("the encryption key for the copy of Docker's tasks.db", KeyFormat::Backup).await?;
     let database = key.open(TASK_DATABASE_CONTEXT, read(ctx, &args.source).await?);
     write(ctx, &args.target, database.map_err(|error| cannot_read(&args.source, error))?.into()).await
 }
@@ -231,7 +239,7 @@ async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
     if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES as u64 {
         return Err(cannot_read(
             path,
-            format_args!("it is not a regular file of at most {} MiB", MAX_FILE_BYTES >> 20),
+            format_args!("it is not a regular file, or it is larger than {} MiB", MAX_FILE_BYTES >> 20),
         ));
     }
     Ok(ctx.disk.read(path).await.map_err(|error| cannot_read(path, error))?.unwrap_or_default())

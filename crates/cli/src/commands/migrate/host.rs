@@ -1,4 +1,5 @@
-//! Runs the steps of `steps.sh` on a machine, and reads a Docker swarm through them.
+//! Runs migration steps on a host, locally or over SSH. A step is a shell function in `steps.sh`. This module also uses
+//! steps to read a Docker swarm's state from the Engine API and the Raft log.
 
 use crate::client::escape;
 use crate::commands::node::machine::{COMMON, Machine};
@@ -26,7 +27,7 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// A machine with a Docker Engine.
 #[derive(Clone, Copy)]
 pub(super) enum Host<'a> {
-    /// The machine on which the command runs. Its steps get no input.
+    /// The machine on which the command runs. Local steps receive no standard input.
     Local,
     /// A machine that is reached over SSH.
     Remote(&'a Machine),
@@ -55,7 +56,7 @@ impl Host<'_> {
         }
     }
 
-    /// Runs a step, and returns its output. `purpose` completes the phrase "failed to".
+    /// Runs a step, and returns its output. An error message starts with "failed to" followed by `purpose`.
     pub(super) async fn step(self, purpose: &str, arguments: &[&str], input: &[u8]) -> Result<String, CliError> {
         if let Host::Remote(machine) = self {
             return machine.run(purpose, STEPS, arguments, input).await;
@@ -74,7 +75,7 @@ impl Host<'_> {
 
     /// Sends a request to the engine.
     pub(super) async fn get<T: DeserializeOwned>(self, path: &str) -> Result<T, CliError> {
-        self.find(path).await?.ok_or_else(|| self.error(format!("Docker Engine does not know {path}: upgrade it")))
+        self.find(path).await?.ok_or_else(|| self.error(format!("Docker Engine has no {path} API: upgrade it")))
     }
 
     /// Like `get`, for an object that may not exist.
@@ -82,7 +83,8 @@ impl Host<'_> {
         self.request(path).await?.map_err(|reason| self.error(format!("GET {path} failed on Docker Engine: {reason}")))
     }
 
-    /// Like `find`, but returns an error response of the engine as the inner error.
+    /// Like `find`, but separates two kinds of failure. The outer error means that the step failed. The inner error
+    /// means that the engine sent an error or an invalid response.
     pub(super) async fn request<T: DeserializeOwned>(self, path: &str) -> Result<Result<Option<T>, String>, CliError> {
         let response = self.step("query Docker Engine", &["get", path], b"").await?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
@@ -142,7 +144,8 @@ impl Host<'_> {
         swarm.services.dedup_by(|a, b| a.id == b.id);
         swarm.nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
         swarm.networks.retain(|network| network.scope == "swarm");
-        // `host` and `bridge` also have swarm-scoped IDs. The network list omits those, so look them up individually.
+        // Services refer to the `host` and `bridge` networks by swarm-scoped IDs. The network list omits these IDs, so
+        // look them up individually.
         let specs = swarm.services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
         let attachments = specs.flat_map(|spec| spec.networks.iter().chain(&spec.task_template.networks));
         for id in attachments.map(|attachment| &attachment.target).collect::<BTreeSet<_>>() {
@@ -153,7 +156,10 @@ impl Host<'_> {
 
         let mut found = self.read_credentials(directory, unlock_key).await?;
         let missing = |kind: &str, name: &str| {
-            self.error(format!("{kind} {name} is not in this manager's Raft log: try again, or use the leader"))
+            self.error(format!(
+                "cannot read {kind} {name} from this Docker manager's Raft log, which may be out of date: try again, \
+                 or migrate from the Docker swarm's leader"
+            ))
         };
         for secret in &mut swarm.secrets {
             secret.spec.data = found.secrets.remove(&secret.id).ok_or_else(|| missing("secret", &secret.spec.name))?;

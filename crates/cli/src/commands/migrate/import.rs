@@ -1,4 +1,5 @@
-//! Creates the objects of a Docker swarm through Swarmlite's API. Every function is safe to repeat.
+//! Re-creates the objects of a Docker swarm in a Swarmlite swarm, through Swarmlite's API. Every function is
+//! idempotent.
 
 use crate::client::escape;
 use crate::commands::node::machine::{HEALTH_TIMEOUT, POLL_INTERVAL};
@@ -10,12 +11,12 @@ use migrate::{DockerSwarm, NodeIds};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long the tasks may take to run again.
+/// How long to wait for the tasks to start again.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The interval at which a joining node is checked. It is short, because the services are down meanwhile.
 const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Imports the networks, secrets and configs. Docker's ingress network replaces the one of the new swarm.
+/// Imports the networks, secrets and configs. Docker's ingress network replaces the new swarm's ingress network.
 pub(super) async fn dependencies(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliError> {
     let networks: Vec<Network> = ctx.client.get("/networks", &[]).await?;
     for network in networks.iter().filter(|new| new.ingress && swarm.networks.iter().all(|old| old.id != new.id)) {
@@ -27,12 +28,13 @@ pub(super) async fn dependencies(ctx: &Context, swarm: &DockerSwarm) -> Result<(
     Ok(())
 }
 
-/// Applies the settings of the nodes, imports the services, and waits for the tasks that were running. Returns a line
-/// for each service that did not start in time or now runs on a different node than its data.
+/// Applies the settings of the nodes, imports the services, and waits for their tasks to start. Returns a message for
+/// each service that did not start in time, and for each task that was separated from its local data.
 pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Result<Vec<String>, CliError> {
     ctx.line("Starting the services")?;
     let nodes = || swarm.nodes.iter().filter_map(|node| Some((node, ids.get(&node.id)?)));
-    // Only active nodes receive tasks. Keep a node that was paused in Docker active until its tasks run again.
+    // Only active nodes receive tasks. If a node was paused in Docker, activate it first, and pause it after its tasks
+    // have started.
     let pauses_later = |node: &Node| {
         node.spec.availability == "pause" && swarm.tasks.iter().any(|task| task.node_id == node.id && is_running(task))
     };
@@ -44,8 +46,8 @@ pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) 
         };
         update_node(ctx, id, apply).await?;
     }
-    // Import services with pending tasks last, so that those tasks do not take the resources needed by tasks that were
-    // running.
+    // If a service had pending tasks in Docker, import it last. The tasks that were running then get their resources
+    // first.
     let mut services: Vec<&Service> = swarm.services.iter().collect();
     services.sort_by_cached_key(|service| swarm.tasks_of(service).any(|task| task.status.state == "pending"));
     for service in services {
@@ -95,7 +97,7 @@ pub(super) async fn update_node(ctx: &Context, id: &str, change: impl Fn(&mut No
     Ok(())
 }
 
-/// Returns whether a task is running, and is meant to be.
+/// Returns whether both the current state and the desired state of a task are `running`.
 pub(super) fn is_running(task: &Task) -> bool {
     task.status.state == "running" && task.desired_state == "running"
 }
@@ -113,7 +115,9 @@ async fn wait_for_tasks(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Re
         let late: Vec<String> = current.iter().filter(is_late).map(|service| service.spec.name.clone()).collect();
         if late.is_empty() || Instant::now() >= deadline {
             let mut problems = moved_tasks(swarm, ids, &ctx.client.get::<Vec<Task>>("/tasks", &[]).await?, &current);
-            problems.extend(late.iter().map(|name| format!("service {name} lacks tasks after {START_TIMEOUT:?}")));
+            problems.extend(
+                late.iter().map(|name| format!("some tasks of service {name} did not start within {START_TIMEOUT:?}")),
+            );
             return Ok(problems);
         }
         sleep(POLL_INTERVAL).await;

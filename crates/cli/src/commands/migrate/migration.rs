@@ -1,7 +1,9 @@
-//! A migration over SSH: its machines, and the record from which it can be resumed or undone.
+//! The state of a migration from Docker Swarm: the SSH connections to the nodes, and a stored [`Record`] for resuming
+//! or undoing the migration. The work on each node is done by *steps*, which are shell functions in `steps.sh`.
 //!
-//! The record is stored on the manager that the user named, so any computer can continue. It is protected like Docker's
-//! own state: with the unlock key if the swarm has one, and otherwise with a key that is stored next to it.
+//! The record is stored on the manager that the user named, so the user can resume the migration from any computer.
+//! Like Docker's own state, the record is encrypted with the swarm's unlock key. Without autolock, it is encrypted with
+//! a key that is stored in the same directory.
 
 use super::host::Host;
 use super::{MigrateArgs, ask_unlock_key, destination, find_node};
@@ -14,9 +16,9 @@ use seal::{Key, KeyFormat};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The directory on each node that `steps.sh` calls `$saved`.
+/// The directory for the migration's files on each node (`$saved` in `steps.sh`).
 pub(super) const DIRECTORY: &str = "/var/lib/swarmlite-migration";
-/// The limit on nodes. Each has an open SSH connection, and all of them switch at the same time.
+/// The limit on nodes. Each has an open SSH connection, and all of them switch to Swarmlite at the same time.
 pub(super) const MAX_NODES: usize = 100;
 
 /// The progress of a migration. Each phase is recorded before the migration makes any change in that phase.
@@ -24,13 +26,13 @@ pub(super) const MAX_NODES: usize = 100;
 pub(super) enum Phase {
     /// Docker runs the services, but its nodes may be paused.
     Preparing,
-    /// Every node has a copy of its state, and may have left the Docker swarm.
+    /// Every node has saved a copy of its Docker swarm state, and may have left the Docker swarm.
     Switching,
     /// Swarmlite has all services.
     Done,
-    /// The nodes are leaving whichever swarm they are in.
+    /// An undo has begun. Each node is leaving its current swarm, whether Swarmlite's or Docker's.
     Undoing,
-    /// The nodes are starting from their copies.
+    /// Docker Engine is restarting on each node from the saved copy of its state.
     Restoring,
     /// Docker runs the services again, and only the cleanup remains.
     Restored,
@@ -85,7 +87,7 @@ impl Migration {
         };
         let path = format!("{DIRECTORY}/record");
         let record = migrate::decrypt(&host.read(&path).await?, &key).map_err(|error| {
-            manager.error(format!("cannot read {path}: {error}; with autolock, enter Docker's key, not Swarmlite's"))
+            manager.error(format!("cannot read {path}: {error}; with autolock, enter the Docker swarm's unlock key"))
         })?;
         Migration::connect(manager, args, record, key).await
     }
@@ -104,19 +106,22 @@ impl Migration {
         for name in &args.skip_node {
             let id = &find_node(&record.swarm.nodes, name)?.id;
             if record.members[0].node.id == *id {
-                return Err(manager.error("cannot skip this node: --undo needs the migration state stored on it"));
+                return Err(manager.error("--skip-node cannot name this manager: it stores the migration's state"));
             }
             record.members.retain(|member| member.node.id != *id);
         }
         let managers = record.swarm.nodes.iter().filter(|node| node.manager_status.is_some()).count();
         if 2 * record.members.iter().filter(|member| member.node.manager_status.is_some()).count() <= managers {
-            return Err(CliError::text("cannot skip these nodes: the Docker swarm needs a majority of its managers"));
+            return Err(CliError::text(
+                "--skip-node names too many managers: to restart, the Docker swarm needs a majority of its managers",
+            ));
         }
         let logins = record.members.iter().skip(1).map(async |member| {
             let named = |error| CliError::text(format!("node {}: {error}", member.node.description.hostname));
             let machine = Machine::connect(&destination(&member.destination).map_err(named)?).await.map_err(named)?;
             let id = Host::Remote(&machine).step("read its node ID", &["node_id"], b"").await.map_err(named)?;
-            if id.trim() == member.node.id { Ok(machine) } else { Err(named(machine.error("it is another machine"))) }
+            let mismatch = "this SSH address leads to the wrong host: its Docker node ID does not match";
+            if id.trim() == member.node.id { Ok(machine) } else { Err(named(machine.error(mismatch))) }
         });
         let advice = with_advice("Every node must be reachable. To use another address, pass --ssh NODE=DESTINATION.");
         let others = run_all(parallel_logins(), logins).await.map_err(advice)?;
@@ -139,7 +144,8 @@ impl Migration {
     }
 
     /// Returns the key for the steps that encrypt and decrypt the task databases, as a line for their standard input.
-    /// It is a hash of the record's key, because that key may be the unlock key, which workers must not receive.
+    /// The record's key may be the unlock key, which workers must not receive. The returned key is therefore a hash of
+    /// the record's key.
     pub(super) fn task_database_key(&self) -> String {
         let digest = Sha256::new_with_prefix("docker task database").chain_update(self.key.as_bytes()).finalize();
         Key::from_bytes(digest.into()).to_text(KeyFormat::Backup) + "\n"
@@ -154,7 +160,7 @@ impl Migration {
         run_all(MAX_NODES, steps).await
     }
 
-    /// Runs a final step on all nodes. The manager goes last, because the step removes the record that it stores.
+    /// Runs a final step on all nodes. The manager goes last, because the step removes the record from the manager.
     pub(super) async fn finish(&self, step: &str) -> Result<(), CliError> {
         let run = async |machine| Host::Remote(machine).step("clean up", &[step], b"").await;
         run_all(MAX_NODES, self.machines.iter().skip(1).map(&run)).await?;
@@ -170,7 +176,8 @@ impl Migration {
         Host::Remote(self.manager()).step(&purpose, &arguments, b"").await.map(drop)
     }
 
-    /// Returns the input of the steps that stop tasks.
+    /// Returns each service's stop grace period as a line `SERVICE-ID SECONDS`. The steps that stop tasks read these
+    /// lines.
     pub(super) fn grace_periods(&self) -> String {
         let line = |service: &Service| format!("{} {}\n", service.id, super::report::grace_seconds(service));
         self.record.swarm.services.iter().map(line).collect()
@@ -180,7 +187,8 @@ impl Migration {
     /// then, so the record and the nodes' saved copies of Docker's state must not be used.
     pub(super) async fn require_paused(&self) -> Result<(), CliError> {
         let (host, saved) = (Host::Remote(self.manager()), &self.record.swarm);
-        // The engine rejects the request once the manager has left or lost its quorum.
+        // The engine rejects the request if the manager has left the Docker swarm or lost its quorum. In both cases,
+        // the swarm is not in service.
         let Ok(Some(cluster)) = host.request::<ClusterInfo>("/swarm").await? else { return Ok(()) };
         if cluster.id != saved.cluster.id {
             let advice = format!("run `docker swarm leave --force` on that node, and do not delete {DIRECTORY}");
@@ -235,7 +243,7 @@ impl Migration {
     /// Stores the record, and then the phase.
     pub(super) async fn save(&self, phase: Phase) -> Result<(), CliError> {
         let record = migrate::encrypt(&self.record, &self.key, &seams::real::OsRand);
-        let record = record.map_err(|error| CliError::text(format!("cannot encode the migration: {error}")))?;
+        let record = record.map_err(|error| CliError::text(format!("cannot serialize the migration state: {error}")))?;
         self.write("key", if self.unlock_key().is_some() { &[] } else { self.key.as_bytes() }).await?;
         self.write("record", &record).await?;
         self.enter(phase).await

@@ -30,20 +30,20 @@ pub(crate) struct MigrateArgs {
     /// With --undo, continue even if tasks may start without their latest data
     #[arg(long)]
     force: bool,
-    /// With --undo, leave out a node that is permanently lost
+    /// With --undo, skip a node that is permanently lost
     #[arg(long, value_name = "NODE")]
     skip_node: Vec<String>,
     /// Migrate even if tasks have data in anonymous volumes, which their new containers do not mount
     #[arg(long)]
     ignore_anonymous_volumes: bool,
-    /// Name of the context to save the swarm as
+    /// Name of the context to create for the new swarm
     #[arg(long, value_name = "NAME", value_parser = context_name, default_value = CONTEXT_NAME)]
     new_swarm: String,
     #[command(flatten)]
     package: PackageFlag,
     #[command(flatten)]
     plan: PlanFlag,
-    /// SSH destination of a node, if it is not the node's address with the manager's user and port
+    /// SSH destination of a node (default: the node's swarm address, with the same SSH user and port as the manager)
     #[arg(long, value_name = "NODE=DESTINATION", value_parser = pair)]
     ssh: Vec<(String, String)>,
     /// Return to the Docker swarm as it was before the migration
@@ -69,7 +69,7 @@ enum MigrateCommand {
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
-    let (node, value) = text.split_once('=').ok_or("expected a node's hostname or ID, `=` and a value")?;
+    let (node, value) = text.split_once('=').ok_or("expected NODE=VALUE, where NODE is a hostname or node ID")?;
     Ok((node.to_owned(), value.to_owned()))
 }
 
@@ -149,8 +149,8 @@ async fn ask_key(name: &str, format: KeyFormat) -> Result<Key, CliError> {
     Key::parse(format, &text.ok_or(CliError::Silent(EXIT_INTERRUPTED))?).map_err(|error| failed(error.to_string()))
 }
 
-/// Asks the user for Docker's unlock key. The key could be fetched from a running manager, but asking ensures that the
-/// user has it, because it is needed to resume or undo the migration.
+/// Asks the user for Docker's unlock key. The user will need this key to resume or undo the migration. The CLI could
+/// fetch it from a running manager, but asking confirms that the user has a copy.
 async fn ask_unlock_key() -> Result<Key, CliError> {
     ask_key("the Docker swarm's unlock key", KeyFormat::Unlock).await
 }

@@ -1,5 +1,5 @@
-//! The part of a migration in which the services keep running: the checks, the installation, and the copy of Docker's
-//! state on every node.
+//! The first phase of a migration from Docker Swarm. It checks the swarm, installs Swarmlite, and saves a copy of
+//! Docker's state on every node. The services keep running during this phase.
 
 use super::host::{EngineInfo, Host};
 use super::migration::{MAX_NODES, Member, Migration, Phase, Record};
@@ -33,7 +33,7 @@ pub(super) async fn run(
     let plans = migration.nodes().map(async |(member, machine)| {
         let facts = machine.inspect(ctx).await?.without_docker_swarm();
         Host::Remote(machine).step("pass the checks", &["check", &member.state_directory], b"").await?;
-        // An installed package may be too old, so always require this release.
+        // An installed package may be too old, so always require the CLI's own release.
         Setup::plan(&facts, &Target::New, &software, true).map_err(|problems| machine.error(problems.join("; ")))
     });
     let setups = run_all(MAX_PARALLEL, plans).await;
@@ -56,12 +56,13 @@ pub(super) async fn run(
     let setups = setups?;
     let installations = migration.nodes().zip(&setups).map(|((_, machine), setup)| machine.set_up(ctx, setup));
     run_all(MAX_PARALLEL, installations).await.map_err(&unchanged)?;
-    // Open the tunnel to the new daemon now, because the login may prompt or fail.
+    // Open the tunnel to the new daemon now, before the outage begins, because the SSH login may prompt or fail.
     ctx.client.server_name().await.map_err(|error| unchanged(error.into()))?;
 
     ctx.line("Saving Docker's state on every node")?;
     let interrupted = with_advice(
-        "The services are running, but Docker's nodes may be paused. Run the same command again, or add --undo.",
+        "The services are running, but the Docker nodes may still have the availability \"pause\". Run the same \
+         command again to continue, or add --undo to cancel the migration.",
     );
     migration.save(Phase::Preparing).await.map_err(&unchanged)?;
     if let Err(error) = save_state(ctx, args, &mut migration).await {
@@ -156,9 +157,9 @@ fn check(ctx: &Context, args: &MigrateArgs, swarm: &mut DockerSwarm) -> Findings
 
 /// Copies the state directory of every running node, and updates the record to match the copies.
 ///
-/// The nodes are paused first, so that Docker moves no task from here on, including after an undo. After all nodes have
-/// made their copies, each compares its copy with the original. If none differs, the copies show the same moment, and
-/// are as consistent as after a power failure.
+/// The nodes are paused first, so that Docker cannot move tasks. The copies record the pause, so it also applies after
+/// an undo. When all copies are complete, each node compares its copy with its live state. If no node finds a
+/// difference, the copies form a crash-consistent snapshot of the whole swarm.
 async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration) -> Result<(), CliError> {
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
         nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()

@@ -1,4 +1,4 @@
-//! Checks a Docker swarm, and describes what its migration does.
+//! Checks whether a Docker swarm can be migrated, and prints a report on the effects of the migration.
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Docker's default for `--stop-grace-period`.
 const DEFAULT_GRACE_SECONDS: u64 = 10;
-/// An estimate of the time to leave one swarm and form the other.
+/// An estimate of the time for the nodes to leave the Docker swarm and form the Swarmlite swarm.
 const SWITCH_SECONDS: usize = 10;
 
 /// Runs all checks, including a trial import into an in-memory swarm. If a service's previous spec (its rollback
@@ -20,7 +20,7 @@ pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
     let rehearsal = match Rehearsal::new(swarm.init_request(), ctx.now()) {
         Ok(rehearsal) => rehearsal,
         Err(failure) => {
-            let remedy = "change them with `docker swarm update`, or deploy your stacks to a new swarm";
+            let remedy = "change the settings with `docker swarm update`, or deploy your stacks to a new swarm";
             findings.blockers.push(format!("swarm settings: {}; {remedy}", reason(failure)));
             return findings;
         }
@@ -36,9 +36,10 @@ pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
         swarm.services[index].previous_spec = None;
         let name = &swarm.services[index].spec.name;
         match import(swarm) {
-            Ok(()) => {
-                findings.differences.push(format!("service {name}: its previous spec is dropped: {}", reason(first)))
-            }
+            Ok(()) => findings.differences.push(format!(
+                "service {name} cannot be rolled back after the migration: its previous spec cannot be imported: {}",
+                reason(first)
+            )),
             Err(failure) => findings.blockers.push(format!("service {name}: {}", reason(failure))),
         }
     }
@@ -72,7 +73,7 @@ pub(super) fn print(ctx: &Context, swarm: &DockerSwarm, findings: &Findings) -> 
     Ok(())
 }
 
-/// Prints an estimate of the outage, which allows two seconds for each container of the busiest node.
+/// Prints an estimate of the downtime: [`SWITCH_SECONDS`] plus two seconds for each container on the busiest node.
 pub(super) fn print_downtime(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliError> {
     let mut containers: BTreeMap<&str, usize> = BTreeMap::new();
     for task in swarm.tasks.iter().filter(|task| task.status.state == "running") {

@@ -1,4 +1,5 @@
-//! The part of a migration in which the services are down. Each step skips what has been done already.
+//! The phase of a migration that stops the Docker swarm and creates the Swarmlite swarm. The services are down during
+//! this phase. Each step is idempotent, so an interrupted migration can resume.
 
 use super::migration::{DIRECTORY, MAX_NODES, Member, Migration, Phase, new_node_id};
 use super::{MigrateArgs, import};
@@ -10,8 +11,8 @@ use crate::error::CliError;
 use docker_api::InitRequest;
 use migrate::NodeIds;
 
-/// Replaces the Docker swarm. `ctx` is connected to the daemon of the migration's manager. Returns a line for each
-/// service that did not start or now runs on a different node than its data.
+/// Replaces the Docker swarm. `ctx` is connected to the Swarmlite daemon on the manager that the user named. Returns a
+/// message for each service that did not start, and for each task that was separated from its local data.
 pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration) -> Result<Vec<String>, CliError> {
     let swarm = &migration.record.swarm;
     ctx.line("Stopping the Docker swarm")?;
@@ -41,7 +42,7 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
 
     let managers: Vec<_> = with_role("manager").map(|(_, machine)| machine.destination.clone()).collect();
     let created: docker_api::ClusterInfo = ctx.client.get("/swarm", &[]).await?;
-    // A problem on this computer must not prolong the outage.
+    // Only warn if the CLI context cannot be saved. Stopping here would leave the services down.
     match contexts::save(&args.new_swarm, &created.id, &managers).await {
         Ok(()) => ctx.line(format!("Saved the swarm as context {}", args.new_swarm))?,
         Err(error) => ctx.note(format_args!("Warning: the migration continues without saving a context: {error}")),
@@ -52,7 +53,8 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
     Ok(problems)
 }
 
-/// Joins a machine unless it is a member. Returns its old and its new node ID, once the node is healthy.
+/// Joins a host to the Swarmlite swarm, unless it has already joined. Waits until the node is healthy, and returns its
+/// Docker node ID and its Swarmlite node ID.
 async fn join(ctx: &Context, member: &Member, machine: &Machine) -> Result<(String, String), CliError> {
     let mut id = new_node_id(machine).await?;
     if id.is_none() {

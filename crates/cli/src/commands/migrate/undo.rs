@@ -1,4 +1,4 @@
-//! `migrate --undo`: starts the Docker swarm again from the copy of its state on every node.
+//! `migrate --undo`: starts the Docker swarm again from the state that the migration saved on every node.
 
 use super::host::Host;
 use super::import::{START_TIMEOUT, is_running, moved_tasks};
@@ -12,7 +12,7 @@ use docker_api::{Node, Service, SwarmVolume, Task};
 use migrate::NodeIds;
 use tokio::time::{Instant, sleep};
 
-/// Undoes a migration from any phase. `ctx` is connected to the daemon of the migration's manager.
+/// Undoes a migration from any phase. `ctx` is connected to the Swarmlite daemon on the manager that the user named.
 pub(super) async fn run(
     ctx: &Context,
     args: &MigrateArgs,
@@ -39,7 +39,8 @@ pub(super) async fn run(
     ctx.line("The Docker swarm has been restored.")
 }
 
-/// Fails if data is no longer on the nodes where Docker expects it, or if a new node would keep running tasks.
+/// Fails if data is no longer on the nodes where Docker expects it. Also fails if a node joined after the migration,
+/// because the undo would not stop that node's tasks.
 async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), CliError> {
     let swarm = &migration.record.swarm;
     let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
@@ -53,7 +54,9 @@ async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), Cli
     for volume in ctx.client.get::<Vec<SwarmVolume>>("/swarmlite/volumes", &[]).await? {
         let name = &volume.name;
         if volume.operation.is_some() {
-            problems.push(format!("volume {name} has an operation in progress: wait for it, or cancel it"));
+            problems.push(format!(
+                "volume {name} has an operation in progress: wait for it, or run `swarmlite volume cancel {name}`"
+            ));
         }
         for service in &swarm.services {
             let Some(copy) = volume.copies.iter().find(|copy| copy.services.contains(&service.spec.name)) else {
@@ -65,7 +68,8 @@ async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), Cli
             {
                 let host = swarm.hostname(&task.node_id);
                 problems.push(format!(
-                    "Docker expects volume {name} on node {host}: run `swarmlite volume move {name} {host}` first"
+                    "volume {name} has moved since the migration, but Docker will look for it on node {host}: run \
+                     `swarmlite volume move {name} {host}` first"
                 ));
             }
         }
@@ -83,7 +87,8 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
         // All daemons stop first, so that none replaces a stopped task.
         migration.everywhere("stop the daemon", "stop_daemon", "").await?;
         migration.everywhere("leave the Swarmlite swarm", "leave_swarmlite", &migration.grace_periods()).await?;
-        // After an interrupted switch, some nodes may still be in the Docker swarm, with a state newer than the copies.
+        // If the migration was interrupted, some nodes may still be in the Docker swarm. They must leave too, because
+        // their state is newer than the saved copies.
         migration.leave_docker(ctx).await?;
         migration.enter(Phase::Restoring).await?;
     }
@@ -98,7 +103,7 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
         migration.enter(Phase::Restored).await?;
     }
     migration.finish("finish_undo").await?;
-    ctx.line(format!("Every node keeps Swarmlite's state in {DIRECTORY}.undone-*."))
+    ctx.line(format!("On every node, Swarmlite's state was moved to {DIRECTORY}.undone-<timestamp>."))
 }
 
 /// Returns whether a task has a new container yet, or `None` if the task has ended.
@@ -122,8 +127,8 @@ async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
     }
 }
 
-/// Prevents tasks that did not restart from being separated from their local data. Once the nodes are active, Docker
-/// may replace such a task on any node.
+/// Keeps tasks on the nodes that have their local data. If a task did not restart, Docker may schedule its replacement
+/// on any node once the nodes are active again.
 ///
 /// A service with one replica is constrained to the node that has its data. For a service with more replicas, this
 /// fails unless `force` is set.
@@ -136,11 +141,11 @@ async fn keep_tasks_with_data(
     let (swarm, mut problems) = (&migration.record.swarm, Vec::new());
     for service in &swarm.services {
         let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
-        // Find the tasks that should run again. This includes a task that exited just before the migration and whose
-        // replacement had no node yet.
+        // Find the tasks that should run again, which `last_tasks` marks as `shutdown`. A task that exited just before
+        // the migration is included if Docker had not scheduled its replacement yet.
         let to_run = swarm.last_tasks(service).into_iter().filter(|(_, state)| *state == "shutdown");
-        // For a global service, keep only the tasks that were running, because it also has old tasks on nodes where it
-        // no longer runs.
+        // For a global service, keep only the tasks that were running. The other tasks may be left over on nodes where
+        // the service no longer runs.
         let to_run = to_run.filter(|(task, _)| replicas.is_some() || is_running(task));
         for (task, _) in to_run.filter(|(task, _)| has_restarted(task, tasks) != Some(true)) {
             let host = swarm.hostname(&task.node_id);
@@ -150,9 +155,12 @@ async fn keep_tasks_with_data(
                 Some(1) => {
                     let arguments = ["constrain", &service.id, &task.node_id];
                     Host::Remote(migration.manager()).step(&format!("update service {name}"), &arguments, b"").await?;
-                    ctx.line(format!("Added the constraint node.id=={} to {name}, whose data is there", task.node_id))?;
+                    ctx.line(format!(
+                        "Added the constraint node.id=={} to service {name} to keep it on the node that has its data",
+                        task.node_id
+                    ))?;
                 }
-                Some(_) => problems.push(format!("task {name}.{} has its data on {host}", task.slot)),
+                Some(_) => problems.push(format!("task {name}.{} has its data on node {host}", task.slot)),
             }
         }
     }

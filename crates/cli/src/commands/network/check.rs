@@ -115,7 +115,7 @@ mod tests {
     fn report_limits_rows_and_lists_faults() {
         let check = NetworkCheck {
             nodes: vec![node("h2", 1, false), node("h1", 2, true)],
-            faults: vec!["h2 does not hear h1".into()],
+            faults: vec!["h2 receives no gossip from h1".into()],
             left_out: 0,
         };
         let want = "\
@@ -123,7 +123,7 @@ NODE   CONTROL   GOSSIP   DATA PATH   MTU    CLOCK
 h2     ok        1 of 2   -           1450   -2.5 s
 h1     ok        ok       -           1450   ok
 
-- h2 does not hear h1
+- h2 receives no gossip from h1
 ";
         assert_eq!(format_report(&check), want);
         let many = NetworkCheck {
