@@ -26,7 +26,8 @@ pub(crate) struct TargetArgs {
 // === impl TargetArgs ===
 
 impl TargetArgs {
-    /// Applies the environment, unless a flag is given. `SWARMLITE_HOST` takes precedence over `SWARMLITE_CONTEXT`.
+    /// Falls back to the environment variables if neither flag is given. `SWARMLITE_HOST` takes precedence over
+    /// `SWARMLITE_CONTEXT`.
     pub(crate) fn or_env(self, env: impl Fn(&str) -> Option<String>) -> TargetArgs {
         if self != TargetArgs::default() {
             return self;
@@ -36,7 +37,7 @@ impl TargetArgs {
         TargetArgs { host, context }
     }
 
-    /// Fails if an SSH host or a context is selected for `command`, which acts on this machine.
+    /// Fails if an SSH host or a non-default context is selected. Used by commands that act only on this machine.
     pub(crate) fn require_local(&self, command: &str) -> Result<(), CliError> {
         let is_remote = self.host.as_ref().is_some_and(|host| host.starts_with("ssh://"))
             || self.context.as_ref().is_some_and(|name| name != "default");

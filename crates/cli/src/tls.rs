@@ -66,7 +66,7 @@ impl TlsArgs {
 // === impl TlsFiles ===
 
 impl TlsFiles {
-    /// Returns the files with Docker's default names in `directory`.
+    /// Returns the paths of `ca.pem`, `cert.pem` and `key.pem` in `directory`. These are Docker's default names.
     pub(crate) fn in_directory(directory: &Path) -> TlsFiles {
         TlsFiles { ca: directory.join("ca.pem"), cert: directory.join("cert.pem"), key: directory.join("key.pem") }
     }
@@ -75,7 +75,7 @@ impl TlsFiles {
 // === impl Tls ===
 
 impl Tls {
-    /// Reads the files.
+    /// Builds a TLS connector from the certificate and key files.
     pub(crate) async fn load(files: &TlsFiles, disk: &dyn Disk) -> Result<Tls, CliError> {
         let bad = |path: &Path, reason: &dyn std::fmt::Display| {
             CliError::text(format!("cannot use {} for TLS: {reason}", path.display()))

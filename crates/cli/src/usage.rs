@@ -53,13 +53,14 @@ fn usage_of(command: &mut Command, args: &[OsString]) -> String {
     let (path, target) = locate(command, args);
     let usage = target.render_usage().to_string();
     let usage = usage.trim().trim_start_matches("Usage:").trim();
-    // clap omits the parent commands from the usage of a command that parsing did not reach.
+    // The usage normally starts with the full command path. If parsing failed before it reached this subcommand, clap
+    // prints only the subcommand's name. Strip either prefix.
     let name = target.get_name().to_owned();
     let rest = usage.strip_prefix(&path).or_else(|| usage.strip_prefix(&name)).unwrap_or(usage);
     format!("Usage:  {path}{rest}\n\nRun '{path} --help' for more information")
 }
 
-/// Returns the full name of the innermost subcommand in the arguments, and that subcommand.
+/// Finds the innermost subcommand in `args`. Returns its full path, such as `swarmlite service rm`, and its definition.
 fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut Command) {
     let mut path = command.get_name().to_owned();
     let mut target = command;
@@ -104,7 +105,7 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
         ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument | ErrorKind::TooManyValues => {
             general(format!("'{path}' {}", expected_arguments(target)))
         }
-        // An empty value that no parser rejected means that the flag was given without a value.
+        // The flag was given without a value: the value is empty, and the error does not come from a value parser.
         ErrorKind::InvalidValue | ErrorKind::NoEquals
             if value.is_empty() && std::error::Error::source(error).is_none() =>
         {

@@ -229,7 +229,8 @@ async fn same_tag_keeps_digest_if_registry_is_down() {
     for (image, response, sent, expected) in [
         ("nginx:1", unreachable(), "nginx:1@sha256:aa", "service web keeps its current digest\n"),
         ("nginx:2", unreachable(), "nginx:2", "versions of the image.\n\n"),
-        // The image stays unpinned, because nodes may be able to pull a newer version with their stored credentials.
+        // After a 401, the CLI drops the old digest. The nodes have their own stored credentials, and may be able to
+        // pull a newer version.
         ("nginx:1", Reply::error(401, "unauthorized"), "nginx:1", "versions of the image.\n\n"),
     ] {
         let daemon = FakeDaemon::start()
@@ -255,6 +256,7 @@ async fn registry_auth_is_sent_only_with_flag() {
     )
     .await
     .unwrap();
+    // `sent` is the running total of requests with credentials. The second run must not increase it.
     for (flags, sent) in [(&["--with-registry-auth"] as &[&str], 1), (&[], 1)] {
         let args = [&["service", "create", "-d", "--no-resolve-image"], flags, &["registry.example/a"]].concat();
         let mut command = daemon.command(&args);
@@ -262,7 +264,7 @@ async fn registry_auth_is_sent_only_with_flag() {
         let run = finish(command).await;
         assert_eq!((run.code, daemon.registry_auth().len()), (Some(0), sent), "{run:?}");
     }
-    // {"password":"pass","serveraddress":"registry.example","username":"user"}
+    // The Base64 encoding of {"password":"pass","serveraddress":"registry.example","username":"user"}
     let want = "eyJwYXNzd29yZCI6InBhc3MiLCJzZXJ2ZXJhZGRyZXNzIjoicmVnaXN0cnkuZXhhbXBsZSIsInVzZXJuYW1lIjoidXNlciJ9";
     assert_eq!(daemon.registry_auth(), [want]);
 }

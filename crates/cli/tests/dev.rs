@@ -15,6 +15,7 @@ pub(crate) fn lock_addresses() -> MutexGuard<'static, ()> {
     ADDRESSES.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
+/// A `swarmlite dev` cluster in a temporary directory. Dropping it shuts the cluster down.
 struct DevCluster {
     dir: tempdir::Dir,
     /// Held until the cluster is down.
@@ -30,7 +31,7 @@ mod tempdir {
     impl Dir {
         pub(crate) fn new(name: &str) -> Self {
             let path = std::env::temp_dir().join(format!("swarmlite-{name}-{}", std::process::id()));
-            std::fs::create_dir_all(&path).expect("created");
+            std::fs::create_dir_all(&path).expect("failed to create the directory");
             Self(path)
         }
     }
@@ -51,7 +52,7 @@ impl DevCluster {
     fn run(&self, args: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
         command.args(["dev", "--dir"]).arg(&self.dir.0).args(args).env_remove("DOCKER_HOST");
-        command.output().expect("starts")
+        command.output().expect("failed to run swarmlite")
     }
 
     fn ok(&self, args: &[&str]) -> String {
@@ -78,7 +79,7 @@ impl DevCluster {
         let socket = self.dir.0.join("manager1/swarmlite.sock");
         let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
         command.arg("-H").arg(format!("unix://{}", socket.display())).args(args);
-        let output = command.output().expect("starts");
+        let output = command.output().expect("failed to run swarmlite");
         (text(&output.stdout), text(&output.stderr), output.status.code())
     }
 }
@@ -126,7 +127,7 @@ fn cluster_lifecycle() {
 
     dev.ok(&["down"]);
     dev.fails_with(&["down"], "there is no cluster in");
-    assert!(!Path::new(&dev.dir.0).join("manager1").exists(), "its files are gone");
+    assert!(!Path::new(&dev.dir.0).join("manager1").exists(), "`dev down` must delete the node's files");
 }
 
 #[test]
@@ -145,7 +146,7 @@ fn nodes_ignore_host_configuration() {
     let settings = dev.dir.0.join("missing.toml");
     let mut up = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
     up.args(["dev", "--dir"]).arg(&dev.dir.0).args(["up", "--managers", "1", "--workers", "1", "--engine", "embedded"]);
-    let output = up.env_remove("DOCKER_HOST").env("SWARMLITE_CONFIG", settings).output().expect("starts");
+    let output = up.env_remove("DOCKER_HOST").env("SWARMLITE_CONFIG", settings).output().unwrap();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
 }
 
@@ -177,7 +178,7 @@ fn extension_commands_work_on_real_cluster() {
     let exit = dev.swarmlite(&["service", "exec", "web", "sh", "-c", "exit 7"]);
     assert_eq!(exit.2, Some(7), "{exit:?}");
 
-    // Unschedulable and forbidden services are explained.
+    // The CLI explains why a service cannot be scheduled, and which swarm policy rejects a privileged service.
     dev.swarmlite(&[&create[..], &["big", "-d", "--reserve-cpu", "4000", "nginx:1"]].concat());
     let (why, err, code) = dev.swarmlite(&["service", "why", "big"]);
     assert!(why.contains("big.1") && why.contains("worker1") && why.contains("4000") && code == Some(0), "{why}{err}");

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Generous, because the host may be busy.
+/// The timeout of `wait_until`. It is long because the host may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster in a temporary directory. Both are removed on drop.
@@ -28,7 +28,7 @@ impl TestCluster {
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        self.command(args).output().expect("starts")
+        self.command(args).output().unwrap()
     }
 
     fn ok(&self, args: &[&str]) -> String {
@@ -76,7 +76,7 @@ fn text(bytes: &[u8]) -> String {
 fn restore_recovers_services_and_secrets() {
     let _addresses = crate::dev::lock_addresses();
     let dir = std::env::temp_dir().join(format!("swarmlite-disaster-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("created");
+    std::fs::create_dir_all(&dir).unwrap();
     let mut cluster = TestCluster { dir, daemon: None };
     cluster.ok(&["dev", "up", "--managers", "1", "--workers", "1", "--engine", "embedded"]);
     let socket = cluster.dir.join("dev/manager1/swarmlite.sock");
@@ -87,37 +87,37 @@ fn restore_recovers_services_and_secrets() {
         let args = at(host, args);
         cluster.ok(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    // Run all tasks on the worker, which outlives the manager, so that the test need not wait for the manager to be
-    // marked down.
+    // Run all tasks on the worker. The test kills the manager later, and tasks on the manager would be replaced only
+    // after it was marked down.
     on(&cluster, &host, &["node", "update", "--availability", "drain", "manager1"]);
     on(&cluster, &host, &["service", "create", "--detach", "--name", "web", "--replicas", "4", "web:1"]);
     let mut create = cluster.command(&["-H", &host, "secret", "create", "password", "-"]);
-    let mut create = create.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("starts");
-    create.stdin.take().expect("piped").write_all(b"swordfish").expect("written");
-    assert!(create.wait().expect("ends").success());
+    let mut create = create.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    create.stdin.take().unwrap().write_all(b"swordfish").unwrap();
+    assert!(create.wait().unwrap().success());
 
     // Create a backup, and check the error cases.
     let output = on(&cluster, &host, &["backup", "create", "b.bak"]);
     assert!(output.contains("1 secret,") && output.contains("verified"), "{output}");
     let key = output.split_whitespace().find(|w| w.starts_with("SWMBAK-1-")).expect("the key is shown").to_owned();
     cluster.fails_with(&["-H", &host, "backup", "create", "b.bak"], "already exists");
-    std::fs::write(cluster.dir.join("key"), &key).expect("written");
-    std::fs::write(cluster.dir.join("other"), cluster.ok(&["backup", "generate-key"])).expect("written");
-    let file = std::fs::read(cluster.dir.join("b.bak")).expect("a file");
+    std::fs::write(cluster.dir.join("key"), &key).unwrap();
+    std::fs::write(cluster.dir.join("other"), cluster.ok(&["backup", "generate-key"])).unwrap();
+    let file = std::fs::read(cluster.dir.join("b.bak")).unwrap();
     assert!(!file.windows(9).any(|w| w == b"swordfish"));
     cluster.ok(&["backup", "verify", "--key-file", "key", "b.bak"]);
     cluster.fails_with(&["backup", "verify", "--key-file", "other", "b.bak"], "the key does not match this backup");
     cluster.fails_with(&["backup", "verify", "b.bak"], "a backup key is required");
     let mut piped = cluster.command(&["backup", "verify", "--key-file", "key", "-"]);
-    let piped = piped.stdin(std::fs::File::open(cluster.dir.join("b.bak")).expect("opened")).output().expect("starts");
+    let piped = piped.stdin(std::fs::File::open(cluster.dir.join("b.bak")).unwrap()).output().unwrap();
     assert!(piped.status.success(), "{}", text(&piped.stderr));
     cluster.fails_with(&["backup", "verify", "--key-file", "key", "-"], "the input is empty");
     // The environment supplies the key if there is no flag, and a flag overrides it.
     for (variable, args) in [
         (key.as_str(), &["backup", "verify", "b.bak"] as &[_]),
-        ("of another backup", &["backup", "verify", "--key-file", "key", "b.bak"]),
+        ("a wrong key", &["backup", "verify", "--key-file", "key", "b.bak"]),
     ] {
-        let verified = cluster.command(args).env("SWARMLITE_BACKUP_KEY", variable).output().expect("starts");
+        let verified = cluster.command(args).env("SWARMLITE_BACKUP_KEY", variable).output().unwrap();
         assert!(verified.status.success(), "{args:?}: {}", text(&verified.stderr));
     }
     cluster.fails_with(&["restore", "--key-file", "other", "--data-dir", "new", "b.bak"], "the key does not match");
@@ -125,30 +125,30 @@ fn restore_recovers_services_and_secrets() {
     cluster.fails_with(&["restore", "--key-file", "key", "--data-dir", "new", "key"], "is not a Swarmlite backup");
     let running = cluster.dir.join("dev/manager1/data");
     cluster.fails_with(
-        &["restore", "--key-file", "key", "--data-dir", running.to_str().expect("a path"), "b.bak"],
+        &["restore", "--key-file", "key", "--data-dir", running.to_str().expect("the path must be UTF-8"), "b.bak"],
         "is running on",
     );
     assert!(!cluster.dir.join("new").exists(), "a rejected restore must leave nothing behind");
 
-    // Lose the manager and its disk. The worker keeps running.
+    // Kill the manager and delete its data. The worker keeps running.
     let listed = cluster.ok(&["dev", "ls"]);
     let address = listed.lines().find(|l| l.starts_with("manager1")).and_then(|l| l.split_whitespace().nth(2));
-    let address = address.expect("its address").to_owned();
+    let address = address.expect("`dev ls` must show the address of manager1").to_owned();
     cluster.ok(&["dev", "kill", "manager1"]);
-    std::fs::remove_dir_all(&running).expect("wiped");
+    std::fs::remove_dir_all(&running).unwrap();
     // Create the files that a daemon leaves behind if it was installed but never joined a swarm.
-    std::fs::create_dir(cluster.dir.join("new")).expect("created");
+    std::fs::create_dir(cluster.dir.join("new")).unwrap();
     for left in ["lock", "networks.lock", "proxy.lock"] {
-        std::fs::write(cluster.dir.join("new").join(left), "").expect("written");
+        std::fs::write(cluster.dir.join("new").join(left), "").unwrap();
     }
     // A newly formatted disk has this directory.
-    std::fs::create_dir(cluster.dir.join("new/lost+found")).expect("created");
+    std::fs::create_dir(cluster.dir.join("new/lost+found")).unwrap();
     let output = cluster.ok(&["restore", "--key", &key, "--data-dir", "new", "--listen-addr", &address, "b.bak"]);
     assert!(output.contains("its only manager") && output.contains("swarmlite daemon --data-dir"), "{output}");
-    assert!(output.contains("2 nodes"), "the new manager is not in the backup: {output}");
+    assert!(output.contains("2 nodes"), "the count must include only the nodes in the backup: {output}");
     let new = cluster.dir.join("new.sock");
     let args = ["daemon", "--data-dir", "new", "--engine", "embedded", "--listen-addr", &address, "--socket"];
-    let daemon = cluster.command(&args).arg(&new).stderr(Stdio::null()).spawn().expect("starts");
+    let daemon = cluster.command(&args).arg(&new).stderr(Stdio::null()).spawn().unwrap();
     cluster.daemon = Some(daemon);
     let new = format!("unix://{}", new.display());
     cluster.wait_until("the worker reconnects and all replicas run", |cluster| {

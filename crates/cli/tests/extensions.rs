@@ -185,7 +185,8 @@ async fn why_lists_rejected_nodes() {
     assert_eq!((run.stderr.as_str(), run.code), ("Error response from daemon: not here\n", Some(1)));
 }
 
-/// Scales a service whose task stays pending until the client has requested an explanation.
+/// Runs `service scale`, and returns its output and exit code. The task stays pending until the CLI calls the `/why`
+/// endpoint, which responds with `why`.
 async fn watched(why: Reply) -> (String, Option<i32>) {
     let task = |state: &str| {
         Reply::json(
@@ -220,7 +221,7 @@ async fn progress_explains_a_stall() {
     let start = "web scaled to 1\noverall progress: 0 out of 1 tasks\n1/1: pending\nwhy: 1 of 2 tasks has no node\n";
     assert!(text.starts_with(start) && text.ends_with("converged\n"), "{text}");
     assert_eq!(code, Some(0));
-    // The wait still succeeds if the daemon lacks the `why` endpoint, as Docker's does.
+    // The wait still succeeds against a daemon without the `/why` endpoint, such as Docker.
     let (text, code) = watched(Reply::error(404, "page not found")).await;
     assert!(!text.contains("why") && text.ends_with("converged\n"), "{text}");
     assert_eq!(code, Some(0));

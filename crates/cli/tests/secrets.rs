@@ -1,4 +1,5 @@
-//! Tests of `secret`, `config` and services' references to them, with the real binary against a fake daemon.
+//! Tests of the `secret` and `config` commands, and of the service flags that refer to secrets and configs. They run
+//! the real binary against a fake daemon.
 
 use crate::support::{self, FakeDaemon, Reply, swarmlite, with_input};
 use serde_json::{Value, json};

@@ -1,4 +1,7 @@
 //! Tests of `stack deploy`, with the real binary against a fake daemon.
+//!
+//! In test names, the "record" is the config `swarmlite.stack.NAME`, where the CLI saves deployments for
+//! `stack rollback`.
 
 use crate::support::{FakeDaemon, Reply, finish_with_input, with_input};
 use serde_json::{Value, json};
@@ -6,7 +9,8 @@ use serde_json::{Value, json};
 const FILE: &[u8] = b"services:\n  web:\n    image: nginx:1\n    deploy:\n      replicas: 3\n";
 const OUT_OF_SEQUENCE: &str = "rpc error: code = Unknown desc = update out of sequence";
 
-/// Returns a service of the stack, as last written by another client.
+/// Returns the service `shop_web`. Its `ForceUpdate` counter equals `version`, as if another client had forced each
+/// update.
 fn service(version: u64, replicas: u64) -> Value {
     let labels = json!({"com.docker.stack.namespace": "shop", "com.docker.stack.image": "nginx:1"});
     json!({
@@ -32,6 +36,7 @@ fn daemon_of(service: Value) -> FakeDaemon {
         .on("POST /configs/create", created)
 }
 
+/// Deploys `FILE`. Returns stderr, the exit code, and the text after `version=` in each update request.
 async fn deploy(daemon: &FakeDaemon) -> (String, Option<i32>, Vec<String>) {
     let args = ["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"];
     let run = with_input(daemon, &args, FILE).await;
@@ -52,7 +57,7 @@ async fn update_is_retried_after_version_conflict() {
     assert_eq!(versions, ["8&registryAuthFrom=spec", "9&registryAuthFrom=spec"]);
     let sent = daemon.requests().into_iter().rfind(|(line, _)| line.contains("/update?")).expect("an update").1;
     let sent: Value = serde_json::from_str(&sent).expect("JSON");
-    assert_eq!(sent["TaskTemplate"]["ForceUpdate"], 9, "another client's forced update must not restart tasks again");
+    assert_eq!(sent["TaskTemplate"]["ForceUpdate"], 9, "the retry must keep the latest counter, or tasks would restart");
     assert_eq!(sent["Mode"]["Replicated"]["Replicas"], 3);
 }
 
@@ -97,7 +102,7 @@ async fn oversized_record_leaves_no_stale_rollback_target() {
         let args = ["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"];
         let run = with_input(&daemon, &args, file.as_bytes()).await;
         assert!(run.code == Some(0) && run.stderr.contains("exceed 500 KiB"), "{}", run.stderr);
-        let (line, body) = daemon.requests().into_iter().find(|(line, _)| line.contains(&id)).expect("a change");
+        let (line, body) = daemon.requests().into_iter().find(|(line, _)| line.contains(&id)).unwrap();
         if fits_alone {
             let sent: Value = serde_json::from_str(&body).unwrap();
             assert!(BASE64_STANDARD.decode(sent["Data"].as_str().unwrap()).unwrap().ends_with(br#""before":null}"#));
@@ -165,7 +170,7 @@ fn daemon_with_port() -> FakeDaemon {
     daemon_with(&web)
 }
 
-/// Starts a daemon with the stack `shop` and this service.
+/// Starts a daemon on which `web` is the only service of the stack `shop`.
 fn daemon_with(web: &Value) -> FakeDaemon {
     let id = "w".repeat(25);
     daemon_of(web.clone())

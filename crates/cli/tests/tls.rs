@@ -109,22 +109,23 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
     for args in [&["swarm", "join-token", "worker"] as &[&str], &["swarm", "join-token", "-q", "manager"]] {
         let unseen = daemon.run("viewer", args).await;
         assert!(unseen.code == Some(1) && unseen.stderr.contains("with a viewer's certificate"), "{unseen:?}");
-        assert_eq!(unseen.stdout, "", "no command with an empty token");
+        assert_eq!(unseen.stdout, "", "the CLI must not print a join command with an empty token");
     }
 
     let denied = daemon.run("viewer", &["swarm", "join-token", "revoke", "x"]).await;
     assert!(denied.code == Some(1) && denied.stderr.contains("permission denied"), "{denied:?}");
-    // Connect without TLS, and to an unreachable host.
+    // Check the errors for a connection without TLS and for an unreachable host.
     let mut plain = swarmlite(&["-H", &format!("tcp://{IP}:2376"), "node", "ls"]);
     plain.env_remove("DOCKER_TLS_VERIFY");
     let plain = finish(plain).await;
-    assert!(plain.code == Some(1) && plain.stdout.is_empty(), "a loopback port without TLS: {plain:?}");
+    assert!(plain.code == Some(1) && plain.stdout.is_empty(), "connecting without TLS must fail: {plain:?}");
     assert!(plain.stderr.contains("if the port requires TLS, use --tlsverify"), "{plain:?}");
     let mut wrong_name = swarmlite(&["-H", "tcp://localhost:1", "--tlsverify", "node", "ls"]);
     wrong_name.env("DOCKER_CERT_PATH", &dir);
     assert!(finish(wrong_name).await.stderr.contains("Cannot connect to the Swarmlite daemon at tcp://localhost:1"));
 }
 
+// The number refers to the list of attacks in `docs/internals/security.md`.
 #[tokio::test]
 async fn attack_29_daemon_rejects_tcp_without_tls() {
     let run = finish(swarmlite(&["daemon", "--engine", "embedded", "--api-addr", "127.67.29.2:2376"])).await;

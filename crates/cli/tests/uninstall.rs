@@ -1,5 +1,5 @@
-//! Checks that the package's removal scripts and the manual's reset steps run `docker` against the local engine,
-//! whatever the shell's environment.
+//! Checks that uninstalling affects only the local Docker Engine, even if the `DOCKER_*` variables select another
+//! daemon. Covers the Debian package's removal scripts and the reset steps in the recovery guide.
 
 use tokio::process::Command;
 
@@ -19,8 +19,8 @@ fn first_step() -> &'static str {
     line.strip_prefix("# ").expect("a root prompt")
 }
 
-/// Returns Docker's host, TLS and context variables after running `lines` in a shell that is configured for another
-/// host.
+/// Runs `lines` in a shell, and returns `$DOCKER_HOST,$DOCKER_TLS_VERIFY,$DOCKER_CONTEXT`. The shell starts with
+/// `DOCKER_HOST` set to `host`, TLS enabled and a non-default context.
 async fn docker_env_after(lines: &str, host: &str) -> String {
     let script = format!("{lines}\necho \"$DOCKER_HOST,$DOCKER_TLS_VERIFY,$DOCKER_CONTEXT\"");
     let mut shell = Command::new("/bin/sh");

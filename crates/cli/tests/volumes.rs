@@ -36,7 +36,8 @@ fn moving(phase: &str, outcome: &str) -> Reply {
     Reply::json(operation("move", phase, outcome))
 }
 
-/// Returns a daemon whose service `db` runs at the second request for its tasks.
+/// Returns a daemon with the service `db`. Its task is `starting` in the first `GET /tasks` response, and `running` in
+/// later responses.
 fn daemon() -> FakeDaemon {
     let service = json!({"ID": "s1", "Spec": {"Name": "db", "Mode": {"Replicated": {"Replicas": 1}}}});
     let task = |state| Reply::json(json!([{"NodeID": "id-h2", "DesiredState": "running", "Status": {"State": state}}]));

@@ -1,7 +1,12 @@
-//! In-memory benchmark of the scheduler: `cargo bench -p swarmlite-control`. The targets are to place 100,000 tasks on
-//! 1,000 nodes within half a second, in time linear in the tasks, and to reschedule the 20,000 tasks of 100 lost nodes
-//! (out of 1,000) within two seconds. Each measurement runs from the change to the last commit, and encodes and decodes
-//! each plan as the Raft log does.
+//! In-memory benchmark of the scheduler: `cargo bench -p swarmlite-control`.
+//!
+//! The targets, for a cluster of 1,000 nodes:
+//!
+//! - Place 100,000 tasks within half a second. The time should grow linearly with the number of tasks.
+//! - Reschedule the 20,000 tasks of 100 failed nodes within two seconds.
+//!
+//! The response to a change, such as a node failure, is timed up to the last commit that the change causes. This time
+//! includes encoding and decoding each resulting transaction, as the Raft log would.
 #![allow(clippy::disallowed_methods)] // a benchmark measures real time
 
 use model::*;
@@ -38,8 +43,8 @@ fn main() {
     large();
 }
 
-/// Measures the handling of one task's report that it is running, which happens after each step of an update. The
-/// control loops have nothing to change in response.
+/// Measures the reconciliation after one task goes from `Starting` to `Running`. This transition occurs at each step of
+/// a rolling update. Here it causes no further changes.
 fn one_runs(running: &Snapshot) -> Duration {
     let store: Arc<Store> = running.clone().into();
     let mut task = running.tasks().next().expect("there are tasks").as_ref().clone();
@@ -52,7 +57,7 @@ fn one_runs(running: &Snapshot) -> Duration {
     commit(&store, Transaction::new(Timestamp(2)).update(task))
 }
 
-/// Measures single changes and the loss of a zone in a cluster of 1,000 nodes and 100,000 tasks.
+/// Measures single changes and the loss of 100 nodes, in clusters of 1,000 nodes and up to 200,000 tasks.
 fn large() {
     let running = running(&orchestrate(&services(1_000, 1_000, 100)).1);
     assert_eq!(running.tasks().len(), 100_000);
@@ -99,7 +104,8 @@ fn lost(running: &Snapshot, nodes: usize) -> Duration {
     time
 }
 
-/// Commits a change, and then reconciles as the driver does until no work is left.
+/// Commits a change, and then imitates the leader's reconciliation loop until no work is left. Returns the elapsed
+/// time.
 fn commit(store: &Store, transaction: &Transaction) -> Duration {
     let mut changes = store.changes();
     let start = Instant::now();
@@ -169,7 +175,8 @@ fn spec() -> TaskSpec {
     }
 }
 
-/// Measures only the scheduler, as SwarmKit's benchmark does: from the nodes to an assignment for each task.
+/// Measures only the scheduler, as SwarmKit's benchmark does. The time covers building the view of the nodes and
+/// assigning every task.
 fn place(nodes: usize, tasks: usize) -> Duration {
     let store = cluster(nodes, 0);
     let (snapshot, spec) = (store.snapshot(), spec());

@@ -18,7 +18,8 @@ pub(crate) fn mount(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-/// Returns the target from a `--mount-rm` value, which is a path or in the syntax of `--mount-add`.
+/// Returns the target from a `--mount-rm` value. The value is either a plain path or a full mount specification, as for
+/// `--mount-add`.
 pub(crate) fn mount_target(text: &str) -> String {
     let fields = if text.starts_with('/') { Vec::new() } else { fields(text).unwrap_or_default() };
     let target = fields
@@ -28,7 +29,8 @@ pub(crate) fn mount_target(text: &str) -> String {
     target.map_or_else(|| text.to_owned(), |(_, path)| path.trim().to_owned())
 }
 
-/// Splits comma-separated fields. A field in double quotes can contain commas, and `""` for a quote.
+/// Splits comma-separated fields. A field in double quotes can contain commas. Inside such a field, `""` stands for a
+/// literal quote.
 pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     let mut chars = text.chars().peekable();
@@ -107,7 +109,7 @@ fn bind(mount: &mut Mount) -> &mut BindOptions {
     mount.bind_options.get_or_insert_default()
 }
 
-/// Returns the volume options. Like Docker, always includes a driver, even an empty one.
+/// Returns the volume options, creating them if needed. As in Docker, new options include an empty driver config.
 fn volume(mount: &mut Mount) -> &mut VolumeOptions {
     mount.volume_options.get_or_insert_with(|| VolumeOptions {
         driver_config: Some(MountDriver::default()),

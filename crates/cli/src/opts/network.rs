@@ -6,7 +6,7 @@ use docker_api::NetworkAttachmentConfig;
 /// The maximum length of a domain name (RFC 1035).
 const MAX_DOMAIN_LEN: usize = 255;
 
-/// Parses `NAME`, or `name=NAME,alias=A,alias=B,driver-opt=KEY=VALUE`. Names are not resolved yet.
+/// Parses `NAME`, or `name=NAME,alias=A,alias=B,driver-opt=KEY=VALUE`. Does not resolve the network name to an ID.
 pub(crate) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
     if !is_long(text) {
         return Ok(NetworkAttachmentConfig { target: text.to_owned(), ..NetworkAttachmentConfig::default() });

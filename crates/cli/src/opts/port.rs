@@ -9,13 +9,12 @@ use std::ops::RangeInclusive;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Ports(pub(crate) Vec<PortConfig>);
 
-/// A `--publish-rm` value: ports in the syntax of `--publish-add`, or a single number, which can be a target or a
-/// published port.
+/// A `--publish-rm` value, which selects the ports to remove. It has the syntax of `--publish-add`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PortSelector {
     text: String,
     ports: Vec<PortConfig>,
-    /// Whether any publish mode matches, because the value does not specify one.
+    /// `true` if the value has no `mode=` field. The selector then matches both ingress and host ports.
     any_mode: bool,
 }
 
@@ -34,7 +33,7 @@ impl PortSelector {
     }
 
     /// Removes the matching ports from `published`, and returns whether there were any. A single number means a target
-    /// port, as in Docker, or a published port if no target port matches.
+    /// port, as in Docker. If no target port matches, the number is compared with the published ports.
     pub(crate) fn remove_from(&self, published: &mut Vec<PortConfig>) -> bool {
         // Maps each target and published port number to its indexes in `published`.
         let mut positions: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
@@ -66,7 +65,7 @@ impl PortSelector {
             matches.retain(|at| if by_target { is_target(&published[*at]) } else { is_published(&published[*at]) });
             for at in matches {
                 is_changed = true;
-                // Specifying an address removes only that address. The port is removed with its last address.
+                // Specifying an address removes only that address. The port itself is removed once no address is left.
                 published[at]
                     .host_ips
                     .retain(|address| !selected.host_ips.is_empty() && !selected.host_ips.contains(address));
@@ -89,7 +88,7 @@ impl PortSelector {
     }
 }
 
-/// Formats the addresses that a port is open on, each as it appears in front of `:PORT`.
+/// Returns the `HOST` part of `HOST:PORT` for each host IP of the port, or `*` if the port is open on all addresses.
 pub(crate) fn host_prefixes(port: &PortConfig) -> Vec<String> {
     if port.host_ips.is_empty() {
         return vec!["*".to_owned()];
@@ -104,7 +103,8 @@ pub(crate) fn long_form(port: &PortConfig) -> String {
     format!("{published}target={},protocol={},mode={}", port.target_port, port.protocol, port.publish_mode)
 }
 
-/// Parses `8080:80`, `8080-8082:80-82/udp`, `80`, `127.0.0.1:8080:80`, or `published=8080,target=80,protocol=tcp,mode=host,host_ip=::1`.
+/// Parses `8080:80`, `8080-8082:80-82/udp`, `80`, `127.0.0.1:8080:80`, or
+/// `published=8080,target=80,protocol=tcp,mode=host,host_ip=::1`.
 pub(crate) fn port(text: &str) -> Result<Ports, String> {
     if text.contains('=') { long(text) } else { short(text) }
 }

@@ -3,7 +3,7 @@
 use super::{bytes, int, uint};
 use docker_api::{CredentialSpec, DiscreteGenericResource, GenericResource};
 
-/// The limit on a service's GPU count, higher than any host has.
+/// The limit on a service's GPU count. No real host has this many GPUs.
 const MAX_GPUS: u64 = 1024;
 
 /// Checks the syntax of a single `KIND=N`. [`generic_resources`] validates all values together, as Docker does.
@@ -78,8 +78,8 @@ pub(crate) fn swap_bytes(text: &str) -> Result<i64, String> {
     if text == "-1" { Ok(-1) } else { bytes(text) }
 }
 
-/// Parses `config://NAME`, `file://PATH` or `registry://VALUE`, or an empty string for none. A config's name stands in
-/// for its ID until it is resolved.
+/// Parses `config://NAME`, `file://PATH` or `registry://VALUE`, or an empty string for none. For `config://`, the
+/// result holds the config's name, which must later be resolved to an ID.
 pub(crate) fn credential_spec(text: &str) -> Result<CredentialSpec, String> {
     let mut spec = CredentialSpec::default();
     match text.split_once("://") {

@@ -1,8 +1,8 @@
-//! The two directions of an HTTP/2 stream, as byte streams.
+//! `AsyncRead` and `AsyncWrite` adapters for the HTTP/2 streams of an SSH tunnel.
 //!
 //! A tunnel runs HTTP/2 over the input and output of `ssh`, with one stream for each connection to the daemon. HTTP/2
-//! provides flow control and half-close for each stream. Separate SSH sessions would start a process for each
-//! connection, and `sshd` allows only ten of them by default.
+//! provides flow control and half-close for each stream. The alternative, one SSH session per connection, would start a
+//! process each time. Also, `sshd` allows only ten concurrent sessions per login by default.
 
 use bytes::Bytes;
 use h2::client::ResponseFuture;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-/// The daemon's socket, if the destination names none.
+/// The path of the daemon's socket when the destination does not specify a path.
 const DEFAULT_SOCKET: &str = "/run/swarmlite.sock";
 /// The length limit of a destination.
 const MAX_BYTES: usize = 512;
@@ -39,12 +39,13 @@ impl Destination {
         Destination { host: host.to_string(), ..self.clone() }
     }
 
-    /// Returns the `ssh://` URL. It always includes the socket, because `docker` would otherwise use the engine's.
+    /// Returns the `ssh://` URL. It always includes the socket, because the `docker` CLI defaults to the Docker
+    /// Engine's socket.
     pub(crate) fn url(&self) -> String {
         format!("ssh://{self}{}", self.socket)
     }
 
-    /// Returns the last options and the destination argument for `ssh`. The remote command follows them.
+    /// Returns the `ssh` arguments `[-l USER] [-p PORT] -- HOST`. Only the remote command may follow them.
     pub(super) fn ssh_args(&self) -> Vec<String> {
         let user = self.user.iter().flat_map(|user| ["-l".to_owned(), user.clone()]);
         let port = self.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]);
@@ -117,7 +118,8 @@ fn parse_address(address: &str) -> Result<(&str, Option<u16>), InvalidDestinatio
     Ok((host, port))
 }
 
-/// Returns whether `text` is a word of letters, digits, `._-` and `extra` that cannot be taken as an option.
+/// Returns whether `text` contains only letters, digits, `._-` and the characters in `extra`. Also rejects an empty
+/// string, and a leading `-`, which `ssh` would parse as an option.
 fn is_plain(text: &str, extra: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c) || extra.contains(c);
     !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)

@@ -1,7 +1,9 @@
-//! The hidden `dial-stdio` command, which is the remote end of a tunnel.
+//! The hidden `dial-stdio` command, which is the remote end of the CLI's SSH tunnel. It serves HTTP/2 on standard input
+//! and output, and relays each stream to the daemon's Unix socket.
 //!
-//! It runs as the user who logged in, so the socket's file mode decides about access, and the daemon learns the user
-//! from the kernel. CLIs of other releases call it, so its flags, exit codes and protocol must stay compatible.
+//! The command runs as the SSH user. The socket's file permissions therefore control access, and the daemon identifies
+//! the user by the socket's peer credentials. CLIs of other releases run this command, so its flags, exit codes and
+//! protocol must stay compatible.
 
 use super::channel::{MAX_STREAMS, Reader, STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES, Writer};
 use super::process::READY_LINE;
@@ -66,7 +68,7 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
             Err(error) => return fail(EXIT_UNAVAILABLE, &error.to_string()),
         }
     }
-    // A read without `stale` succeeds only if the leader confirms it.
+    // Check that the leader is reachable: without the `stale` query parameter, a read needs the leader's confirmation.
     if args.require_manager
         && !matches!(tokio::time::timeout(PING_TIMEOUT, ctx.client.get_raw("/swarm", &[])).await, Ok(Ok(_)))
     {
@@ -79,8 +81,8 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
     result
 }
 
-/// Connects each stream of the tunnel to the daemon. If the daemon is gone, it ends the tunnel, so that the CLI turns to
-/// another manager for its next request.
+/// Connects each stream of the tunnel to the daemon. Closes the tunnel if the daemon is unreachable, so that the CLI
+/// fails over to another manager for its next request.
 pub(super) async fn serve(tunnel: impl Stream, client: &Client, tasks: &Tasks) -> Result<(), CliError> {
     let broken = |error: h2::Error| CliError::text(format!("the tunnel failed: {error}"));
     let mut builder = h2::server::Builder::new();
@@ -117,7 +119,8 @@ async fn relay(mut from_cli: Reader, mut to_cli: Writer, daemon: BoxStream) {
             let count = tokio::select! {
                 biased;
                 _ = poll_fn(|cx| to_cli.0.poll_reset(cx)) => return Err(io::ErrorKind::ConnectionReset.into()),
-                // A socket that is closed with unread input reports an error after its last output.
+                // Treat an error as EOF. If the daemon closes its socket without reading all input, its output ends
+                // with a read error.
                 read = from_daemon.read(&mut chunk) => read.unwrap_or(0),
             };
             if count == 0 {

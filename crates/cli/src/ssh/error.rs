@@ -1,4 +1,4 @@
-//! SSH errors, and their recognition in the output of `ssh`.
+//! Turns the exit code and standard error of `ssh` into an error message with advice for the user.
 
 use super::destination::Destination;
 
@@ -16,7 +16,7 @@ pub(crate) struct SshError {
 // === impl SshError ===
 
 impl SshError {
-    /// Creates an error from its cause and advice.
+    /// Creates an error. `reason` states the cause and, if possible, what to do next.
     pub(super) fn new(destination: &Destination, reason: impl Into<String>) -> SshError {
         SshError { destination: destination.to_string(), reason: reason.into() }
     }
@@ -52,7 +52,8 @@ impl SshError {
     }
 }
 
-/// Returns the last line that is not empty, without control characters. Banners and login scripts print before it.
+/// Returns the last line that is not empty, without control characters. Earlier lines may come from banners and login
+/// scripts.
 pub(super) fn last_line(stderr: &str) -> String {
     let line = stderr.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no error message");
     line.trim_end_matches('.').chars().filter(|c| !c.is_control()).collect()

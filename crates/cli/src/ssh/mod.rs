@@ -1,4 +1,4 @@
-//! Remote access through the system's `ssh` program, and so with the user's keys, configuration and jump hosts.
+//! Remote access through the system's `ssh` program. The user's SSH keys, configuration and jump hosts all apply.
 //!
 //! A [`Session`] runs commands on a machine, and a [`Tunnel`] carries connections to a daemon's socket. Each of them
 //! authenticates once.

@@ -1,4 +1,4 @@
-//! Starts `ssh` with a remote command, and waits until that command runs.
+//! Starts `ssh` with a remote command, and waits until the remote command reports that it has started.
 
 use super::destination::Destination;
 use super::error::{EXIT_SSH, SshError, last_line};
@@ -59,7 +59,8 @@ pub(super) struct EarlyExit {
 // === impl EarlyExit ===
 
 impl EarlyExit {
-    /// Explains the exit. `nologin`, and cloud images that disable root, give their reason on standard output.
+    /// Converts the exit to an error. Unless `ssh` itself failed, the error also quotes standard output, where
+    /// `nologin` prints why it rejected the login. Cloud images that disable root logins do the same.
     pub(super) fn to_error(&self, destination: &Destination) -> SshError {
         if self.code == Some(EXIT_SSH) {
             return SshError::from_exit(destination, self.code, &self.stderr);
@@ -97,7 +98,8 @@ impl SshProcess {
         let (mut tail, mut last_output) = (Vec::new(), String::new());
         let (stdout, stderr) = (&mut self.stdout, &mut self.stderr);
         let read_errors = async {
-            // The server may be waiting for the user. Tailscale SSH, for example, sends a URL to visit as its banner.
+            // If the login is slow, show the messages of `ssh`, because the server may be waiting for the user.
+            // Tailscale SSH, for example, sends a URL to visit as its banner.
             while tokio::time::timeout(SLOW_LOGIN, read_tail(&mut *stderr, &mut tail)).await.is_err() {
                 if !tail.is_empty() {
                     let text = String::from_utf8_lossy(&tail).replace(|c: char| c.is_control() && c != '\n', "");
@@ -144,7 +146,11 @@ async fn skip_login_output(output: impl AsyncBufRead + Unpin, last: &mut String)
         }
         line.clear();
     }
-    if output.limit() == 0 { Err(io::Error::other("the login scripts printed more than 1 MiB")) } else { Ok(false) }
+    if output.limit() == 0 {
+        Err(io::Error::other("the remote shell's startup files, such as ~/.bashrc, printed more than 1 MiB"))
+    } else {
+        Ok(false)
+    }
 }
 
 /// Reads a stream to its end, and keeps the last [`STDERR_TAIL_BYTES`] or slightly more in `tail`.
@@ -156,9 +162,9 @@ pub(super) async fn read_tail(mut stream: impl AsyncRead + Unpin, tail: &mut Vec
     }
 }
 
-/// Returns the command line from which the remote login shell obtains exactly `words`.
+/// Quotes and joins `words`, so that the remote login shell parses them back unchanged.
 fn shell_command(words: &[&str]) -> String {
-    // Backslashes go outside the quotes too, because fish interprets them within single quotes.
+    // Escape both `'` and `\` outside the quotes. The fish shell interprets backslashes even within single quotes.
     let quote = |word: &&str| {
         let parts: Vec<String> = word.split('\'').map(|part| part.replace('\\', r"'\\'")).collect();
         format!("'{}'", parts.join(r"'\''"))

@@ -1,6 +1,7 @@
 //! Runs commands on a machine over one SSH connection, with OpenSSH's connection sharing.
 
-// The control socket belongs to a real process, so the simulated disk does not apply.
+// Clippy disallows `std::fs` in favor of the `Disk` trait, which tests can simulate. This module needs the real file
+// system, because `ssh` creates its control socket there.
 #![allow(clippy::disallowed_methods)]
 
 use super::destination::Destination;
@@ -30,9 +31,9 @@ pub(crate) struct Session {
 pub(crate) struct Output {
     /// The exit code.
     pub(crate) code: i32,
-    /// The standard output, without that of login scripts.
+    /// The standard output, excluding anything that login scripts printed.
     pub(crate) stdout: String,
-    /// The end of the standard error, without that of login scripts.
+    /// The end of the standard error, excluding anything that login scripts printed.
     pub(crate) stderr: String,
 }
 
@@ -53,11 +54,12 @@ impl Session {
         Ok(Session { destination: destination.clone(), control_socket, _master: master })
     }
 
-    /// Runs a program, which receives `words[1..]` unchanged as its arguments and `stdin` as its input. A nonzero exit
-    /// code is not an error, except for 255, with which `ssh` reports a lost connection.
+    /// Runs the program `words[0]` with the arguments `words[1..]` and the input `stdin`. The remote shell does not
+    /// expand the arguments. A nonzero exit code is not an error, except for 255, with which `ssh` reports a lost
+    /// connection.
     pub(crate) async fn run(&self, words: &[&str], stdin: &[u8], timeout: Duration) -> Result<Output, SshError> {
         tokio::time::timeout(timeout, self.run_to_end(words, stdin)).await.unwrap_or_else(|_| {
-            let reason = format!("a command did not finish within {timeout:?}, and may still be running there");
+            let reason = format!("a remote command did not finish within {timeout:?}, and may still be running");
             Err(SshError::new(&self.destination, reason))
         })
     }
@@ -78,7 +80,7 @@ impl Session {
         let read = async {
             let count = stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
             if count as u64 == MAX_OUTPUT_BYTES {
-                return Err(std::io::Error::other("its output exceeds 64 MiB"));
+                return Err(std::io::Error::other("its output exceeds the limit of 64 MiB"));
             }
             child.wait().await
         };
@@ -88,7 +90,7 @@ impl Session {
         };
         let (status, ()) = futures::future::try_join(read, others)
             .await
-            .map_err(|error| SshError::new(destination, format!("a command failed: {error}")))?;
+            .map_err(|error| SshError::new(destination, format!("a remote command failed: {error}")))?;
         let (output, errors) = (String::from_utf8_lossy(&output), String::from_utf8_lossy(&errors));
         let stderr = errors.split_once(READY_LINE).map_or(&*errors, |(_, rest)| rest);
         match (status.code(), output.split_once(READY_LINE)) {
@@ -112,8 +114,8 @@ fn control_option(socket: &Path) -> String {
     format!("ControlPath={}", socket.display())
 }
 
-/// Returns a directory for control sockets that no other user can write to. All commands of a user share it, so that a
-/// killed command leaves no directory of its own behind.
+/// Returns a directory for control sockets. Only the current user can write to it. All of the user's CLI processes
+/// share this directory, because a per-process directory would be left behind if the CLI were killed.
 fn control_directory() -> Result<PathBuf, String> {
     let uid = rustix::process::geteuid().as_raw();
     let is_private = |path: &str| {
@@ -129,11 +131,14 @@ fn control_directory() -> Result<PathBuf, String> {
         return Ok(path.into());
     }
     let path = format!("/tmp/swarmlite-ssh-{uid}");
-    // The directory usually exists already. The check below covers all other errors.
+    // Ignore the error, which usually means that the directory exists. `is_private` detects any other failure.
     let _ = fs::DirBuilder::new().mode(0o700).create(&path);
     if is_private(&path) {
         Ok(path.into())
     } else {
-        Err(format!("{path} is not a private directory of your user; set XDG_RUNTIME_DIR to one"))
+        Err(format!(
+            "cannot create the SSH control socket in {path} on this machine: it must be a directory that you own and \
+             that no other user can write to; fix it, or set XDG_RUNTIME_DIR to such a directory"
+        ))
     }
 }

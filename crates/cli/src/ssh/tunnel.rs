@@ -1,4 +1,5 @@
-//! Carries all connections of a command to a daemon over one `ssh` process, which runs `swarmlite dial-stdio`.
+//! The client end of the SSH tunnel to a remote daemon. One `ssh` process runs `swarmlite dial-stdio` on the remote
+//! host, and carries each of the CLI's connections as an HTTP/2 stream.
 
 use super::channel::{Reader, STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES, Writer};
 use super::destination::Destination;
@@ -62,7 +63,7 @@ impl Tunnel {
         Tunnel { current: first.clone().into(), first, fallbacks, swarm_id, tasks, state: Mutex::new(None) }
     }
 
-    /// Returns the destination that was reached last, or the first one.
+    /// Returns the destination that was reached most recently, or `first` if the tunnel has never been open.
     pub(crate) fn destination(&self) -> Destination {
         self.current.lock().clone()
     }
@@ -91,7 +92,7 @@ impl Tunnel {
         result
     }
 
-    /// Tries each manager in order, and then the degraded ones again.
+    /// Tries each manager in order, and then retries the managers that were slow or had no leader.
     async fn dial_first_available(&self) -> Result<Link, SshError> {
         let mut remaining: VecDeque<_> = self.fallbacks.iter().map(|fallback| (fallback, false)).collect();
         let (mut destination, mut is_retry) = (&self.first, false);
@@ -118,7 +119,8 @@ impl Tunnel {
         let mut words = vec!["swarmlite", "-H", &host, "dial-stdio"];
         words.extend(is_strict.then_some("--require-manager"));
         words.extend(self.swarm_id.iter().flat_map(|id| ["--swarm-id", id]));
-        // This process is killed when the command ends, so other sessions must not share its connection.
+        // This `ssh` process is killed when the CLI exits. `ControlMaster=no` keeps the user's other SSH sessions from
+        // sharing its connection and being closed with it.
         let mut process = SshProcess::spawn(destination, &[&timeout, "ControlMaster=no"], &words)?;
         let mut ready = process.wait_ready().await;
         if ready.as_ref().is_err_and(|exit| exit.code == Some(EXIT_DENIED.into())) {
@@ -213,7 +215,7 @@ mod tests {
         let (idle, mut idle_daemon) = open().await;
         let (mut stream, mut daemon) = open().await;
 
-        // The daemon responds only after the end of an input that exceeds the window.
+        // Send more than one flow-control window, then half-close. The daemon echoes the data only after EOF.
         let sent = vec![7; STREAM_WINDOW_BYTES as usize + 1];
         let mut received = Vec::new();
         let cli = async {

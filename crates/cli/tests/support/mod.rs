@@ -43,7 +43,7 @@ struct DaemonState {
 #[derive(Clone)]
 struct Hijack {
     output: Bytes,
-    /// Whether to wait for the end of the input first.
+    /// Whether to read the client's input to its end before writing `output`.
     after_input: bool,
 }
 
@@ -115,7 +115,7 @@ impl FakeDaemon {
         String::from_utf8_lossy(&self.state.lock().unwrap().stdin).into_owned()
     }
 
-    /// Requests so far: `METHOD /v1.52/path?query`, and the body.
+    /// Returns the request line (`METHOD /v1.52/path?query`) and the body of each request received so far.
     pub(crate) fn requests(&self) -> Vec<(String, String)> {
         self.state.lock().unwrap().requests.clone()
     }
@@ -157,7 +157,7 @@ impl Drop for FakeDaemon {
 pub(crate) fn swarmlite(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
     command.args(args).env_remove("SWARMLITE_HOST").env_remove("DOCKER_HOST").kill_on_drop(true);
-    // Keeps the tests away from the swarms in the developer's contexts.
+    // Select the default context, so that tests never connect to a real swarm through the developer's saved contexts.
     command.env("SWARMLITE_CONTEXT", "default");
     command
 }

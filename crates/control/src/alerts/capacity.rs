@@ -19,8 +19,8 @@ pub struct MissingCapacity {
 }
 
 /// Returns the missing capacity. Omits tasks that are tied to one node, and tasks whose constraints no existing node
-/// satisfies. If those counted, a cloud autoscaler that follows this value would keep adding nodes that cannot run
-/// them.
+/// satisfies. A new node is unlikely to help such tasks. Counting them would make a cloud autoscaler that reads this
+/// value add nodes indefinitely.
 pub fn missing_capacity(snapshot: &Snapshot) -> MissingCapacity {
     let mut missing = MissingCapacity::default();
     let mut satisfiable = BTreeMap::new();

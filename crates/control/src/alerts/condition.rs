@@ -1,4 +1,4 @@
-//! The kinds of alerts, and the description of one current problem.
+//! The basic alert types. A [`Condition`] is a current problem in the swarm, and [`AlertKind`] is its category.
 
 use crate::why::explain_task;
 use model::{AlertKey, TaskId, Timestamp};
@@ -11,11 +11,11 @@ const TEXT_BYTES_MAX: usize = 400;
 /// A kind of problem. Messages list alerts in the order of these variants, which puts causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlertKind {
-    /// A manager cannot reach a quorum. That manager reports it, because there is no leader.
+    /// A manager cannot reach a quorum. The manager sends this alert itself, because there is no leader to do so.
     QuorumLost,
-    /// A node that is not drained is not ready.
+    /// A node is not ready. Drained nodes are ignored.
     NodeDown,
-    /// A manager is unreachable, and the swarm cannot lose another.
+    /// A manager is unreachable, and one more manager failure would break the quorum.
     QuorumAtRisk,
     /// A node's disk is nearly full.
     DiskFull,
@@ -23,7 +23,7 @@ pub enum AlertKind {
     CapacityMissing,
     /// An update paused, was rolled back automatically, or has a canary that does not start.
     UpdateFailed,
-    /// A service is below its replicas or is crash-looping.
+    /// A service runs fewer replicas than desired, or is crash-looping.
     ServiceDegraded,
     /// A certificate cannot be ordered or renewed.
     CertificateFailing,
@@ -38,12 +38,12 @@ pub struct Condition {
     pub key: AlertKey,
     /// Whether the severity is critical instead of warning.
     pub is_critical: bool,
-    /// When the problem began, if the state shows that.
+    /// When the problem began, or `None` if the cluster state does not record the time.
     pub since: Option<Timestamp>,
-    /// How long the problem must persist.
+    /// How long the problem must persist before its alert fires.
     pub wait: Duration,
     pub(super) summary: String,
-    /// A task whose explanation completes the message.
+    /// An affected task. The first line of its `task why` explanation is appended to `summary`.
     pub(super) task: Option<TaskId>,
 }
 
@@ -94,7 +94,7 @@ impl AlertKind {
         AlertKind::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
 
-    /// Returns the identity of this kind's alert for an object.
+    /// Returns the key of the alert of this kind about `subject`, such as a node or service name.
     pub fn key(self, subject: &str) -> AlertKey {
         AlertKey { kind: self.as_str().to_owned(), subject: one_line(subject) }
     }
@@ -103,7 +103,7 @@ impl AlertKind {
 // === impl Condition ===
 
 impl Condition {
-    /// Creates a warning with an unknown start.
+    /// Creates a condition with the severity warning and no known start time.
     pub(super) fn new(key: AlertKey, summary: String, wait: Duration) -> Condition {
         Condition { key, is_critical: false, since: None, wait, summary, task: None }
     }

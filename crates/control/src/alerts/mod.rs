@@ -1,8 +1,8 @@
-//! Alerts: the problems that need an operator, and the decision when to report them to the webhook.
+//! Detects problems that need an operator's attention, and decides when to report them to the alert webhook.
 //!
-//! [`conditions`] derives the current problems from a snapshot. The leader's [`AlertTracker`] stores those that persist
-//! in [`model::AlertState`], which also serves as the outbox: a change is committed first, then sent, and then marked as
-//! delivered.
+//! [`conditions`] derives the current problems from a snapshot. If a problem lasts long enough, the leader's
+//! [`AlertTracker`] stores an alert in [`model::AlertState`]. That state also serves as the outbox: each change to an
+//! alert is first committed to Raft, then sent, and then marked as delivered.
 
 mod capacity;
 mod condition;

@@ -14,12 +14,13 @@ use model::{Availability, Node, NodeState, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
-/// The number of consecutive failed orders at which a certificate's alert fires. A single failure is often transient.
+/// A certificate's alert fires after this many consecutive failed ACME orders. A single failure is often transient.
 const CERTIFICATE_FAILURES_MIN: u32 = 3;
-/// The remaining validity below which a failing renewal is critical.
+/// A failing renewal is critical if the certificate expires within this time.
 const CERTIFICATE_CRITICAL_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Returns the current problems, one for each key, with the critical ones first. `delay` is the swarm's alert delay.
+/// Returns the current problems, critical ones first, with at most one per alert key. `delay` is the swarm's setting
+/// for how long a problem must last before its alert fires.
 pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
     let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay)).collect();
     all.extend(quorum(snapshot, managers, delay));
@@ -38,14 +39,14 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
         all.push(Condition { is_critical, ..Condition::new(AlertKind::CertificateFailing.key(host), summary, wait) });
     }
     all.extend(backup("", backup_health::of_state(snapshot, now), delay));
-    // A volume that no service uses gets no further backup that could resolve the alert.
+    // Skip volumes that no service uses. They are no longer backed up, so their alerts would never resolve.
     for volume in snapshot.volumes() {
         if volume.copies.iter().flat_map(|copy| &copy.services).any(|name| snapshot.service_named(name).is_some()) {
             all.extend(backup(volume.id.as_str(), backup_health::of_volume(snapshot, volume, now), delay));
         }
     }
     all.sort_by(|a, b| (!a.is_critical, &a.key).cmp(&(!b.is_critical, &b.key)));
-    // Several nodes can have the same host name.
+    // Nodes with the same host name produce duplicate keys.
     all.dedup_by(|a, b| a.key == b.key);
     all
 }

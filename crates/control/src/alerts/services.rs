@@ -1,7 +1,8 @@
 //! The alert rules for services.
 //!
-//! Each slot is timed separately. A rolling update can keep a service below its replicas for an hour, but it leaves no
-//! single slot empty for long.
+//! Each rule returns a [`Condition`], a problem that becomes an alert once it has lasted for its `wait` time. Outages
+//! are timed per replica slot, so that rolling updates do not raise alerts. An update can keep a service one replica
+//! short for an hour, but each slot is empty only briefly.
 
 use super::condition::{AlertKind, Condition};
 use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
@@ -13,15 +14,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
 
-/// The number of consecutive failures in a slot that make a crash loop. Fewer are common while a stack starts.
+/// A slot is in a crash loop after this many consecutive failures. A few failures are normal while a stack starts.
 const CRASH_LOOP_FAILURES: u32 = 5;
-/// The number of crashes of long-running tasks in a slot, within [`SLOW_CRASH_WINDOW`], that make a slow crash loop.
+/// A slot is in a slow crash loop if this many of its long-running tasks crash within [`SLOW_CRASH_WINDOW`].
 const SLOW_CRASHES: usize = 3;
 const SLOW_CRASH_WINDOW: Duration = Duration::from_secs(30 * 60);
 /// The limit on both the run time and the restart delay of a task in an exit loop (see [`exit_loop`]). A task that
 /// cycles more slowly is assumed to do periodic work.
 const QUICK_EXIT: Duration = Duration::from_secs(10);
-/// How long a task that has not failed may take to pull its image, wait for its dependencies and become healthy.
+/// How long a task may take to pull its image, wait for its dependencies and become healthy. A task that replaces a
+/// failed task gets no such grace period.
 const STARTUP_GRACE: Duration = Duration::from_secs(600);
 /// How long the alert for an automatic rollback lasts if the service is not deployed again.
 const ROLLBACK_ALERT_DURATION: Duration = Duration::from_secs(24 * 3600);
@@ -33,7 +35,7 @@ struct SlotOutage<'a> {
     wait: Duration,
 }
 
-/// Returns the condition of a service that is below its replicas or is crash-looping.
+/// Returns the condition of a service that runs fewer replicas than desired, or is crash-looping.
 pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
     let is_stable = |task: &Task| {
         let probation = || limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
@@ -68,8 +70,8 @@ pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, 
     })
 }
 
-/// Returns the condition of a service whose tasks keep crashing, but run long enough to reset their count of
-/// consecutive failures. A memory leak has this effect.
+/// Returns the condition of a service whose tasks keep crashing, but only after running for a while, as with a memory
+/// leak. [`degraded`] misses this case, because each long run resets the count of consecutive failures.
 pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Option<Condition> {
     if service.spec.mode.is_job() {
         return None;
@@ -98,8 +100,8 @@ pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
     })
 }
 
-/// Returns the condition of a service whose tasks keep exiting with status 0 as soon as they start, as a server does
-/// that forks into the background.
+/// Returns the condition of a service whose tasks keep exiting with status 0 as soon as they start. A typical cause is
+/// a server that forks into the background.
 pub(super) fn exit_loop(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
     let is_brief = |task: &Task, until: Timestamp| task.status.running_at.is_none_or(|at| until.since(at) < QUICK_EXIT);
     let is_quick_exit = |task: &Task| task.status.state == TaskState::Complete && is_brief(task, task.status.at);
@@ -146,7 +148,8 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
     }
     let is_starting = task.node_id.is_some() || hold.is_some() || service.progress.waits.is_some();
     let wait = match task.failures {
-        // A task that runs again may have recovered. It keeps an alert firing, but does not start one.
+        // The slot was crash-looping, but its task is now running and may have recovered. An infinite wait keeps an
+        // existing alert firing without starting a new alert.
         CRASH_LOOP_FAILURES.. if task.status.state == TaskState::Running => Duration::MAX,
         CRASH_LOOP_FAILURES.. => Duration::ZERO,
         0 if task.is_active() && is_starting => STARTUP_GRACE.max(delay),

@@ -1,4 +1,5 @@
-//! The alert settings of the swarm. They are stored only in labels, and the webhook's URL only in a secret.
+//! The alert settings of the swarm. They are stored in swarm labels, except for the webhook's URL, which is stored in a
+//! secret.
 
 use super::condition::AlertKind;
 use crate::backup_settings::parse_duration;
@@ -26,7 +27,8 @@ pub struct AlertSettings {
     pub secret: Option<String>,
     /// The format of messages.
     pub format: WebhookFormat,
-    /// How long a problem must persist before its alert fires, and must be absent before it resolves.
+    /// How long a problem must persist before its alert fires. The alert resolves once the problem has been absent for
+    /// the same time.
     pub delay: Duration,
     name: Option<String>,
     /// Entries of the form `KIND` or `KIND:SUBJECT`.
@@ -38,7 +40,7 @@ pub struct AlertSettings {
 pub enum WebhookFormat {
     /// Slack's incoming webhooks, which Mattermost and Discord also accept.
     Slack,
-    /// A topic of ntfy.
+    /// A topic of the ntfy push notification service.
     Ntfy,
     /// The JSON that Alertmanager sends to its webhook receivers.
     Alertmanager,
@@ -95,7 +97,7 @@ impl AlertSettings {
     /// Fails with a message for the user if a value is invalid.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<AlertSettings, String> {
         let get = |label: &str| labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
-        // The value is not quoted, because a user may have put the URL there by mistake.
+        // The error omits the label's value, because a user may have set it to the secret URL by mistake.
         let invalid = |label: &str, expected: &str| format!("invalid swarm label {label}: expected {expected}");
         let mut settings = AlertSettings::default();
         if let Some(secret) = get(SECRET) {
@@ -157,7 +159,7 @@ impl AlertSettings {
 impl WebhookFormat {
     const ALL: [WebhookFormat; 3] = [WebhookFormat::Slack, WebhookFormat::Ntfy, WebhookFormat::Alertmanager];
 
-    /// Returns the value of the label.
+    /// Returns the format's name in the `swarmlite.alert.format` label.
     pub fn as_str(self) -> &'static str {
         match self {
             WebhookFormat::Slack => "slack",

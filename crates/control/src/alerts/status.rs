@@ -1,4 +1,5 @@
-//! The list of alerts for users. Any manager computes it from its snapshot, with or without a webhook.
+//! Builds the list of alerts that the API returns. Any manager can compute the list from its snapshot, even if no
+//! webhook is configured.
 
 use super::condition::Condition;
 use super::rules::conditions;
@@ -16,7 +17,7 @@ const LISTED_MAX: usize = 200;
 /// An entry of the list of alerts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlertStatus {
-    /// The identity.
+    /// The alert's kind and subject.
     pub key: AlertKey,
     /// The phase.
     pub phase: AlertPhase,
@@ -33,13 +34,13 @@ pub struct AlertStatus {
 /// The phase of an alert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlertPhase {
-    /// The problem has outlasted its delay, or its start is unknown.
+    /// The problem has lasted long enough to be reported, or its start time is unknown.
     Firing,
-    /// The problem may still pass.
+    /// The problem has not yet lasted long enough to be reported.
     Pending,
     /// The problem has ended, and the webhook has not been notified of that yet.
     Recovering,
-    /// The settings exclude the alert from messages.
+    /// The alert is muted in the settings, and is not sent to the webhook.
     Muted,
 }
 

@@ -1,7 +1,8 @@
 //! Decides when alerts fire and resolve, and when to send them.
 //!
-//! The timers are in memory, so that a problem that passes quickly causes no write. A new leader restarts them, which
-//! delays a message but neither repeats nor loses it.
+//! A [`Condition`] is a current problem. If it lasts long enough, the leader stores an [`Alert`] for it. The timers are
+//! kept in memory, so a brief problem causes no Raft write. A leader change restarts the timers. This can delay a
+//! webhook message, but does not duplicate or lose one.
 
 use super::condition::{AlertKind, Condition, one_line};
 use super::rules::conditions;
@@ -15,9 +16,10 @@ use store::Snapshot;
 
 /// The maximum number of stored alerts of one kind. Any others are replaced by one alert that reports their number.
 pub const ALERTS_PER_KIND_MAX: usize = 30;
-/// The subject of the alert that counts the rest.
+/// The subject of the summary alert that replaces the alerts beyond [`ALERTS_PER_KIND_MAX`].
 pub(super) const OVERFLOW_SUBJECT: &str = "(others)";
-/// How long a change waits for related changes, unless the alert delay is shorter.
+/// How long to collect alert changes, so that related changes go into one message. The swarm's alert delay is used
+/// instead if it is shorter.
 const GROUP_WAIT: Duration = Duration::from_secs(10);
 const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(5), max: Duration::from_secs(300) };
 /// The longest `Retry-After` that is honored.
@@ -28,11 +30,12 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 pub struct AlertTracker {
     /// When this leader first saw each current condition.
     seen_at: BTreeMap<AlertKey, Timestamp>,
-    /// The current conditions that have lasted long enough to fire, at any point since they appeared.
+    /// The current conditions that have lasted long enough to fire. A condition stays due even if its `since` or `wait`
+    /// changes later.
     due: BTreeSet<AlertKey>,
     /// When the condition of each stored alert disappeared.
     cleared_at: BTreeMap<AlertKey, Timestamp>,
-    /// When the first change of the next message became due.
+    /// When the current [`GROUP_WAIT`] period began, or `None` if no alert is due to fire or resolve.
     group_started_at: Option<Timestamp>,
 }
 
@@ -47,7 +50,7 @@ pub struct DeliveryError {
 
 /// Returns true if there are changes to send, and no backoff delays them.
 pub fn is_delivery_due(state: &AlertState, webhook: &Webhook, now: Timestamp) -> bool {
-    // A wait above the maximum means that the clock has moved backward.
+    // Ignore a `retry_at` that is more than `RETRY_AFTER_MAX` away, which means that the clock has moved backward.
     let waits = |failure: &DeliveryFailure| {
         failure.webhook_version == webhook.version
             && now < failure.retry_at
@@ -85,7 +88,7 @@ fn limit(conditions: Vec<Condition>, stored: &BTreeMap<AlertKey, Alert>, now: Ti
         let mut of_kind = new.iter().filter(|c| c.key.kind == kind.as_str() && c.key.subject != OVERFLOW_SUBJECT);
         kept.extend(of_kind.by_ref().take(ALERTS_PER_KIND_MAX.saturating_sub(used)).cloned());
         if let Some(first) = of_kind.next() {
-            let summary = format!("{} more of the kind {}", of_kind.count() + 1, kind.as_str());
+            let summary = format!("too many {} alerts to list: {} more omitted", kind.as_str(), of_kind.count() + 1);
             kept.push(Condition { key: kind.key(OVERFLOW_SUBJECT), summary, task: None, ..first.clone() });
         }
     }

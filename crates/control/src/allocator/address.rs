@@ -1,5 +1,5 @@
-//! Pure functions that allocate subnets to networks and addresses within subnets. The caller specifies which ones are
-//! in use.
+//! Pure functions that find a free subnet in an address pool, or a free address in a subnet. The caller specifies the
+//! subnets and addresses that are in use.
 
 use ipnet::IpNet;
 use model::Subnet;
@@ -55,7 +55,8 @@ pub(crate) fn next_free_across(
 }
 
 /// Returns the first free, assignable address after `last`, wrapping around at the end, or `None` if the subnet is
-/// full. This delays the reuse of a freed address, which peers may still associate with its previous holder.
+/// full. Starting after `last` delays the reuse of a freed address, which peers may still associate with its previous
+/// holder.
 pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(&IpAddr) -> bool) -> Option<IpAddr> {
     let (first, end) = assignable(subnet)?;
     let after = last.map(bits).filter(|last| (first..end).contains(last)).map_or(first, |last| last + 1);
@@ -66,8 +67,8 @@ pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(
     (after..=end).chain(first..after).find(free).map(|bits| address(bits, &subnet.subnet))
 }
 
-/// Returns a random address of the subnet, as the starting point for an allocation that is independent of the control
-/// loops' cursor.
+/// Returns a random address of the subnet. Passing it to [`next_free`] as `last` starts the search at a random
+/// position, independently of the leader's sequential allocation for tasks.
 pub(crate) fn random_address(subnet: &Subnet, random: u64) -> Option<IpAddr> {
     let (first, last) = assignable(subnet)?;
     Some(address(first + u128::from(random) % (last - first + 1), &subnet.subnet))

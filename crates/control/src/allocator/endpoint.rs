@@ -1,8 +1,8 @@
 //! Allocates network addresses to services and tasks, and ingress ports to services.
 //!
-//! The control loops run only on the leader, and one plan at a time. [`Allocations`] tracks what the current plan has
-//! allocated but not yet committed. Standalone containers get addresses concurrently (`change::attachment`), so a plan
-//! checks at commit time that its addresses are still free.
+//! The leader builds one plan at a time. A plan is a set of changes that are committed in one transaction.
+//! [`Allocations`] tracks what the current plan has allocated but not yet committed. Standalone containers get
+//! addresses concurrently (`change::attachment`), so a plan checks at commit time that its addresses are still free.
 
 use crate::{InjectedBugs, allocator::address};
 use ipnet::IpNet;
@@ -23,7 +23,7 @@ const DYNAMIC_PORTS: RangeInclusive<u16> = 30000..=32767;
 #[derive(Default)]
 pub(crate) struct Allocations {
     networks: BTreeMap<NetworkId, NetworkAllocations>,
-    /// The published ports and their services. Built on the first port allocation.
+    /// Maps each published port to its service. The map is built when the first port is allocated.
     ports: Option<BTreeMap<(Protocol, u16), ServiceId>>,
     bugs: InjectedBugs,
 }
@@ -31,8 +31,8 @@ pub(crate) struct Allocations {
 #[derive(Default)]
 struct NetworkAllocations {
     addresses: BTreeSet<IpAddr>,
-    /// The nodes' own addresses, set only for the ingress network. They are never allocated: the ingress subnet may
-    /// contain them, and a node treats packets to its own address as local.
+    /// The nodes' own addresses, set only for the ingress network. They may lie inside the ingress subnet, but must not
+    /// be allocated. A node would deliver packets for its own address locally instead of to the task.
     nodes: BTreeSet<IpAddr>,
     /// The last allocated IPv4 and IPv6 address.
     newest: [Option<IpAddr>; 2],
@@ -68,17 +68,19 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
     snapshot.networks().find(|n| n.spec.ingress)
 }
 
-/// Returns true if the task does not have to be replaced in order to join the ingress network. This is the case if the
-/// task is already attached, if it has no node yet, if the service does not need the ingress network, or if the swarm
-/// has no ingress network. The service's specific ports and routes are not compared. Always returns false for a task
-/// that is attached to a removed network.
+/// Returns false if the task must be replaced to correct its network attachments. There are two such cases:
+///
+/// - The task is attached to a removed network.
+/// - The ingress network exists and the service needs it, but the task was assigned to a node without being attached.
+///
+/// The service's specific ports and routes are not compared.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
     let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
     !is_stranded && (task.node_id.is_none() || !service.needs_ingress() || ingress(snapshot).is_none_or(is_on))
 }
 
-/// Returns the reason why a new task of the service would get no addresses now, or `None` if it would get them.
+/// Simulates the address allocation for a new task of the service, and returns the error, if any.
 pub(crate) fn allocation_error(snapshot: &Snapshot, service: &Service) -> Option<AllocationError> {
     let mut allocations = Allocations::default();
     let endpoint = allocations.endpoint(snapshot, service);
@@ -132,8 +134,8 @@ impl Allocations {
         Allocations { bugs, ..Allocations::default() }
     }
 
-    /// Returns the service's endpoint: the VIPs and ports that it has and still needs, plus the missing ones that can
-    /// be allocated.
+    /// Returns the service's updated endpoint. Keeps the VIPs and ports that the service still needs, and allocates
+    /// missing ones where possible.
     pub(crate) fn endpoint(&mut self, snapshot: &Snapshot, service: &Service) -> Endpoint {
         let mut addresses = Vec::new();
         for network in networks(snapshot, service).flatten().filter(|_| uses_vips(service)) {
@@ -234,7 +236,7 @@ impl Allocations {
     /// Returns the service's ingress ports with their allocated numbers, omitting those that another service has.
     fn allocate_ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
         let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
-        // Each search resumes where the previous one for its protocol ended.
+        // The untried part of `DYNAMIC_PORTS` for each protocol, so that each search resumes where the last one ended.
         let mut candidates = BTreeMap::new();
         let mut ports = Vec::new();
         for (requested, allocated) in service.spec.match_mesh_ports(&service.endpoint.ports) {

@@ -13,8 +13,9 @@ const WIDEST_PREFIX: u8 = 16;
 /// The maximum number of ingress subnets. A node may need a separate Docker Engine network for each.
 const SUBNETS_MAX: usize = 16;
 
-/// Adds a subnet to the ingress network if more than half of its addresses are in use and one of `services` is on it.
-/// The free half lets every service start a rolling update without waiting for an address.
+/// Adds a subnet to the ingress network if more than half of its addresses are in use. Does nothing unless one of
+/// `services` needs the network. Keeping half of the addresses free lets every service start a rolling update without
+/// waiting for an address.
 pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) -> Option<Transaction> {
     services.iter().filter_map(|id| snapshot.service(id)).find(|service| service.needs_ingress())?;
     let network = ingress(snapshot).filter(|n| n.is_growable() && n.subnets.len() < SUBNETS_MAX)?;
@@ -47,8 +48,9 @@ fn blocks_growth(node: &Node) -> bool {
 
 /// Finds the largest free subnet with one of the prefix lengths, preferably one that no node has a route to.
 ///
-/// The result is the upper half of a free block at the end of a pool. Other networks are allocated from the start of
-/// the pool, and the lower half leaves them at least as many free addresses as the ingress network takes.
+/// Searches from the end of each pool, because other networks are allocated from the start. Looks for a free block of
+/// twice the required size and returns its upper half. This leaves at least as many addresses for other networks as the
+/// new subnet takes.
 fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::RangeInclusive<u8>) -> Option<IpNet> {
     let pools = cluster.default_addr_pool.iter().filter_map(|pool| pool.parse::<IpNet>().ok());
     let pools: Vec<IpNet> = pools.filter(|pool| pool.addr().is_ipv4()).collect();
@@ -64,16 +66,16 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
 /// Returns true if `user`, a service or task, has an address on the ingress network that it no longer needs.
 ///
 /// Removing a service's last published port does not restart its tasks, so they keep their addresses. Such tasks do not
-/// block the removal of the network, because the updater replaces them afterward. The updater does not replace the
-/// tasks of a job, or of a service whose update is paused or waiting for other services, so this returns false for
-/// those.
+/// block the removal of the network, because a rolling update replaces them afterward. Returns false if no such update
+/// would run. That applies to jobs, and to services whose update is paused, is in its canary phase or is waiting for
+/// other services.
 pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
     let service = match user {
         ObjectId::Service(id) => snapshot.service(id),
         ObjectId::Task(id) => snapshot.task(id).and_then(|task| snapshot.service(&task.service_id)),
         _ => None,
     };
-    let is_updated = |service: &Service| {
+    let can_update = |service: &Service| {
         let state = service.current_update().map(|update| update.state);
         let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
         !is_paused
@@ -81,10 +83,11 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
             && !service.spec.mode.is_job()
             && service.revision_before_pending_change().is_none()
     };
-    network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && is_updated(s))
+    network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && can_update(s))
 }
 
-/// Returns the services that still have a VIP on a network that is being removed, with that VIP removed.
+/// Prepares the removal of `network`. Returns a copy of each service that refers to it, without the service's VIPs on
+/// that network.
 pub(crate) fn without_virtual_ips(snapshot: &Snapshot, network: &Network) -> Vec<Service> {
     let id = ObjectId::from(&network.id);
     let mut services: Vec<Service> =

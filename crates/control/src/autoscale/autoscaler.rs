@@ -1,4 +1,6 @@
-//! Turns recommendations into scaling steps: up immediately, down after a delay, and to zero when a service is idle.
+//! Decides when to change a service's replica count, given the count that its load requires. A service scales up
+//! immediately, and scales down after a delay. An idle service with `min=0` "sleeps": it has zero replicas until a
+//! request wakes it.
 
 use super::policy::{AutoscalePolicy, set_bounded_count};
 use super::recommendation::{Observation, ProxyCoverage};
@@ -9,12 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
 
-/// Within this period, the count at most doubles or grows by [`GROWTH_TASKS`], whichever is more.
+/// Within this period, the replica count may double or grow by [`GROWTH_TASKS`], whichever adds more tasks.
 const GROWTH_PERIOD: Duration = Duration::from_secs(15);
 const GROWTH_TASKS: u64 = 4;
-/// The number of steps that a service stores. It exceeds the number of evaluations in [`GROWTH_PERIOD`].
+/// The number of recent scaling steps that a service stores. [`growth_limit`] needs every step of the last
+/// [`GROWTH_PERIOD`], so this must exceed the number of evaluations in that period.
 const STEPS_KEPT: usize = 10;
-/// After a longer gap between evaluations, such as a stall or a clock change, all delays start again.
+/// The longest expected gap between evaluations. A longer gap indicates a stall or a clock change, and restarts all
+/// scale-down and idle timers.
 const GAP_MAX: Duration = Duration::from_secs(10);
 
 /// The autoscaler of one leadership term. Its results depend only on the arguments of its calls.
@@ -31,7 +35,8 @@ struct LoadHistory {
     /// The recent recommended replica counts, for a sliding-window maximum. An entry is dropped once a later count is
     /// at least as high, so the first entry is both the oldest and the highest.
     peaks: Vec<(Timestamp, u64)>,
-    /// The last time that the service was starting, or may have had a request.
+    /// The last time that the service was starting or had a request. The service also counts as active while its
+    /// request counts are incomplete.
     active_at: Timestamp,
 }
 
@@ -47,7 +52,7 @@ pub(crate) enum Restriction {
 
 /// Returns the limit that the service's update puts on scaling.
 pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
-    // Additional tasks use the stable spec, even after the canaries have failed.
+    // Scaling up is safe even if the canaries have failed, because additional tasks use the stable spec.
     if service.active_canary().is_some() {
         return Some(Restriction::OnlyUp);
     }
@@ -59,13 +64,14 @@ pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
     }
 }
 
-/// Returns the reason why a service with `min=0` must not sleep (scale to zero), if there is one. A service must stay
-/// awake if some of its requests would not wake it.
+/// Returns the reason why a service with `min=0` must not sleep (scale to zero), if there is one. Sleeping is safe only
+/// if every request to the service can wake it.
 pub(crate) fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<&'static str> {
     if service.progress.is_authenticator {
-        return Some("a forwardauth middleware uses it");
+        return Some("a forwardauth middleware sends it authentication requests, which cannot wake a sleeping service");
     }
-    (!coverage.covers(service)).then_some("the built-in proxy does not serve all of its routes")
+    (!coverage.covers(service))
+        .then_some("only the built-in proxy can wake the service, and some of its routes are not served by that proxy")
 }
 
 /// Returns the highest count that the service may grow to at `now`.
@@ -75,7 +81,8 @@ fn growth_limit(service: &Service, current: u64, now: Timestamp) -> u64 {
     base.saturating_mul(2).max(base.saturating_add(GROWTH_TASKS)).max(current)
 }
 
-/// Returns the transaction for one step. It fails if the service has changed.
+/// Returns the transaction that sets the replica count to `to`. The commit fails if the service has changed since it
+/// was read.
 fn scale(service: &Service, to: u64, reason: String, now: Timestamp) -> Transaction {
     let mut scaled = service.clone();
     set_bounded_count(&mut scaled.spec, to);
@@ -163,7 +170,8 @@ impl LoadHistory {
         let peak = self.record(needed, now, policy.down_after);
 
         let demand = observation.load.demand(&service.id, now);
-        // The time to start is not idle time. Otherwise a task with a slow pull would be stopped before it ever runs.
+        // A starting service counts as active. Otherwise a task with a slow image pull would be stopped before it ever
+        // runs.
         let is_active = demand.in_flight > 0.0
             || demand.waiting > 0
             || !observation.sees_all_requests(service)
@@ -176,7 +184,7 @@ impl LoadHistory {
 
         match restriction(service) {
             Some(Restriction::Suspended) => (current, reason),
-            None if should_sleep => (0, format!("no request for {} s", policy.idle.as_secs())),
+            None if should_sleep => (0, format!("received no requests for {} seconds", policy.idle.as_secs())),
             _ if needed > current => (needed.min(growth_limit(service, current, now)), reason),
             Some(Restriction::OnlyUp) => (current, reason),
             None => (peak.min(current), reason),

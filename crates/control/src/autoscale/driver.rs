@@ -11,9 +11,10 @@ use std::time::Duration;
 use store::StoreClient;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The interval between evaluations, which matches the sampling interval of autoscaled services.
+/// The interval between evaluations. Nodes sample the resource usage of autoscaled services at the same interval.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum time between two passes, however many proxies report waiting requests.
+/// The minimum time between two passes of the loop. A proxy triggers an early pass when it holds a request for a
+/// service with zero replicas, and this pause limits the rate of such passes.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Scales services until the future is dropped. `store` must accept proposals only in the leader's current term.
@@ -32,7 +33,7 @@ pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, load: Share
         // The proposals are separate, so that a conflict on one service does not delay the others.
         let proposals: Vec<_> = transactions.into_iter().map(|transaction| store.propose(transaction)).collect();
         for error in join_all(proposals).await.into_iter().filter_map(Result::err) {
-            tracing::debug!(%error, "failed to scale a service; it will be evaluated again");
+            tracing::debug!(%error, "the autoscaler failed to scale a service; it will retry if still needed");
         }
         sleep(MIN_PAUSE).await;
         tokio::select! {

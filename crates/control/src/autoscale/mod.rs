@@ -4,7 +4,7 @@
 //! leaves the update status and the rollback target in place, and does not conflict with a user's change.
 //!
 //! The leader keeps the recently recommended replica counts only in memory, because their only use is to delay a
-//! scale-down. A new leader has no such history, so it assumes that the current count was needed until it took over.
+//! scale-down. A new leader has no such history, so it waits for the full delay before it scales a service down.
 
 mod autoscaler;
 pub mod driver;

@@ -8,11 +8,11 @@ use std::str::FromStr;
 use std::time::Duration;
 use store::Snapshot;
 
-/// The deviation from a target, in percent, that causes no scaling.
+/// A service is not scaled while its load is within this percentage of the target.
 pub(super) const TOLERANCE_PERCENT: u64 = 10;
 const DOWN_AFTER_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const IDLE_DEFAULT: Duration = Duration::from_secs(15 * 60);
-/// The range of both delays. A shorter delay would cover too few samples.
+/// The allowed range of `down-after=` and `idle=`. A shorter delay would cover too few samples.
 const DELAYS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
 /// A target can exceed 100%, because a task can use more than it reserves.
 const PERCENTAGES: RangeInclusive<u64> = 1..=10_000;
@@ -22,13 +22,15 @@ const NANO_CPUS_PER_CORE: u64 = 1_000_000_000;
 /// The autoscaling settings of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AutoscalePolicy {
-    /// The lowest replica count. With 0, the service sleeps when it is idle.
+    /// The lowest replica count. With 0, the service sleeps (scales to zero) when it is idle.
     pub min: u64,
     /// The highest replica count.
     pub max: u64,
-    /// The target CPU usage per task, as a percentage of the reservation, else of the limit, else of one core.
+    /// The target CPU usage per task, as a percentage of the CPU reservation. Without a reservation, the CPU limit
+    /// counts as 100%. If neither is set, one core does.
     pub cpu: Option<u64>,
-    /// The target memory usage per task, as a percentage of the reservation, else of the limit.
+    /// The target memory usage per task, as a percentage of the memory reservation. Without a reservation, the memory
+    /// limit counts as 100%.
     pub memory: Option<u64>,
     /// The target number of in-flight requests per task.
     pub requests: Option<u64>,
@@ -46,28 +48,29 @@ pub(super) struct Baseline {
     pub(super) name: &'static str,
 }
 
-/// Returns true if the service is configured to scale to zero, so that proxies must hold its requests.
+/// Returns true if the service is configured to scale to zero. Proxies must hold requests for such a service until a
+/// task has started.
 pub fn can_sleep(spec: &ServiceSpec) -> bool {
     AutoscalePolicy::of(spec).is_some_and(|policy| policy.min == 0)
 }
 
-/// Gives an autoscaled spec the replica count within its bounds that is closest to `count`. Other specs do not change.
+/// Sets the replica count to `count`, clamped to `min..=max`. Does nothing if the service is not autoscaled.
 pub(crate) fn set_bounded_count(spec: &mut ServiceSpec, count: u64) {
     if let Some(policy) = AutoscalePolicy::of(spec) {
         spec.mode = Mode::Replicated { replicas: count.clamp(policy.min, policy.max) };
     }
 }
 
-/// Checks that a new or updated service can be autoscaled as its label specifies. The error is the reason.
+/// Checks that a new or updated service can be autoscaled as its label specifies. The error is a message for the user.
 pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String> {
     let spec = &service.spec;
     let Some(text) = spec.labels.get(AUTOSCALE_LABEL) else { return Ok(()) };
     let policy: AutoscalePolicy = text.parse()?;
     if spec.replicas().is_none() {
-        return Err(format!("its mode is {}; use the mode replicated", spec.mode.as_str()));
+        return Err(format!("its mode is {}, and only replicated services can be autoscaled", spec.mode.as_str()));
     }
     if policy.memory.is_some() && Baseline::memory(spec).is_none() {
-        return Err("memory= is a percentage of the memory reservation or limit; set one of them".into());
+        return Err("memory= requires a memory reservation or limit; set --reserve-memory or --limit-memory".into());
     }
     let limits = task_limits(spec);
     check_reachable("cpu", policy.cpu.map(|percent| (percent, Baseline::cpu(spec))), limits.nano_cpus)?;
@@ -81,14 +84,16 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     if policy.min == 0 && spec.endpoint.as_ref().is_some_and(|endpoint| !endpoint.ports.is_empty()) {
         return Err("with min=0, a connection to a published port cannot wake it; remove the port, or use min=1".into());
     }
-    // A writable local volume whose name is the same for all slots pins its task to a node only while the service has
-    // one replica. Reject a range that allows both one replica and more.
+    // With one replica, a writable local volume pins the task to the node that has the data. With more replicas, tasks
+    // are pinned only if each slot has its own volume. If the slots share a volume name, reject a `min..=max` range
+    // that allows both one replica and several.
     if policy.min <= 1
         && policy.max > 1
         && let Some(mount) = service.local_mounts(1).find(|mount| !mount.per_slot && !mount.read_only)
     {
         return Err(format!(
-            "its volume {} exists on one node, and additional tasks would start with an empty one; use max=1, shared storage, or a volume for each task",
+            "its volume {} exists on one node, and additional tasks on other nodes would get an empty volume; \
+             use max=1, shared storage, or a volume for each task",
             mount.name
         ));
     }
@@ -110,8 +115,8 @@ fn check_reachable(key: &str, target: Option<(u64, Baseline)>, limit: i64) -> Re
         return Ok(());
     }
     Err(format!(
-        "it would never scale up, because usage must exceed the target {key}={percent} by {TOLERANCE_PERCENT}%, which \
-         the tasks' {key} limit prevents; lower the target"
+        "it would never scale up, because the tasks reach their {key} limit before the scale-up threshold \
+         ({TOLERANCE_PERCENT}% above the target {key}={percent}); lower the target"
     ))
 }
 

@@ -1,4 +1,5 @@
-//! The replica count that the current load requires. The rule is that of Kubernetes' Horizontal Pod Autoscaler.
+//! Computes the replica count that a service's current load requires. As in Kubernetes' Horizontal Pod Autoscaler, the
+//! count is the total load divided by the target load per task, rounded up.
 
 use super::policy::{AutoscalePolicy, Baseline, TOLERANCE_PERCENT};
 use crate::canary::{CanaryPolicy, traffic_percent};
@@ -17,7 +18,7 @@ pub(super) struct Recommendation {
     pub(super) reason: String,
 }
 
-/// Which routes the built-in proxy serves. The autoscaler does not see the requests of any others.
+/// The kinds of HTTP routes that the built-in proxy serves. The autoscaler can count requests only on these routes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProxyCoverage {
     native_routes: bool,
@@ -44,8 +45,8 @@ pub fn describe_load(snapshot: &Snapshot, service: &Service, load: &Load, now: T
 /// Returns the count at which the tasks would be on target. `total` is the combined load of the `measured` tasks, where
 /// 1.0 is one task's target. `unmeasured` is the number of other running tasks.
 ///
-/// Uncertainty always weighs against a change: a task without a sample counts as idle for a scale-up, and as on target
-/// for a scale-down.
+/// Missing samples make scaling more conservative. When considering a scale-up, an unmeasured task is assumed to be
+/// idle. When considering a scale-down, it is assumed to be exactly on target.
 fn proportional(current: u64, total: f64, measured: u64, unmeasured: u64) -> u64 {
     let (running, tolerance) = ((measured + unmeasured) as f64, TOLERANCE_PERCENT as f64 / 100.0);
     // An update can run more tasks than there are replicas. Scale the total down to `current` tasks, so that the extra
@@ -66,7 +67,8 @@ fn proportional(current: u64, total: f64, measured: u64, unmeasured: u64) -> u64
 impl ProxyCoverage {
     pub(crate) fn new(snapshot: &Snapshot) -> ProxyCoverage {
         let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|p| p.route_nodes.is_some());
-        // A service that publishes a web port is normally Traefik, which then serves the Traefik labels itself.
+        // A service that publishes port 80 or 443 is normally Traefik. In that case Traefik, not the built-in proxy,
+        // serves the routes that are defined by Traefik labels.
         let has_other_proxy = snapshot
             .services()
             .flat_map(|service| service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports))
@@ -103,8 +105,8 @@ impl<'a> Observation<'a> {
         tasks.map(|task| task.status.state).max().is_some_and(|state| state < TaskState::Running)
     }
 
-    /// Returns a recommendation for each target of a service that is awake. A metric without data recommends the
-    /// current count, and thereby prevents a scale-down.
+    /// Returns a recommendation for each metric that has a target. The service must have at least one replica. A metric
+    /// without data recommends the current count, and thereby prevents a scale-down.
     pub(super) fn recommend(&self, service: &Service, policy: &AutoscalePolicy) -> Vec<Recommendation> {
         let spec = &service.spec;
         let nano_cpus = |sample: ResourceSample| Some(sample.nano_cpus);
@@ -129,7 +131,8 @@ impl<'a> Observation<'a> {
         let (mut used, mut measured, mut unmeasured) = (0.0, 0_u64, 0_u64);
         // Measure either the canaries or the stable tasks. In a combined average, the version with little traffic would
         // hide an overload of the other. Use the canaries only if they get most of the traffic and there is one for
-        // each replica (a blue-green deployment). With fewer canaries, scaling up adds only stable tasks.
+        // each replica (a blue-green deployment). With fewer canaries, scaling up would not reduce their load, because
+        // it adds only stable tasks.
         let by_canaries =
             traffic_percent(service) > 50 && CanaryPolicy::of(&service.spec).is_some_and(|p| p.count >= current);
         let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| service.is_canary(task) == by_canaries);
@@ -140,7 +143,8 @@ impl<'a> Observation<'a> {
             }
         }
         if measured == 0 {
-            return Recommendation { replicas: current, reason: format!("no task has a recent {resource} sample") };
+            let reason = format!("{resource} usage is unknown, because no task has a recent measurement");
+            return Recommendation { replicas: current, reason };
         }
         let percent = used * 100.0 / baseline.amount as f64;
         let (average, of) = (percent / measured as f64, baseline.name);
@@ -177,8 +181,8 @@ impl<'a> Observation<'a> {
             return Recommendation { replicas, reason };
         }
         let gap = match self.coverage.covers(service) {
-            true => "a proxy is not reporting",
-            false => "the built-in proxy does not serve all of its routes",
+            true => "the real number may be higher, because a node's built-in proxy is not reporting its requests",
+            false => "the real number may be higher, because only requests through the built-in proxy are counted",
         };
         Recommendation { replicas: replicas.max(current), reason: format!("at least {reason}; {gap}") }
     }
