@@ -57,7 +57,7 @@ async fn update_is_retried_after_version_conflict() {
     assert_eq!(versions, ["8&registryAuthFrom=spec", "9&registryAuthFrom=spec"]);
     let sent = daemon.requests().into_iter().rfind(|(line, _)| line.contains("/update?")).expect("an update").1;
     let sent: Value = serde_json::from_str(&sent).expect("JSON");
-    assert_eq!(sent["TaskTemplate"]["ForceUpdate"], 9, "the retry must keep the latest counter, or tasks would restart");
+    assert_eq!(sent["TaskTemplate"]["ForceUpdate"], 9, "the retry must keep this counter, or tasks would restart");
     assert_eq!(sent["Mode"]["Replicated"]["Replicas"], 3);
 }
 
