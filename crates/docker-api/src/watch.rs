@@ -1,4 +1,6 @@
-//! Bodies of `GET /swarmlite/watch`, a Swarmlite extension that streams a summary of the swarm.
+//! JSON response types of `GET /swarmlite/watch`, a Swarmlite extension that streams a summary of the swarm.
+//!
+//! In `bodies!`, each field starts with its JSON key. A field marked `"omit"` is not serialized when it is empty.
 
 use crate::go::omit;
 
@@ -24,7 +26,7 @@ bodies! {
         "Tasks" tasks: Vec<TaskSummary>, "omit";
         /// The IDs of removed nodes, services and tasks.
         "Gone" gone: Vec<String>, "omit";
-        /// Other kinds of object that have changed, such as `secret`.
+        /// The kinds of any other objects that have changed, such as `secret`.
         "Kinds" kinds: Vec<String>, "omit";
     }
 
@@ -104,7 +106,7 @@ bodies! {
         "Since" since: u64;
         /// The error message, if any.
         "Error" error: String, "omit";
-        /// The number of consecutive failures among the task's predecessors.
+        /// The number of consecutive failures among the earlier tasks that this task replaces.
         "Failures" failures: u64, "omit";
         /// The image, if it differs from the service's.
         "Image" image: String, "omit";

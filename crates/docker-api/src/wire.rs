@@ -1,4 +1,5 @@
-//! The macro that defines body types, and the types that several bodies share.
+//! The `bodies!` macro, which defines the JSON request and response bodies of the Docker Engine API. Also contains the
+//! types that several bodies share.
 
 use crate::go::omit;
 use serde::Deserialize;
@@ -6,7 +7,8 @@ use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Defines body types. Each field has its JSON key, and `"omit"` where Go's tag specifies `omitempty`.
+/// Defines body types. Each field starts with its JSON key. A trailing `"omit"` skips an empty value during
+/// serialization, like Go's `omitempty`.
 ///
 /// Deserialization follows Go and not serde's derive: keys are case-insensitive, `null` is the same as absent, the last
 /// duplicate key wins, and a JSON array is not accepted as an object.

@@ -1,4 +1,4 @@
-//! Tests of the parsers with Go's examples and with random input.
+//! Tests of the parsers for durations, times, filters, stream frames and specs, with Go's examples and random input.
 
 use proptest::prelude::*;
 use swarmlite_docker_api::stdcopy::{Decoder, FRAME_BYTES_MAX, Stream, encode};
@@ -136,11 +136,11 @@ proptest! {
         let text = json.to_string();
         if let Ok(spec) = serde_json::from_str::<ServiceSpec>(&text) {
             prop_assert!(unsupported_in_service_spec(&spec).is_none_or(|u| !u.field.is_empty()));
-            let again: ServiceSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable")).expect("what we write, we read");
+            let again: ServiceSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable")).expect("a serialized spec parses");
             prop_assert_eq!(again, spec);
         }
         if let Ok(spec) = serde_json::from_str::<SwarmSpec>(&text) {
-            let again: SwarmSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable")).expect("what we write, we read");
+            let again: SwarmSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable")).expect("a serialized spec parses");
             prop_assert_eq!(again, spec);
         }
     }

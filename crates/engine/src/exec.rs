@@ -18,9 +18,9 @@ pub struct NewExec {
     pub command: Vec<String>,
     /// `NAME=value` entries, added to the container's environment.
     pub env: Vec<String>,
-    /// Its working directory; the container's when empty.
+    /// The working directory. If empty, the container's working directory is used.
     pub dir: String,
-    /// `user[:group]`, names or numbers; the container's when empty.
+    /// `user[:group]`, as names or numeric IDs. If empty, the command runs as the container's user.
     pub user: String,
     /// Allocates a terminal, which merges standard output and standard error.
     pub tty: bool,
@@ -52,7 +52,7 @@ pub struct TerminalSize {
 pub struct ExecStart {
     /// Runs the command without attaching to its streams.
     pub detach: bool,
-    /// As in [`NewExec`]. Output is raw with a terminal, and framed otherwise.
+    /// Whether the command has a terminal, as in [`NewExec`]. This selects the format of [`ExecIo::output`].
     pub tty: bool,
     /// The initial terminal size.
     pub size: Option<TerminalSize>,

@@ -4,9 +4,9 @@ use bollard::models::{GenericResourcesInner, SystemInfo};
 use model::{EngineDescription, GenericResource, NodeDescription, Platform, Resources};
 use std::collections::BTreeSet;
 
-/// Builds the node description. `managed` lists the engine's managed plugins as (type, name), which the system info
-/// omits. `configured` lists the generic resources from the daemon's configuration; they override the engine's
-/// resources of the same kind.
+/// Builds the node description. `managed` lists the engine's managed plugins as (type, name) pairs, because `info`
+/// omits these plugins. `configured` lists the generic resources from the Swarmlite daemon's configuration; they
+/// override the engine's resources of the same kind.
 pub(super) fn node_description(
     info: SystemInfo,
     managed: Vec<(String, String)>,

@@ -105,7 +105,7 @@ fn invalid_response() -> EngineError {
 /// Checks that an ID is safe to use as a URL path segment. Container and exec IDs are hexadecimal.
 pub(super) fn path_segment(id: &str) -> Result<&str, EngineError> {
     let is_valid = !id.is_empty() && id.bytes().all(|b| b.is_ascii_alphanumeric());
-    if is_valid { Ok(id) } else { Err(EngineError::NotFound("no such id: not a valid engine ID".into())) }
+    if is_valid { Ok(id) } else { Err(EngineError::NotFound("no such id: invalid container or exec ID".into())) }
 }
 
 /// Streams the output of an upgraded connection, starting with the bytes that were read with the response.

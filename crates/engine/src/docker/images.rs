@@ -1,12 +1,14 @@
 //! Inspects, loads and removes Docker images.
 //!
-//! The classic and the containerd image store agree on removal without force (moby daemon/images/image_delete.go and
-//! daemon/containerd/image_delete.go):
+//! Both of Docker's image stores (classic and containerd) apply these rules when an image is removed without force
+//! (moby daemon/images/image_delete.go and daemon/containerd/image_delete.go):
 //!
 //! - Removal by ID fails if the image has several tags or is in several repositories.
 //! - Removing a repository's last tag also removes the image's digests in that repository.
-//! - Removing the last reference deletes the image, and fails if a container uses it. Any other reference is removed
-//!   even if a container uses the image, so containers must be checked first.
+//! - Removing the last reference deletes the image, and fails if a container uses it.
+//! - Removing any other reference succeeds even if a container uses the image.
+//!
+//! To avoid untagging an image that is in use, `image_remove` first checks that no container uses it.
 
 use super::pull::{PULL_TIMEOUT, check_reference};
 use super::raw::{self, RawResponse};
@@ -32,8 +34,8 @@ impl DockerEngine {
         self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &format!("{reference}/json")).await
     }
 
-    /// Sends a request to `/images/PATH`, and returns `None` for status 404. It is a raw request, because bollard
-    /// rejects the description of an image for another platform.
+    /// Sends a request to `/images/PATH`, and returns `None` for status 404. The request bypasses bollard, which cannot
+    /// parse the inspect response for an image built for another platform.
     async fn image_request(
         &self,
         (call, timeout): (&'static str, Duration),
@@ -49,13 +51,13 @@ impl DockerEngine {
                 .map_err(|error| EngineError::Failed(format!("failed to {call}: invalid response: {error}"))),
             RawResponse::Complete(status, body) => Err(raw::response_error(status, &body)),
             RawResponse::Upgraded(..) => {
-                Err(EngineError::Failed(format!("failed to {call}: unexpected protocol upgrade")))
+                Err(EngineError::Failed(format!("failed to {call}: unexpected HTTP 101 from the Docker Engine")))
             }
         }
     }
 }
 
-/// Converts the description of an image, or an entry of the image list.
+/// Converts an image inspect response, or an entry of the image list.
 fn image_state(image: &Value) -> Option<ImageState> {
     let names = ["RepoTags", "RepoDigests"].into_iter().filter_map(|field| image[field].as_array()).flatten();
     let references = names.filter_map(Value::as_str).filter(|name| !name.starts_with("<none>")).map(str::to_owned);
@@ -87,7 +89,7 @@ impl Images for DockerEngine {
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {
         let found = self.image_request(("list images", READ_TIMEOUT), http::Method::GET, "json?all=1").await?;
         let Some(Value::Array(images)) = found else {
-            return Err(EngineError::Failed("failed to list images: the response is not a list".into()));
+            return Err(EngineError::Failed("failed to list images: the Docker Engine did not return a list".into()));
         };
         Ok(images.iter().filter_map(image_state).map(|image| (image.id, image.references)).collect())
     }

@@ -1,5 +1,5 @@
-//! Reads the usage of containers and the host from `/proc` and `/sys`, with cgroup v1 or v2.
-#![allow(clippy::disallowed_methods)] // these are kernel state, not files on disk
+//! Reads the resource usage of containers and the host from `/proc` and `/sys`, with cgroup v1 or v2.
+#![allow(clippy::disallowed_methods)] // `std::fs` reads only kernel state here, not files on disk
 
 use crate::{UsageCounters, UsageTarget};
 use std::fs;
@@ -17,6 +17,7 @@ const MAX_FILE_BYTES: u64 = 4 << 20;
 pub(super) struct KernelFiles {
     /// A prefix for all paths. It is empty except in tests.
     root: String,
+    /// This process's network namespace, which is assumed to be the host's.
     own_network: Option<PathBuf>,
     buffer: String,
 }
@@ -78,8 +79,8 @@ impl KernelFiles {
     }
 
     /// Returns the bytes that a cgroup has read and written. With LVM, RAID or encryption, the kernel lists the same
-    /// bytes for a virtual device and for the devices below it. To avoid counting them twice, this returns the sum over
-    /// the hardware devices or the highest count of any single device, whichever is larger.
+    /// bytes for a virtual device and for the devices below it. To avoid counting bytes twice, only hardware devices
+    /// are summed. If a single virtual device reports more than that sum, its count is returned instead.
     fn block_bytes(&mut self, dir: &str, name: &str, keys: [&str; 2]) -> [u64; 2] {
         let table = self.read(dir, name).unwrap_or_default().to_owned();
         keys.map(|key| {
@@ -103,13 +104,13 @@ impl KernelFiles {
         let root = self.root.clone();
         let is_hardware = |class: &str, name: &str| Path::new(&format!("{root}/sys/{class}/{name}/device")).exists();
         let times = self.read("/proc", "stat")?.lines().next()?;
-        // The columns are user, nice, system, irq, softirq and steal. Guest time is part of user time.
+        // The selected columns are user, nice, system, irq, softirq and steal. Guest time is part of user time.
         let ticks = sum([1, 2, 3, 6, 7, 8].into_iter().filter_map(|index| column(times, index)));
         let memory = self.read("/proc", "meminfo")?;
         let used_kib = field(memory, "MemTotal:")?.saturating_sub(field(memory, "MemAvailable:")?);
-        // If the host is itself a container, its uplink is a virtual device, so also accept names such as `eth0`. Skip
-        // a device whose master is a hardware device, as with Azure's accelerated networking, because the master's
-        // counters already include that traffic.
+        // If the host is itself a container, its uplink is a virtual device, so also accept names such as `eth0`. With
+        // Azure's accelerated networking, an interface has a hardware device as its `master`. Skip such an interface,
+        // because the master's counters include its traffic.
         let is_uplink = |name: &str| {
             (is_hardware("class/net", name) || name.strip_prefix("eth").is_some_and(|n| n.len() == 1))
                 && !is_hardware("class/net", &format!("{name}/master"))
@@ -136,8 +137,8 @@ pub(super) fn working_set(usage: Option<u64>, inactive: Option<u64>) -> u64 {
 /// Finds a container's cgroup in `/proc/PID/cgroup`. `controller` is empty for cgroup v2.
 ///
 /// Both cgroup drivers put the container's ID in the cgroup's name (`ID` or `docker-ID.scope`). A path without the ID
-/// is rejected, because another process may have reused the PID. Path components after that name are dropped, because a
-/// process such as systemd moves itself to a child of the container's cgroup.
+/// is rejected, because another process may have reused the PID. A process such as systemd moves itself to a child
+/// cgroup. To measure the whole container, the returned path ends at the component with the ID.
 fn cgroup_dir(groups: &str, controller: &str, id: &str) -> Option<String> {
     let mut entries = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, path) = entries.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
@@ -173,7 +174,7 @@ mod tests {
     const EXPECTED: UsageCounters =
         UsageCounters { cpu_nanos: 7000, memory_bytes: 70, network_bytes: [11, 22], block_bytes: [4, 6] };
 
-    /// Runs `read` on a tree with these files, in which process 7 has the network namespace `network`.
+    /// Runs `read` on a fake `/proc` and `/sys` that contain `files`. Process 7 is in the network namespace `network`.
     fn with_files<T>(name: &str, network: &str, files: &[(&str, &str)], read: impl Fn(KernelFiles) -> T) -> T {
         let root = std::env::temp_dir().join(format!("swarmlite-counters-{name}-{}", std::process::id()));
         let prepare = |path: &str| {

@@ -1,9 +1,9 @@
-//! Rotates the logs of containers on an engine that has no logging configuration of its own.
+//! Enables log rotation for new containers, unless the Docker Engine is configured with a log driver or log options.
 //!
 //! The engine reports its default log driver, but not that driver's options. The options are visible only on a
-//! container that was created without log options (moby daemon/logs.go, `mergeAndVerifyLogConfig`). The first container
-//! after connecting is therefore created that way and inspected. If its log would grow without limit, the container is
-//! created again with rotation.
+//! container that was created without log options (moby daemon/logs.go, `mergeAndVerifyLogConfig`). After each new
+//! connection, this module therefore creates the first container without log options and inspects it. If its log would
+//! grow without limit, the container is created again with rotation.
 
 use super::{DockerEngine, READ_TIMEOUT};
 use crate::{Engine as _, EngineError, NewContainer};
@@ -18,7 +18,7 @@ const ROTATION: [(&str, &str); 2] = [("max-size", "20m"), ("max-file", "5")];
 
 impl DockerEngine {
     pub(super) async fn create_with_log_rotation(&self, container: &NewContainer) -> Result<String, EngineError> {
-        // Connect first, because a new connection discards the cached result.
+        // Connect first, because a new connection resets `configures_logging`.
         let client = self.client().await?;
         let configures_logging = *self.configures_logging.lock();
         if configures_logging != Some(false) {

@@ -24,8 +24,8 @@ const LOG_ERROR_PREFIX: &[u8] = b"Error grabbing logs: ";
 
 /// Without `follow` the engine only reads files, so it is considered hung after this long without data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The idle timeout when the engine filters the logs. It sends nothing while it skips records, which takes minutes for
-/// gigabytes of logs. A client that does not want to wait can disconnect.
+/// The idle timeout when the logs are filtered by time or stream. The engine sends nothing while it skips records,
+/// which takes minutes for gigabytes of logs. A client that does not want to wait can disconnect.
 const FILTERED_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Streams a container's logs. `tty` is whether the container has a terminal. The request is sent when the stream is
@@ -141,10 +141,11 @@ impl LogDecoder {
         let end = self.buffer.iter().position(|b| *b == b'\n').map(|at| at + 1);
         let known = end.unwrap_or(self.buffer.len());
         let head = timestamp(&self.buffer).map_or(0, |(_, head)| head);
+        // The engine split the line if another timestamp starts exactly at one of the split sizes.
         let cuts = LINE_SPLIT_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
         let cut = cuts.filter(|cut| timestamp(&self.buffer[*cut..]).is_some()).min();
         let over = (at_eof || known > MAX_RECORD_BYTES).then_some(known).filter(|n| *n > 0);
-        // If the buffer ends in the middle of a timestamp, neither `cut` nor `whole` is set until more data arrives.
+        // If only part of the next timestamp has arrived, this returns `None`, and the caller reads more data.
         let whole = end.or(over);
         cut.or(whole)
     }
@@ -181,7 +182,7 @@ impl DockerEngine {
     }
 }
 
-/// Parses the details of a log line, which may be framed.
+/// Parses the `KEY=VALUE` attributes of a log line. The line may start with an 8-byte frame header.
 fn details(line: &[u8]) -> BTreeMap<String, String> {
     let line = match line {
         [1 | 2, 0, 0, 0, _, _, _, _, content @ ..] => content,

@@ -45,9 +45,9 @@ const MAX_INSPECTED_CONTAINERS: usize = 8;
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for calls that change state.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for creating and starting containers. The engine sends nothing while it copies image files into volumes or
-/// waits for mounts, but an open connection means that it is still working. Newer engines abort the operation if the
-/// caller disconnects.
+/// Timeout for creating and starting containers. It is long because the engine sends nothing while it copies image
+/// files into volumes or waits for mounts. As long as the connection is open, the engine is still working. A timeout
+/// closes the connection, which makes newer engines abort the operation.
 const CREATE_START_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Time beyond the grace period for the engine to kill a container and respond.
 const STOP_MARGIN: Duration = Duration::from_secs(20);
@@ -73,8 +73,8 @@ pub struct DockerOptions {
 /// A client for a Docker Engine. It connects on the first call, and clones share their state.
 ///
 /// The negotiated API version is discarded when the connection fails or an event stream ends, because the engine may
-/// have been replaced by another version. With systemd socket activation no connection is refused during the restart,
-/// so the end of the stream may be the only sign. Use `describe` to check reachability.
+/// have been replaced by another version. With systemd socket activation, connections succeed even while the engine
+/// restarts, so the end of the event stream may be the only sign of a restart. Use `describe` to check reachability.
 #[derive(Debug, Clone)]
 pub struct DockerEngine {
     endpoint: Endpoint,
@@ -83,12 +83,12 @@ pub struct DockerEngine {
     generic: Vec<GenericResource>,
     docker_config: Option<PathBuf>,
     client: Arc<Mutex<Option<Docker>>>,
-    /// Cached from the most recent system info.
+    /// The host user and group that root in a container maps to, cached from the most recent system info.
     root: Arc<Mutex<Option<ContainerRoot>>>,
     /// See [`crate::Networks::mapped_hosts_dir`].
     mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
     pulls: Arc<pull::RecentPulls>,
-    /// Whether the engine has a logging configuration of its own. `None` if that is not known for this connection.
+    /// Whether the engine has a custom log driver or log options. `None` if that is not known for this connection.
     configures_logging: Arc<Mutex<Option<bool>>>,
     /// The directories whose free space is measured. `None` if they are not known for this connection.
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
@@ -232,8 +232,8 @@ impl DockerEngine {
         Ok(non_local)
     }
 
-    /// Returns whether another container that is still running was started before container `id` exited. If so, `id`
-    /// was not stopped by an engine shutdown, because a shutdown stops all containers or none.
+    /// Returns whether another container has been running since before container `id` exited. If so, `id` was not
+    /// stopped by an engine shutdown, which would have stopped the other container too.
     async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
         let state = async |id: &str| {
             let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
@@ -242,7 +242,7 @@ impl DockerEngine {
         let Some(ended) = state(id).await.and_then(|state| state.finished_at) else { return false };
         let call = client.list_containers(None::<query::ListContainersOptions>);
         let running = self.call_with_timeout("list containers", READ_TIMEOUT, call).await.unwrap_or_default();
-        // The list is sorted newest first.
+        // The engine lists the newest container first. Reverse the list to inspect the oldest containers.
         for other in running.iter().rev().filter_map(|other| other.id.as_deref()).take(MAX_INSPECTED_CONTAINERS) {
             if state(other).await.and_then(|state| state.started_at).is_some_and(|started| started < ended) {
                 return true;
@@ -450,7 +450,8 @@ impl Engine for DockerEngine {
         if ends.iter().any(|action| action == "stop") {
             return Ok(false);
         }
-        // The engine keeps only a few hundred events, so health checks may have evicted the `die` event.
+        // The engine keeps only a few hundred events, so health check events may have evicted the `die` event. If no
+        // event is left, use `is_outlived` to rule out an engine shutdown.
         Ok(!ends.is_empty() || self.is_outlived(&client, id).await)
     }
 

@@ -1,4 +1,4 @@
-//! The [`Networks`] implementation for Docker.
+//! The [`Networks`] implementation for Docker: manages the engine's networks and connects containers to them.
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, sockets};
 use crate::{ContainerState, EngineError, NetworkEndpoint, NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
@@ -73,11 +73,11 @@ impl Networks for DockerEngine {
         let mut members = Vec::new();
         for (container, end) in attached {
             let call = client.inspect_container(&container, None::<InspectContainerOptions>);
-            // A container that is still starting will appear on the next call.
+            // Inspecting a container may fail while it starts. Skip it; a later call will list it.
             let Ok(found) = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await else { continue };
             let endpoint = end.endpoint_id.unwrap_or_default();
             let endpoints = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
-            // A network that the container is still joining has no ID yet.
+            // While the container is joining a network, the network ID is empty. Use the network's name instead.
             let id = |(name, attachment): (&String, &EndpointSettings)| {
                 attachment.network_id.clone().filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone())
             };
@@ -110,7 +110,7 @@ impl Networks for DockerEngine {
         let mut found = Vec::new();
         for id in ended.into_iter().filter_map(|container| container.id) {
             let call = client.inspect_container(&id, None::<InspectContainerOptions>);
-            // A container that is being removed does not need to be started.
+            // Inspecting a container may fail while it is being removed. Skip it, because it needs no restart.
             let Ok(container) = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await else {
                 continue;
             };
@@ -143,8 +143,8 @@ impl Networks for DockerEngine {
     }
 }
 
-/// Returns the directory with the containers' hosts files if they need repair. Only Engine 28 writes IPv4-mapped
-/// addresses into them.
+/// On Docker Engine 28, returns the directory that holds the containers' `/etc/hosts` files. That version writes
+/// IPv4-mapped IPv6 addresses into these files, so they need repair. Returns `None` on other versions.
 pub(super) fn mapped_hosts_dir(info: &SystemInfo) -> Option<PathBuf> {
     let is_affected = info.server_version.as_deref()?.starts_with("28.");
     info.docker_root_dir.as_deref().filter(|_| is_affected).map(|root| Path::new(root).join("containers"))

@@ -82,9 +82,10 @@ pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
 
 /// Returns the health check result.
 ///
-/// The engine stops checking a container that is paused or has exited, and reports it as `unhealthy`. An unpaused
-/// container keeps that status until its next check (moby daemon/container/health.go, `CloseMonitorChannel`). The
-/// status therefore counts as a real failure only if the number of consecutive failed checks has reached `retries`.
+/// The engine stops checking a container that is paused or has exited, and reports it as `unhealthy`. After `docker
+/// unpause`, the container stays `unhealthy` until its next check (moby daemon/container/health.go,
+/// `CloseMonitorChannel`). The status therefore counts as a real failure only if the number of consecutive failed
+/// checks has reached `retries`.
 fn health(probes: &Probes, retries: i64, is_paused: bool) -> Health {
     let failed = probes.failing_streak.is_none_or(|n| n >= retries);
     match probes.status {
@@ -96,7 +97,7 @@ fn health(probes: &Probes, retries: i64, is_paused: bool) -> Health {
 }
 
 /// Converts an entry of the container list. The engine serves the list from an in-memory copy (moby
-/// daemon/container/view.go), so it never waits for a container.
+/// daemon/container/view.go), so a busy container never blocks a list request.
 pub(super) fn summary(listed: Listed) -> ContainerSummary {
     let phase = match listed.state {
         Some(ListedStatus::RUNNING | ListedStatus::PAUSED | ListedStatus::RESTARTING | ListedStatus::STOPPING) => {

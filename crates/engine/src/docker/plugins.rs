@@ -157,7 +157,8 @@ impl DockerEngine {
             Err(EngineError::Failed(message)) if message.ends_with(" already exists") => {
                 Err(EngineError::Conflict(message))
             }
-            // The registry is unresponsive, not the engine.
+            // A timeout here means that the registry is unresponsive. Return `Failed`, because callers treat `Timeout`
+            // as an unavailable engine.
             Err(timeout @ EngineError::Timeout { .. }) => Err(EngineError::Failed(timeout.to_string())),
             done => done,
         }
@@ -206,8 +207,8 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// Returns the settings to send so that the plugin has `env` and its defaults for everything else. The engine rejects
-/// unknown or read-only settings.
+/// Returns the `KEY=VALUE` settings that must change to apply `env` and to reset all other variables to their defaults.
+/// The engine rejects unknown or read-only settings.
 fn changes(json: &Value, env: &[String]) -> Vec<String> {
     let current: Vec<&str> = strings(&json["Settings"]["Env"]).collect();
     let key = |line: &str| line.split_once('=').map_or(line, |(key, _)| key).to_owned();
@@ -216,7 +217,7 @@ fn changes(json: &Value, env: &[String]) -> Vec<String> {
         let (name, value) = (e["Name"].as_str()?, e["Value"].as_str().unwrap_or_default());
         (settable && !env.iter().any(|line| key(line) == name)).then(|| format!("{name}={value}"))
     });
-    // A variable with no default that was never set is absent, which is equivalent to empty.
+    // If a variable has no default and was never set, `current` omits it. Do not reset it to an empty value.
     let unset = |line: &str| line.ends_with('=') && !current.iter().any(|h| key(h) == key(line));
     let desired = env.iter().cloned().chain(defaults.filter(|line| !unset(line)));
     desired.filter(|line| !current.contains(&line.as_str())).collect()

@@ -1,14 +1,14 @@
-//! Image pulls.
+//! Pulls images through the Docker Engine.
 //!
-//! As in Docker Swarm's executor, every task pulls its image, a failed pull is fatal only if the image is missing, and
-//! an image referenced by digest is not pulled if it is present. In addition, pulls of the same image are serialized
-//! and share a recent result, so that a dead registry or a hundred concurrent tasks cost little.
+//! As in Docker Swarm's executor, every task pulls its image, unless the image is referenced by digest and already
+//! present. A failed pull is fatal only if the image is missing. In addition, pulls of the same image run one at a
+//! time, and tasks reuse a recent result. Tasks that start together therefore do not each wait for the registry.
 //!
 //! The engine first reports progress once it has received the manifest. If the node already has the image, the pull
-//! waits only [`MANIFEST_TIMEOUT`] for that report. Otherwise the engine decides whether a pull has failed: it may send
-//! nothing for a long time while a pull is queued or the registry is slow.
+//! waits only [`MANIFEST_TIMEOUT`] for that report. If the image is missing, the much longer [`PULL_IDLE_TIMEOUT`]
+//! applies, because the engine may send nothing while a pull is queued or the registry is slow.
 //!
-//! A pull that the registry rejects is retried with the node's own login, and then anonymously.
+//! A pull that the registry rejects is retried with the node's `docker login` credentials, and then anonymously.
 
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT};
@@ -158,7 +158,7 @@ impl DockerEngine {
             }
             RawResponse::Complete(status, body) => Err(raw::response_error(status, &body)),
             RawResponse::Upgraded(..) => {
-                Err(EngineError::Failed("failed to inspect an image: unexpected protocol upgrade".into()))
+                Err(EngineError::Failed("failed to inspect an image: unexpected HTTP 101 from the Docker Engine".into()))
             }
         }
     }
@@ -180,7 +180,7 @@ impl DockerEngine {
         let anonymous = registry_auth.map(|_| None);
         for auth in own.as_deref().map(Some).into_iter().chain(anonymous) {
             let login = if auth.is_some() { "with this node's login" } else { "without a login" };
-            tracing::info!(image, "retrying the pull {login}: {rejection}");
+            tracing::info!(image, "the registry denied access; retrying the pull {login}: {rejection}");
             match self.pull_once(reference, auth, local).await {
                 Err(error) if is_login_rejected(&error) => {}
                 pulled => return pulled,
@@ -189,7 +189,8 @@ impl DockerEngine {
         Err(rejection)
     }
 
-    /// Reads the node's login for the image's registry. It is read for each pull, so a new `docker login` needs no restart.
+    /// Reads the node's login for the image's registry. The login is not cached, so a new `docker login` needs no
+    /// restart.
     async fn node_login(&self, image: &str) -> Option<String> {
         match logins::header(&*seams::real::env().disk, self.docker_config.as_ref()?, image).await {
             Ok(header) => logins::is_login(&header).then_some(header),

@@ -1,7 +1,7 @@
 //! Raw HTTP requests to the engine, each on its own connection, for the cases that bollard cannot handle.
 //!
-//! bollard misparses terminal output that looks like a frame, treats the engine's log errors as output, drops unknown
-//! fields of descriptions, and has no plugin API.
+//! bollard, the Docker client library, misparses terminal output that resembles a stream frame header. It also treats
+//! the engine's log errors as output, drops unknown fields of inspect responses, and has no plugin API.
 
 use super::{DockerEngine, Endpoint};
 use crate::EngineError;
@@ -48,7 +48,8 @@ impl DockerEngine {
         };
         match tokio::time::timeout(after, exchange).await {
             Ok(Ok(RawResponse::Complete(StatusCode::BAD_REQUEST, body))) => {
-                // The engine may have been replaced by another version. If so, fail, and the next call renegotiates.
+                // Status 400 may mean that the engine no longer accepts the negotiated API version. In that case,
+                // return an error. The next call negotiates the version again.
                 let error = self.status_error(400, message(&body));
                 if error.is_unavailable() {
                     Err(error)
@@ -61,8 +62,8 @@ impl DockerEngine {
         }
     }
 
-    /// Sends one request and reads its progress lines to the end. Times out after `stall` without data, or after
-    /// `total`.
+    /// Sends one request and reads its progress lines to the end. Times out after `stall` without data, or once the
+    /// whole request has taken `total`.
     pub(super) async fn raw_progress(
         &self,
         call: &'static str,
@@ -166,7 +167,8 @@ pub(super) type BodyStream = stream::BoxStream<'static, Result<Bytes, EngineErro
 /// The future that drives a connection. It completes when the connection closes.
 type ConnectionDriver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A response body that is being read. The reader polls the connection itself, so dropping the reader closes it.
+/// A response body that is being read. The reader polls the connection itself, so dropping the reader closes the
+/// connection.
 struct BodyReader {
     body: Incoming,
     driver: Option<ConnectionDriver>,
@@ -221,8 +223,8 @@ fn message(body: &[u8]) -> String {
     message.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned)
 }
 
-/// Sends the request and drives the connection until the response arrives. The connection has no separate task, so
-/// dropping the future closes it.
+/// Sends the request and drives the connection until the response arrives. No task is spawned, so dropping the future
+/// closes the connection.
 async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>, max_bytes: usize) -> Result<RawResponse, String> {
     let text = |e: &dyn Display| e.to_string();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
@@ -296,7 +298,7 @@ async fn read_progress(
                 line.drain(..=end);
             }
             if line.len() > MAX_LINE_BYTES {
-                return ProgressOutcome::Disconnected("a progress line is too long".into());
+                return ProgressOutcome::Disconnected("the engine sent a progress message larger than 64 KiB".into());
             }
         }
     });

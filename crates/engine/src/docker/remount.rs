@@ -51,7 +51,7 @@ impl BindMounts {
         let thread = std::thread::Builder::new().name("swarmlite-mount".into());
         let spawned = thread.spawn(move || drop(done.send(self.remount_blocking())));
         let outcome = match spawned {
-            Ok(_) => outcome.await.unwrap_or_else(|_| Err(io::Error::other("the mount thread exited unexpectedly"))),
+            Ok(_) => outcome.await.unwrap_or_else(|_| Err(io::Error::other("internal error (thread panicked)"))),
             Err(error) => Err(error),
         };
         outcome.map_err(|error| EngineError::Failed(format!("{context}: {error}")))
@@ -70,7 +70,7 @@ impl BindMounts {
         let container = rustix::fs::open(format!("/proc/{}/ns/mnt", self.pid), flags, Mode::empty())?;
         let own = rustix::fs::stat("/proc/self/ns/mnt")?;
         if is_same_file(&rustix::fs::fstat(&container)?, &own) {
-            return Err(io::Error::other("the container's process is in the host's mount namespace"));
+            return Err(io::Error::other("the container shares the host's mounts, so a remount would change the host"));
         }
         #[allow(deprecated)]
         // `unshare` is deprecated in favor of `unshare_unsafe`, because unsharing the file descriptor table is unsafe.
@@ -90,10 +90,10 @@ impl MountTarget {
         if is_same_file(&target_stat, source_stat) {
             return Ok(());
         }
-        // The container may have put something else at this path, so check the file type before unmounting. Otherwise,
-        // this could remove an unrelated mount that hides part of the host from the container.
+        // The container may have put something else at this path, so check the file type before unmounting. Unmounting
+        // an unrelated mount could expose the host files beneath it to the container.
         if FileType::from_raw_mode(target_stat.st_mode) != FileType::from_raw_mode(source_stat.st_mode) {
-            return Err(io::Error::other(format!("the file type of {path} has changed")));
+            return Err(io::Error::other(format!("{path} in the container is not the same file type as on the host")));
         }
         rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
         rustix::mount::move_mount(new, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;

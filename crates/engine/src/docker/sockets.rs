@@ -16,8 +16,8 @@ const LOOPBACK_V4: u8 = 127;
 /// The address of the engine's DNS server in each container.
 const ENGINE_DNS: [u8; 4] = [127, 0, 0, 11];
 
-/// Returns the sockets in a process's network namespace, or `None` if the process is gone or shares this process's
-/// namespace.
+/// Returns the sockets in the network namespace of process `pid`. Returns `None` if the process has exited or is in the
+/// daemon's network namespace.
 pub(super) async fn for_process(pid: i64) -> Option<Sockets> {
     if pid <= 0 {
         return None;
@@ -25,7 +25,8 @@ pub(super) async fn for_process(pid: i64) -> Option<Sockets> {
     tokio::task::spawn_blocking(move || read_sockets(&Path::new("/proc").join(pid.to_string()))).await.ok()?
 }
 
-/// Returns a container's listening TCP ports, or `None` if its process is gone or shares this process's network namespace.
+/// Returns a container's listening TCP ports, or `None` if the container has exited or is in the daemon's network
+/// namespace.
 pub(super) async fn listeners(container: &ContainerState) -> Option<Listeners> {
     let process = Path::new("/proc").join(container.pid.to_string());
     let mut listeners = Listeners { exposed_port: container.exposed_port, ..Listeners::default() };

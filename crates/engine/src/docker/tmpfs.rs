@@ -1,5 +1,5 @@
-//! Stores container files (secrets and configs) on a tmpfs of this host. Each node has a directory (its space), with
-//! one subdirectory per owner, such as a task.
+//! Stores container files (secrets and configs) on a tmpfs of this host. Each node has a directory, called a space. It
+//! has one subdirectory per owner, which is the task or other object that the files belong to.
 //!
 //! ```text
 //! <run dir>/<space>/          a dedicated tmpfs (nodev, noexec, nosuid), 0700
@@ -9,8 +9,8 @@
 //!     files/<n>               each mounted at its own target
 //! ```
 //!
-//! A process that is not allowed to mount uses a plain directory instead, provided that the directory is already on a
-//! tmpfs (as /run is). It fails if the directory is on a disk.
+//! If the daemon is not allowed to mount a tmpfs, the space is a plain directory. That directory must already be on a
+//! tmpfs, such as /run. If it is on a disk, storing files fails.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary, and these files are not durable state
 
 use super::DockerEngine;
@@ -30,8 +30,8 @@ use std::sync::Arc;
 /// Linux's `TMPFS_MAGIC` and `RAMFS_MAGIC` (magic.h).
 const MEMORY_FS_MAGIC: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Held while checking for a mount and creating it. A node's tasks start concurrently, and a second mount would hide
-/// the files of the first, which would then never be removed.
+/// Held while checking for a mount and creating it. Without the lock, two tasks that start concurrently could each
+/// mount a tmpfs. The second mount would hide the files in the first, and they would never be removed.
 static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 
 /// The container files of a local engine.
@@ -79,7 +79,7 @@ impl TmpfsFiles {
     ) -> Result<T, EngineError> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&this)).await;
-        done.map_err(|e| EngineError::Failed(format!("the thread that writes container files failed: {e}")))?
+        done.map_err(|e| EngineError::Failed(format!("internal error while accessing secret and config files: {e}")))?
     }
 
     /// Ensures that the space's directory exists and is backed by memory.
@@ -291,7 +291,8 @@ impl HostFiles for TmpfsFiles {
 impl HostFiles for RemoteEngineFiles {
     async fn put(&self, _id: &FileSetId, _files: &[HostFile]) -> Result<Vec<FileMount>, EngineError> {
         Err(EngineError::Rejected(format!(
-            "secrets and configs require a local engine (a Unix socket), because they are mounted from this host's memory, but {} may be on another host",
+            "cannot mount secrets and configs from this host's memory: the Docker Engine at {} may be on another host; \
+             set --docker-host to the engine's Unix socket",
             self.endpoint
         )))
     }

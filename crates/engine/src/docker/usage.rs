@@ -1,4 +1,5 @@
-//! Measures Docker containers: from the kernel's files if they are visible, and otherwise through the stats API.
+//! Measures the resource usage of containers and the host by reading `/proc` and `/sys`. For a container that is not
+//! visible there, it falls back to Docker's stats API.
 
 use super::exec::path_segment;
 use super::kernel_counters::{KernelFiles, working_set};
@@ -61,17 +62,18 @@ impl Usage for DockerEngine {
         let version = self.client().await?.client_version();
         let path = format!("/v{version}/containers/{}/stats?stream=0&one-shot=1", path_segment(id)?);
         let request = http::Request::get(path);
-        match self.raw_request("measure a container", READ_TIMEOUT, request, Vec::new(), MAX_STATS_BYTES).await? {
+        match self.raw_request("read container stats", READ_TIMEOUT, request, Vec::new(), MAX_STATS_BYTES).await? {
             RawResponse::Complete(status, body) if status.is_success() => Ok(body),
             RawResponse::Complete(status, body) => Err(response_error(status, &body)),
             RawResponse::Upgraded(..) => {
-                Err(EngineError::Failed("failed to measure a container: unexpected protocol upgrade".into()))
+                Err(EngineError::Failed("failed to read container stats: unexpected HTTP 101 from Docker".into()))
             }
         }
     }
 }
 
-/// Converts a response of the stats API. A container that is not running has no CPU time there.
+/// Converts a response of the stats API. Returns `None` if it reports no CPU time, which means that the container is
+/// not running.
 fn counters_from_stats(stats: &Value) -> Option<UsageCounters> {
     let memory = &stats["memory_stats"];
     let inactive = memory["stats"]["total_inactive_file"].as_u64().or(memory["stats"]["inactive_file"].as_u64());

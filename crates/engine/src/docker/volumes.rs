@@ -1,9 +1,10 @@
 //! Docker volumes. They are created and removed through the engine's API, and their data is accessed directly on disk.
 //!
-//! The `local` driver keeps a volume's data in `ROOT/volumes/NAME/_data` (moby daemon/volume/local/local.go). It
-//! remembers only that path and resolves it whenever a container starts, so the directory can be exchanged while no
-//! container runs with the volume. The driver ignores other entries in `ROOT/volumes/NAME` and deletes them with the
-//! volume, so a transfer stores its index there.
+//! The `local` driver keeps a volume's data in `ROOT/volumes/NAME/_data` (moby daemon/volume/local/local.go). The
+//! driver resolves that path whenever a container starts. A move or restore can therefore fill a temporary staging
+//! volume and then exchange the two `_data` directories, as long as no running container uses the volume. The driver
+//! ignores other entries in `ROOT/volumes/NAME` and deletes them with the volume. A transfer between nodes stores its
+//! index of received files there.
 
 mod directories;
 mod threads;
@@ -91,7 +92,8 @@ impl DockerEngine {
         Ok(dirs)
     }
 
-    /// Returns the data directory of a volume that can be moved and restored, or `None` if it does not exist.
+    /// Returns a volume's data directory, or `None` if the volume does not exist. Fails if the volume does not support
+    /// moves and restores.
     async fn find_data_dir(&self, name: &VolumeName) -> Result<Option<PathBuf>, VolumeFailure> {
         self.volumes_dir().await?;
         let Some(volume) = self.inspect_volume(name).await? else { return Ok(None) };

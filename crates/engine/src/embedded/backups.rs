@@ -32,9 +32,9 @@ pub struct StoredBackup {
     pub volume: VolumeName,
     /// The ID, time, swarm and size.
     pub info: BackupInfo,
-    /// Whether it is a preliminary backup, which is never restored.
+    /// Whether the backup only uploads data in advance, to speed up the next backup. Such a backup is never restored.
     pub preliminary: bool,
-    /// The volume's content.
+    /// The simulated volume's content: the strings that were written to it.
     pub writes: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Derives the behavior of an embedded container from its image name.
+//! The embedded engine only simulates containers. This module derives a container's behavior from its image name.
 //!
 //! | Image | Behavior |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The embedded engine's container state. This module does no I/O and takes the time as an argument.
+//! The embedded engine's simulated containers. This module does no I/O and takes the time as an argument.
 
 use super::behavior::{Behavior, HEALTH_DELAY, STOP_DELAY};
 use super::{MAX_CONTAINERS, has_label};
@@ -283,8 +283,8 @@ impl Containers {
         Some(lines)
     }
 
-    /// Returns the labels and environment variables that the container's log options select, or `None` if it does not
-    /// exist.
+    /// Returns the labels and environment variables that the container's log options select. Returns `None` if the
+    /// container does not exist.
     pub(crate) fn log_details(&self, id: &str) -> Option<BTreeMap<String, String>> {
         let record = self.by_id.get(&self.find(id)?)?;
         let options = record.new.log_driver.as_ref().map(|d| &d.options);
@@ -326,7 +326,8 @@ impl Containers {
         Some((first.1.clone(), first.0))
     }
 
-    /// Returns the first event after sequence number `from` whose container has the label, with its sequence number.
+    /// Returns the first event after sequence number `from`, as (sequence number, event). Skips the events of
+    /// containers without `label`.
     pub(crate) fn events_after(&self, from: u64, label: &str, _now: Duration) -> Option<(u64, ContainerEvent)> {
         let start = self.events.partition_point(|(n, ..)| *n <= from);
         let (n, state, action) = self.events.range(start..).find(|(_, c, _)| has_label(c, label))?;
@@ -378,7 +379,7 @@ impl ContainerRecord {
     }
 
     fn end(&mut self, now: Duration, code: i64) {
-        self.print(now, code != 0, &format!("ended with code {code}"));
+        self.print(now, code != 0, &format!("container exited with code {code}"));
         self.state.phase = ContainerPhase::Exited;
         self.state.pid = 0;
         self.state.exit_code = Some(code);

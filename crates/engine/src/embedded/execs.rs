@@ -176,7 +176,11 @@ impl Execs for EmbeddedEngine {
         });
         let json = Bytes::from(json.to_string());
         let fits = json.len() <= max_bytes;
-        if fits { Ok(Some(json)) } else { Err(EngineError::Failed("the inspect response is too large".into())) }
+        if fits {
+            Ok(Some(json))
+        } else {
+            Err(EngineError::Failed(format!("failed to inspect container {id}: the response is too large")))
+        }
     }
 
     async fn exec_create(&self, container: &str, exec: &NewExec) -> Result<String, EngineError> {

@@ -193,13 +193,13 @@ impl Faults {
         Faults { inner }
     }
 
-    /// Makes the next `times` calls fail with this error, without effect.
+    /// Makes the next `times` calls fail with this error. The calls have no effect.
     pub fn fail_next(&self, call: EngineCall, times: u32, error: EngineError) {
         let fault = Fault { fail_before: Some(error), ..Fault::default() };
         self.inner.with(|s, _| s.faults.queue(call, times, &fault));
     }
 
-    /// Makes the next `times` calls time out after [`CALL_TIMEOUT`](super::CALL_TIMEOUT), without effect.
+    /// Makes the next `times` calls time out after [`CALL_TIMEOUT`](super::CALL_TIMEOUT). The calls have no effect.
     pub fn hang_next(&self, call: EngineCall, times: u32) {
         self.inner.with(|s, _| s.faults.queue(call, times, &Fault { hang: true, ..Fault::default() }));
     }
@@ -219,8 +219,8 @@ impl Faults {
         self.inner.with(|s, now| s.containers.kill(id_or_name, now, exit_code))
     }
 
-    /// Blocks all calls for one container for `duration`, as a mount on a dead server would. Returns `false` if the
-    /// container does not exist.
+    /// Blocks all calls for one container for `duration`, as if it had a mount from an unresponsive file server.
+    /// Returns `false` if the container does not exist.
     pub fn hang_container(&self, id_or_name: &str, duration: Duration) -> bool {
         self.inner.with(|s, now| {
             let Some(container) = s.containers.get(id_or_name, now) else { return false };

@@ -1,4 +1,5 @@
-//! An in-memory map of container files for the embedded engine.
+//! Stores secret and config files in memory for the embedded engine. A file set holds the files of one owner, such as a
+//! task.
 
 use crate::EngineError;
 use crate::files::{FileMount, FileSetId, HostFile, HostFiles, mounts};

@@ -1,4 +1,5 @@
-//! The images and the disk of the embedded engine. These calls take no time, and fail only while the engine is stopped.
+//! Simulated images and disk space for the embedded engine. The [`Images`] calls take no time, and fail only while the
+//! engine is stopped.
 
 use super::{EmbeddedEngine, State, engine_stopped};
 use crate::{DiskSpace, EngineError, ImageState, Images};
@@ -46,7 +47,7 @@ impl EmbeddedEngine {
         all.into_iter().collect()
     }
 
-    /// Sets the free space on the disk for images and containers. The disk has 100 GiB, and every image 1 MiB.
+    /// Sets the free space on the disk for images and containers. The disk has 100 GiB, and each image takes 1 MiB.
     pub fn set_disk_free_bytes(&self, bytes: u64) {
         self.inner.with(|s, _| s.images.free_bytes = Some(bytes));
     }

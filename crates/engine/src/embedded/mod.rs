@@ -1,10 +1,12 @@
 //! An in-memory engine for development and for the simulation. It identifies itself as `embedded`.
 //!
-//! It runs no processes: a container is a record whose lifecycle is derived from its image name (see [`behavior`]). All
-//! state is behind an [`Arc`], so it outlives an agent, and a restarted agent finds its containers again.
+//! It runs no processes: a container is a record whose lifecycle is derived from its image name (see [`behavior`]).
+//! Clones of the engine share all state through an [`Arc`]. A restarted agent that receives a clone therefore finds its
+//! containers again.
 //!
-//! The engine is deterministic. Time comes from the injected clock, and IDs and latencies from the injected RNG. It has
-//! no background task: due state changes are applied during calls and while a stream is polled.
+//! The engine is deterministic. Time comes from the injected clock. IDs and latencies come from the injected RNG. There
+//! is no background task: scheduled changes, such as container exits, are applied during calls and while a stream is
+//! polled.
 
 mod backups;
 pub mod behavior;
@@ -243,7 +245,7 @@ fn engine_stopped() -> EngineError {
 // === impl Inner ===
 
 impl Inner {
-    /// Applies due state changes, runs `f`, and wakes the streams if anything changed.
+    /// Applies the scheduled changes that are due, runs `f`, and wakes the streams if anything changed.
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut State, Duration) -> T) -> T {
         let now = self.clock.unix_now();
         let mut state = self.state.lock();
@@ -386,7 +388,7 @@ impl Engine for EmbeddedEngine {
             let label = label.clone();
             async move {
                 loop {
-                    // Mark the version as seen before reading, so that a later change ends the wait.
+                    // Mark the watch channel as seen before reading the state, so that a later change ends the wait.
                     listener.changed.borrow_and_update();
                     let (over, next) = listener.inner.with(|s, now| {
                         (s.faults.is_down() || s.faults.epoch() != epoch, s.containers.events_after(from, &label, now))
@@ -494,7 +496,7 @@ impl ChangeListener {
         let due = self.inner.with(|s, now| s.containers.next_due(now).map(|at| at.saturating_sub(now)));
         tokio::select! {
             biased;
-            // The sender lives as long as `inner`.
+            // `changed` cannot fail, because `inner` owns the sender.
             _ = self.changed.changed() => {}
             () = tokio::time::sleep(due.unwrap_or(CLOCK_POLL_INTERVAL).min(CLOCK_POLL_INTERVAL).max(Duration::from_millis(1))) => {}
         }

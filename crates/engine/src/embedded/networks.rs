@@ -18,7 +18,7 @@ const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
 /// Simulated latency of each call.
 const LATENCY: Duration = Duration::from_millis(5);
 
-/// Callbacks that the embedded engine invokes as a real engine invokes its network driver.
+/// The equivalent of a Docker network driver for the embedded engine.
 #[async_trait]
 pub trait NetworkDriver: Send + Sync + 'static {
     /// Called before a network is created. `id` is the engine's network ID.
@@ -31,7 +31,8 @@ pub trait NetworkDriver: Send + Sync + 'static {
         container: &str,
         endpoints: &[(String, NewNetwork, NetworkEndpoint)],
     ) -> Result<(), EngineError>;
-    /// Called if the container then fails to start. The driver must detect exited containers itself.
+    /// Called if `attach` fails or the container fails to start. It is not called when a container exits, so the driver
+    /// must detect exits itself.
     async fn detach(&self, container: &str);
 }
 

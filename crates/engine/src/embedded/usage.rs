@@ -1,7 +1,8 @@
-//! Synthetic resource usage. A running container uses 0.01 cores and 16 MiB, unless its environment sets
-//! `SWARMLITE_CPU` (cores) or `SWARMLITE_MEMORY` (bytes), or a test calls [`EmbeddedEngine::set_usage`].
+//! Simulated resource usage for the embedded engine. A running container uses 0.01 cores and 16 MiB, unless its
+//! environment sets `SWARMLITE_CPU` (cores) or `SWARMLITE_MEMORY` (bytes), or a test calls
+//! [`EmbeddedEngine::set_usage`].
 //!
-//! Measuring takes no time and no random numbers, so it does not disturb a simulation.
+//! Measuring neither sleeps nor draws random numbers, so it does not change the course of a seeded simulation.
 
 use super::containers::no_such_container;
 use super::{EmbeddedEngine, State};
@@ -20,6 +21,7 @@ pub(super) struct UsageTable {
     host: Meter,
 }
 
+/// The usage counters of a container or the host. CPU time grows by `nano_cpus` nanoseconds per second.
 #[derive(Default)]
 struct Meter {
     nano_cpus: u64,
@@ -54,7 +56,7 @@ fn meter<'a>(state: &'a mut State, id_or_name: &str, now: Duration) -> Option<&'
 // === impl EmbeddedEngine ===
 
 impl EmbeddedEngine {
-    /// Sets what a container uses from now on. Does nothing if it is not running.
+    /// Sets a container's CPU and memory usage. Does nothing if it is not running.
     pub fn set_usage(&self, id_or_name: &str, nano_cpus: u64, memory_bytes: u64) {
         self.inner.with(|state, now| {
             if let Some(meter) = meter(state, id_or_name, now) {

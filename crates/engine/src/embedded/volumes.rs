@@ -1,5 +1,5 @@
-//! In-memory volumes for the embedded engine. A volume's content is a list of writes, and each write counts as one
-//! file.
+//! In-memory volumes for the embedded engine. A volume's content is a list of strings, called writes. Each write counts
+//! as one file.
 //!
 //! As in Docker, creating a container creates its named volumes, and volumes survive a restart of the engine or its
 //! host.
@@ -111,14 +111,14 @@ fn users(state: &State, volume: &VolumeName, now: Duration) -> Vec<VolumeUser> {
 }
 
 fn connection_failed(error: impl Into<io::Error>) -> VolumeFailure {
-    VolumeFailure::transient(format!("the connection for volume data failed: {}", error.into()))
+    VolumeFailure::transient(format!("volume transfer between nodes failed: {}", error.into()))
 }
 
 // === impl EmbeddedEngine ===
 
 impl EmbeddedEngine {
-    /// Appends a write to a volume on behalf of a container. Returns `false`, without a change, unless the container is
-    /// running and mounts the volume read-write.
+    /// Appends a write to a volume on behalf of a container. The container must be running and mount the volume
+    /// read-write. Otherwise, this does nothing and returns `false`.
     pub fn write_volume(&self, container: &str, volume: &str, write: &str) -> bool {
         self.inner.with(|s, now| {
             let is_running = s.containers.get(container, now).is_some_and(|c| c.phase == ContainerPhase::Running);
@@ -166,7 +166,7 @@ impl EmbeddedEngine {
         self.call(EngineCall::Volume, LATENCY, |s, _| Ok(work(&mut s.volumes))).await?
     }
 
-    /// Waits for the transfer time, and reports half of the progress before and half after it.
+    /// Reports 50% progress, sleeps for `transfer_time`, then reports 100%.
     async fn simulate_transfer(&self, writes: &[String], work: &VolumeWork) {
         work.set_done_bytes(size(writes) / 2);
         tokio::time::sleep(self.inner.with(|s, _| s.volumes.transfer_time)).await;
@@ -257,8 +257,8 @@ impl Volumes for EmbeddedEngine {
         self.volume_call(|table| table.directory(volume).map(drop)).await
     }
 
-    /// Sends the length of the content and the content as JSON. The receiver responds with the number of bytes that
-    /// differed.
+    /// Sends the content as length-prefixed JSON. The receiver responds with the number of bytes that differed from its
+    /// copy.
     async fn volume_send(
         &self,
         name: &VolumeName,

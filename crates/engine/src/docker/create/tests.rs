@@ -1,3 +1,5 @@
+//! Tests of the conversion from `NewContainer` to Docker's container create request.
+
 use super::*;
 use crate::NetworkEndpoint;
 use model::{

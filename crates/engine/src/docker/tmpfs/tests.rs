@@ -1,3 +1,6 @@
+//! Tests of storing secrets and configs on a tmpfs. An `attack_N` prefix refers to attack N in
+//! `docs/internals/security.md`.
+
 use super::*;
 use crate::DockerOptions;
 use model::Data;
@@ -64,8 +67,8 @@ async fn attack_24_files_are_in_memory_with_strict_modes() {
     {
         assert_eq!((mode(at(path)), fs::read_to_string(at(path)).unwrap().as_str()), (expected, text));
     }
-    // On the host, only the daemon's user can enter. In the container, the secrets directory is readable and each file
-    // has its own mode.
+    // On the host, only the daemon's user can enter the directories. In the container, the secrets directory is
+    // readable and each file has its own mode.
     assert_eq!([mode(run.base.join("n1")), mode(&dir), mode(at("files"))], [0o700; 3]);
     assert_eq!([mode(at("secrets")), mode(at("secrets/a/b"))], [0o755; 2]);
     assert!(!dir.join("new").exists());

@@ -1,5 +1,8 @@
 //! Blocking file system operations on the directories of Docker's `local` volume driver. A parameter named `data` is a
 //! volume's data directory, `ROOT/volumes/NAME/_data`.
+//!
+//! A move or restore writes to a temporary staging volume. The data directories of the staging volume and the real
+//! volume are then exchanged atomically.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
 use crate::volumes::{FreeSpace, VolumeDirectory};
@@ -10,9 +13,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-/// The directory beside a staging volume's data that holds the index of a transfer.
+/// The directory for the index of files received from another node. It is a sibling of a staging volume's `_data`.
 const INDEX_DIR: &str = "swarmlite-index";
-/// The directory beside a staging volume's data in which the atomic exchange is tested.
+/// The directory in which the atomic exchange is tested. It is a sibling of a staging volume's `_data`.
 const PROBE_DIR: &str = "swarmlite-probe";
 
 /// Returns the volumes directory of the engine with this root directory and ID. Fails if this process cannot see it.
@@ -31,7 +34,7 @@ pub(super) fn volumes_dir(root: &Path, engine_id: &str) -> Result<PathBuf, Volum
     // file, so skip the check for them. They can be recognized by the colons in their IDs.
     let stored_id = fs::read_to_string(root.join("engine-id")).ok().filter(|_| !engine_id.contains(':'));
     if stored_id.is_some_and(|id| id.trim() != engine_id) {
-        return Err(invisible("the directory belongs to another engine"));
+        return Err(invisible("the directory belongs to a Docker Engine other than the one at --docker-host"));
     }
     Ok(dir)
 }
@@ -41,7 +44,7 @@ pub(super) fn resolve(dir: &Path) -> Result<PathBuf, VolumeFailure> {
     fs::canonicalize(dir).map_err(failed("access the volume's data in", dir))
 }
 
-/// Returns the space that is available to unprivileged users, which includes most containers.
+/// Returns the space that is available to unprivileged users. The same limit applies to most containers.
 pub(super) fn free_space(dir: &Path) -> Result<FreeSpace, VolumeFailure> {
     let stats = rustix::fs::statvfs(dir).map_err(failed("read the free space of", dir))?;
     // Btrfs allocates inodes on demand, and reports a total of 0.
@@ -57,7 +60,7 @@ pub(super) fn disk_space(dir: &Path) -> Option<crate::DiskSpace> {
     Some(crate::DiskSpace { total_bytes: bytes(blocks), free_bytes: bytes(stats.f_bavail) })
 }
 
-/// Identifies a data directory. Fails if it cannot be exchanged with that of another volume.
+/// Returns a data directory's ID and whether it is empty. Fails if the directory cannot be exchanged.
 pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
     let metadata = fs::symlink_metadata(data).map_err(failed("access the volume's data in", data))?;
     let volumes = data.ancestors().nth(2).unwrap_or(data);
@@ -68,7 +71,7 @@ pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
             data.display()
         )));
     }
-    // The device number is left out because it can change at a reboot. The creation time, if the file system records
+    // The ID omits the device number, because it can change at a reboot. The creation time, if the file system records
     // it, distinguishes the directory from a later one that reuses its inode.
     let created = match rustix::fs::statx(CWD, data, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
         Ok(stat) if stat.stx_mask & StatxFlags::BTIME.bits() != 0 => (stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec),

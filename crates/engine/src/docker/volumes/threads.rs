@@ -1,4 +1,7 @@
 //! Runs blocking work on a volume's files in a thread, and connects that thread to an async stream.
+//!
+//! A [`VolumeWork`] holds the caller's lock guard and progress counter. Each thread keeps a clone, so the lock stays
+//! held until the thread ends, even if the caller is canceled.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
 use crate::VolumeWork;
@@ -19,17 +22,17 @@ const BUFFERED_CHUNKS: usize = 16;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a failed transfer may take to deliver its error to the peer.
 const ERROR_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// An upper bound for the time that restic runs after its future is dropped. It is interrupted immediately, and killed
-/// after 5 seconds.
+/// How long the backup tool restic may keep running after its future is dropped. The process is interrupted
+/// immediately, and killed after 5 seconds.
 const RESTIC_STOP_TIME: Duration = Duration::from_secs(6);
 
-/// The thread's end of the data from the peer.
+/// A blocking reader through which the thread receives data from the stream.
 pub(super) struct ThreadReader {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     current: Bytes,
 }
 
-/// The thread's end of the data for the peer.
+/// A blocking writer through which the thread sends data to the stream.
 pub(super) struct ThreadWriter(mpsc::Sender<Vec<u8>>);
 
 struct CancelOnDrop(Progress);
@@ -62,7 +65,7 @@ pub(super) async fn blocking<T: Send + 'static>(
             work.set_done_bytes(progress.0.bytes());
         }
         if let Ok(result) = ended {
-            return result.map_err(|e| VolumeFailure::permanent(format!("the thread for volume data failed: {e}")))?;
+            return result.map_err(|e| VolumeFailure::permanent(format!("internal error in volume I/O: {e}")))?;
         }
     }
 }
@@ -97,7 +100,7 @@ pub(super) async fn transfer(
         None => tokio::time::timeout(ERROR_DELIVERY_TIMEOUT, outgoing).await.unwrap_or(Ok(())),
     };
     let bytes = result?;
-    written.map_err(|error| VolumeFailure::transient(format!("the connection for volume data failed: {error}")))?;
+    written.map_err(|error| VolumeFailure::transient(format!("volume transfer between nodes failed: {error}")))?;
     Ok(bytes)
 }
 
