@@ -1,5 +1,6 @@
-//! Tests of canary deployments. The harness checks invariant S46 at every commit: the stable spec and its tasks are
-//! preserved until the canaries are promoted.
+//! Tests of canary deployments. A canary is an extra task that runs a service's new spec, while the regular tasks keep
+//! running the previous (stable) spec. Promotion rolls the new spec out to all tasks. At every commit, the test harness
+//! checks that the stable spec and its tasks are preserved until promotion (invariant S46).
 
 use crate::common::*;
 use model::*;
@@ -18,7 +19,7 @@ use swarmlite_control::{RaftGroup, promotion, why};
 
 type SpecChange = fn(&mut ServiceSpec);
 
-/// Options that need no route.
+/// A value for the auto-promote label. With `on-timeout=promote`, the service does not need an HTTP route.
 const AUTOMATIC: &str = "after=60s,on-timeout=promote";
 
 /// A service with three replicas of the image `v1`, on three nodes.
@@ -63,7 +64,7 @@ impl Fixture {
     fn request(&self, rollback: bool, edit: impl FnOnce(&mut ServiceSpec)) -> Result<Transaction, Rejection> {
         let service = self.service();
         let mut spec = service.spec.clone();
-        // A client's spec has no data versions.
+        // Clear the data version of each secret reference, because a real client does not send it.
         container(&mut spec).secrets.iter_mut().for_each(|secret| secret.given = DataSelection::default());
         edit(&mut spec);
         let request = ServiceUpdate { version: service.meta.version, spec, rollback };
@@ -195,7 +196,7 @@ fn unpromoted_spec_is_never_a_rollback_target() {
     assert_eq!(web.images(), "v1 v1 v1 v3");
     web.roll_back();
     assert_eq!((web.images(), web.ids("v1"), web.state()), ("v1 v1 v1".into(), old, UpdateState::RollbackCompleted));
-    assert!(web.world.tasks(&web.id).iter().any(|task| task.spec.image_reference() == "v3"), "its logs remain");
+    assert!(web.world.tasks(&web.id).iter().any(|task| task.spec.image_reference() == "v3"), "v3 is in history");
     assert!(matches!(web.request(true, |_| {}), Err(Rejection::NoPreviousSpec(_))));
 }
 
@@ -397,6 +398,7 @@ fn rotate(web: &mut Fixture, text: &str) {
     web.apply(&secret::update(&snapshot, &old, request, web.world.now).unwrap());
 }
 
+/// Returns the secret version that each running task uses, in ascending order.
 fn versions(web: &Fixture) -> Vec<u64> {
     let running = web.world.running(&web.id);
     let mut versions: Vec<u64> = running.iter().flat_map(|task| task.spec.payloads()).map(|id| id.version).collect();
@@ -412,7 +414,7 @@ fn secret_rotation_uses_canaries() {
     rotate(&mut web, "three");
     assert_eq!(versions(&web), [1, 1, 1, 3]);
     web.roll_back();
-    assert_eq!(versions(&web), [1, 1, 1], "the rejected data is not tried again");
+    assert_eq!(versions(&web), [1, 1, 1], "the rolled-back secret version is not deployed again");
     rotate(&mut web, "four");
     web.promote();
     assert_eq!(versions(&web), [4, 4, 4]);
@@ -457,6 +459,7 @@ fn signaled_secret_reaches_both_versions() {
 
 // === Automatic promotion ===
 
+/// Returns a service with automatic promotion and one running canary, together with empty traffic statistics.
 fn analyzed() -> (Fixture, Load) {
     let mut world = World::with_nodes(3);
     world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));

@@ -1,22 +1,24 @@
-//! Tests of the comparison of canaries with stable tasks.
+//! Tests of canary analysis, which decides whether to promote an update, roll it back or keep waiting. The analysis
+//! compares the error rate and latency of the canaries (new spec) with those of the stable tasks (previous spec).
 
 use model::{LatencyHistogram, RequestCounts};
 use std::time::Duration;
 use swarmlite_control::canary::{AnalysisResult, AutoPromotion, TimeoutAction, TrafficComparison, analyze};
 
-/// Returns `requests` requests of 10 ms, of which `errors` failed.
+/// Returns the counters for the given numbers of errors and total requests. Every request took 10 ms.
 fn failing(errors: u64, requests: u64) -> RequestCounts {
     RequestCounts { errors, ..slow(0, 0, requests) }
 }
 
-/// Returns `requests` requests, of which `count` took `millis` and the others 10 ms.
+/// Returns the counters for the given number of successful requests. The first `count` requests each took `millis`
+/// milliseconds, and the rest took 10 ms.
 fn slow(count: u64, millis: u64, requests: u64) -> RequestCounts {
     let mut counts = RequestCounts::default();
     (0..requests).for_each(|n| counts.record(Duration::from_millis(if n < count { millis } else { 10 }), false));
     counts
 }
 
-/// Returns the results after a minute, at the end of the default period, and at the default timeout.
+/// Returns the decisions after 1 minute, 5 minutes (the default analysis period) and 30 minutes (the default timeout).
 fn results(policy: &AutoPromotion, canary: RequestCounts, stable: RequestCounts) -> String {
     let traffic = TrafficComparison { canary, stable };
     let result = |minutes: u64| match analyze(policy, &traffic, Duration::from_secs(minutes * 60)) {
@@ -36,10 +38,10 @@ fn only_regressions_are_rolled_back() {
         ("equal", failing(0, 100), failing(0, 300), "wait promote promote"),
         ("one error", failing(1, 100), failing(0, 300), "wait promote promote"),
         ("20% errors", failing(20, 100), failing(0, 300), "rollback rollback rollback"),
-        ("all of a few fail", failing(20, 20), failing(0, 60), "rollback rollback rollback"),
+        ("few requests, all fail", failing(20, 20), failing(0, 60), "rollback rollback rollback"),
         ("the first request fails", failing(1, 1), failing(0, 300), "wait wait wait"),
         ("a shared outage", failing(310, 1000), failing(900, 3000), "wait promote promote"),
-        ("possibly chance", failing(4, 100), failing(0, 300), "wait wait rollback"),
+        ("inconclusive error rate", failing(4, 100), failing(0, 300), "wait wait rollback"),
         ("no baseline", failing(0, 500), failing(0, 0), "wait wait wait"),
         ("much slower", slow(200, 300, 200), failing(0, 600), "wait rollback rollback"),
         ("slightly slower", slow(200, 30, 200), failing(0, 600), "wait promote promote"),

@@ -1,5 +1,5 @@
-//! Tests of scheduled jobs. Each scheduled time runs exactly once across leader changes and clock jumps, unless a
-//! policy skips it.
+//! Tests of scheduled jobs. A job runs exactly once at each scheduled time, unless a policy skips the run. This holds
+//! even if the leader changes or the clock jumps.
 use crate::common::*;
 use model::*;
 use std::collections::BTreeMap;
@@ -162,7 +162,7 @@ fn no_duplicate_runs_across_leaders_and_clocks() {
     let runs = runs(&world, &id);
     let elapsed = world.now.0 / 1_000_000_000 - BEGIN;
     assert!(late_proposals > 0, "the test made no late proposal");
-    // Each minute runs once, even if the clock is set back and reaches it again.
+    // The job runs once per minute, even if the clock is set back and the same minute starts twice.
     let mut minutes: Vec<u64> = runs.iter().map(|at| (at + BEGIN) / 60).collect();
     minutes.dedup();
     assert_eq!(minutes.len(), runs.len(), "no minute has two runs: {runs:?}");

@@ -1,4 +1,4 @@
-//! Tests placement on nodes whose disk is nearly full, and the default log rotation.
+//! Tests of disk space protection: task placement when a node's disk is nearly full, and default log rotation.
 
 use crate::common::*;
 use model::*;

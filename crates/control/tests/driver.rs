@@ -1,4 +1,5 @@
-//! Tests of the driver, which runs the control loops on a store with other writers.
+//! Tests of the driver, the async task that runs the control loops on the leader and proposes their transactions to the
+//! store. The tests cover batching, throttling, concurrent writers, failed proposals and loss of leadership.
 use async_trait::async_trait;
 use model::*;
 use seams::{Clock, Tasks};
@@ -10,8 +11,9 @@ use tokio::time::{sleep, timeout};
 
 struct TestClock {
     start: tokio::time::Instant,
-    /// The milliseconds that each clock read adds, to simulate slow work. `worked_ms` is the total added so far.
+    /// Reading the clock advances it by this many milliseconds, to simulate slow work.
     work_ms: AtomicU64,
+    /// The total simulated work so far, in milliseconds.
     worked_ms: AtomicU64,
 }
 
@@ -32,11 +34,13 @@ impl Clock for TestClock {
 struct FlakyStore {
     inner: LocalStore,
     proposals: AtomicU32,
-    /// The errors for the next proposals. A proposal with an `Unknown` outcome is applied anyway, as can happen in
-    /// production.
+    /// The errors to return for the next proposals, last element first. A proposal with an `Unknown` outcome is applied
+    /// anyway, as can happen in production.
     script: Mutex<Vec<ProposeError>>,
     reads_to_reject: AtomicU32,
+    /// The number of changes in the largest proposal so far.
     largest: AtomicU64,
+    /// The number of calls to `local`, used to count the driver's reconcile passes.
     passes: AtomicU32,
 }
 
@@ -287,8 +291,8 @@ async fn driver_stops_when_its_term_ends() {
         let before = cluster.client.local().index();
         cluster.fail_next(&ProposeError::Deposed { term: 3 }, 1);
         if unknown_first {
-            // After an unknown outcome, the driver proposes an empty transaction as a barrier. That one fails with
-            // `Deposed`, so the driver must stop instead of retrying.
+            // After an unknown outcome, the driver proposes an empty transaction as a barrier. Here the barrier fails
+            // with `Deposed`, and the driver must stop instead of retrying it.
             cluster.fail_next(&ProposeError::Unknown { reason: "the leadership was lost".into() }, 1);
         }
         cluster.create(if unknown_first { "a" } else { "b" }, 1).await;
@@ -297,7 +301,7 @@ async fn driver_stops_when_its_term_ends() {
         assert_eq!(
             applied,
             if unknown_first { 2 } else { 1 },
-            "the service, plus any proposal before the driver stopped"
+            "only the service creation and any proposal with an unknown outcome are applied"
         );
     }
 }

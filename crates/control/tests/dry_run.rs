@@ -1,4 +1,5 @@
-//! Tests of dry runs: their reports, and that their predictions come true.
+//! Tests of dry runs, which simulate a change without committing it. The tests check the contents of the report and
+//! compare its predictions with the result of applying the change.
 use crate::common::*;
 use model::*;
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ fn plan(world: &World, transactions: &[Transaction]) -> DryRun {
     report
 }
 
-/// Formats the steps, one per line.
+/// Formats each step as `MILLISECONDS ACTION SERVICE.SLOT FROM_NODE>TO_NODE REASON`, with `-` for no node.
 fn steps(report: &DryRun) -> Vec<String> {
     let line = |s: &swarmlite_control::dry_run::DryRunStep| {
         let node = |n: &Option<String>| n.clone().unwrap_or_else(|| "-".into());
@@ -47,7 +48,8 @@ fn steps(report: &DryRun) -> Vec<String> {
     report.steps.iter().map(line).collect()
 }
 
-/// Returns the minimum running tasks and the degraded time in milliseconds of the only affected service.
+/// Returns the service's lowest number of running tasks and how long the service is degraded, in milliseconds. Panics
+/// unless the report covers exactly one service.
 fn dip(report: &DryRun) -> (u64, u128) {
     assert_eq!(report.services.len(), 1, "{:?}", report.services);
     (report.services[0].min_running, report.services[0].degraded_for.as_millis())

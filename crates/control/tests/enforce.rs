@@ -144,8 +144,8 @@ fn newest_tasks_leave_a_shrunken_node() {
     assert_eq!(world.running(&second).len(), 2, "the node grows again and takes the pending task");
 }
 
-/// A change to the service always goes through the updater. A change to the node is enforced immediately, even for
-/// tasks that were created before the constraint was added.
+/// Adding a constraint to a service takes effect through a rolling update. If a node later stops meeting the
+/// constraint, the service's tasks on that node are evicted immediately, even if they predate the constraint.
 // Promise: update-placement
 #[test]
 fn later_constraint_is_enforced_on_old_tasks() {
@@ -166,8 +166,8 @@ fn later_constraint_is_enforced_on_old_tasks() {
     assert_eq!(world.running(&id).len(), 2);
 }
 
-/// SwarmKit checks only the service's current spec (swarmkit#2857). A task that was created with a constraint stays
-/// when the constraint is removed, and is no longer bound by it.
+/// When a constraint is removed from a service, existing tasks keep running and the constraint no longer applies to
+/// them. This matches SwarmKit, which checks only the service's current spec (swarmkit#2857).
 // Promise: update-placement
 #[test]
 fn removed_constraint_evicts_no_task() {

@@ -1,5 +1,5 @@
-//! Table-driven tests of the scheduler's filters: the nodes, the task's requirements, and the expected placement or
-//! error.
+//! Table-driven tests of the scheduler's filters, which exclude the nodes that cannot run a task. Each case lists the
+//! nodes, the task's requirements, and the expected placement or error.
 use crate::common::*;
 use model::*;
 use std::sync::Arc;

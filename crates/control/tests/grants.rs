@@ -1,4 +1,6 @@
-//! Tests of secret and config data versions: which version each service uses, and when a version is pruned.
+//! Tests of secret rotation. Each change to a secret's data creates a numbered data version. The tests check which
+//! version each service uses and when an old version is pruned. A label selects the update policy: `roll` (the default)
+//! replaces the tasks, `signal` updates the data in running tasks, and `keep` leaves the old version in use.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -17,7 +19,7 @@ fn data(text: &str) -> Data {
     Data::of_secret(text.as_bytes()).unwrap()
 }
 
-/// Returns the ID of the secret with this number, if it exists. IDs are never reused.
+/// Returns the ID of the secret named `s{n}`, if it exists. A re-created secret has a new ID.
 fn existing(snapshot: &Snapshot, n: u8) -> Option<SecretId> {
     snapshot.secrets().find(|s| s.spec.name.as_str() == format!("s{n}")).map(|s| s.id.clone())
 }
@@ -95,7 +97,7 @@ fn force(world: &mut World, id: &ServiceId) {
     world.change_service(id, |s| {
         let task = Arc::make_mut(&mut s.task);
         task.force_update += 1;
-        // A client's spec has no data versions.
+        // Clear the data versions, because a real client does not send them.
         task.container_mut().unwrap().secrets.iter_mut().for_each(|r| r.given = DataSelection::default());
     });
 }
@@ -172,7 +174,7 @@ fn new_data_rolls_out_like_any_update() {
     assert_eq!(versions(&world, &id), [1, 1, 1]);
     let service = world.service(&id);
     assert_eq!((service.spec_version, service.update_status, service.previous_spec), (1, None, None), "no update");
-    // A client's scale request has no data versions, and replaces no task.
+    // A client's scale request omits the data versions. The omission must not cause any task to be replaced.
     let before = ids(&world.running(&id));
     let old = world.service(&id).spec;
     world.change_service(&id, |s| {
@@ -277,7 +279,7 @@ fn new_registry_auth_keeps_signaled_tasks() {
     assert!(update(&mut world, &secret, "two"));
     world.settle();
     let before = ids(&world.running(&id));
-    // The request of `service update --with-registry-auth --replicas 3`.
+    // Simulate `service update --with-registry-auth --replicas 3`.
     let old = world.service(&id).spec;
     world.change_service(&id, |s| {
         s.mode = Mode::Replicated { replicas: 3 };
@@ -290,7 +292,7 @@ fn new_registry_auth_keeps_signaled_tasks() {
     assert!(before.iter().all(|t| ids(&world.running(&id)).contains(t)));
     assert_eq!(versions(&world, &id), [2; 3]);
     let auth = world.service(&id).spec.task.container().unwrap().registry_auth.clone();
-    assert_eq!(auth, Some(RegistryAuth("new".into())), "the next pull needs them");
+    assert_eq!(auth, Some(RegistryAuth("new".into())), "the new credentials are stored for the next pull");
     // The tasks still receive new data by signal instead of being replaced.
     let before = ids(&world.running(&id));
     assert!(update(&mut world, &secret, "three"));
@@ -315,7 +317,7 @@ fn bad_data_pauses_update_until_user_acts() {
     world.change_leader();
     world.run_for(SECOND * 3);
     assert_eq!(versions(&world, &id), [1, 1, 1], "a new leader leaves it paused");
-    // New data may come from automation that has not seen the failure, so it does not resume the update.
+    // New data does not resume the update, because the data may come from automation that is unaware of the failure.
     let before = world.service(&id).previous_spec;
     assert!(update(&mut world, &secret, "good"));
     world.run_for(SECOND * 600);
@@ -364,7 +366,7 @@ fn rollback_to_removed_secret_pauses() {
     });
     world.settle();
     world.change_service(&id, |s| s.task = Arc::new(image("crash")));
-    assert_eq!(remove(&mut world, &secret), Ok(()), "no spec names it");
+    assert_eq!(remove(&mut world, &secret), Ok(()), "the current spec no longer references the secret");
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     // The running tasks still have the data.
@@ -385,7 +387,7 @@ fn rollback_uses_current_data_if_old_is_pruned() {
     world.settle();
     world.change_service(&id, |s| s.task = Arc::new(image("crash")));
     assert!(update(&mut world, &secret, "two"));
-    // The only task with the first version is stopped for a replacement that will fail.
+    // The update stops the only task that uses version 1, so that version is pruned. The replacement task then fails.
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::RollbackCompleted);
     assert_eq!(
@@ -408,7 +410,7 @@ fn rollout_to_many_services_fits_log_entries() {
     let batch =
         swarmlite_control::reconcile_services(&world.snapshot(), services.clone(), world.now, Budget::default());
     assert_eq!(batch.transaction.encode().map(|_| ()), Ok(()));
-    // The services that did not fit get an immediate wake-up.
+    // Services that did not fit into this transaction are scheduled for another pass immediately.
     assert!(!batch.transaction.is_empty() && batch.wakes.values().any(|at| *at == world.now));
     world.control();
     let version_of = |id| world.service(id).spec.task.container().unwrap().secrets[0].given.version;
@@ -442,7 +444,7 @@ fn removing_used_secret_fails_and_names_users() {
     data_versions::check_references(&mut late, &spec);
     assert!(matches!(world.apply(&late), Err(Conflict::Missing(_))));
     world.settle();
-    assert!(stored_versions(&world, &secret).is_empty(), "no bytes are left");
+    assert!(stored_versions(&world, &secret).is_empty(), "all data versions are pruned");
 }
 
 // Promise: S22
@@ -564,8 +566,8 @@ fn do_op(world: &mut World, op: Op) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
-    /// After any sequence of operations (with each commit checked), the cluster converges, every task has its service's
-    /// data, and no unused version is kept.
+    /// The cluster converges after any sequence of operations. Every task then uses the data versions in its service's
+    /// spec, and all unused versions are pruned. The harness also checks the invariants at each commit.
     // Promise: S22
     #[test]
     fn random_operations_converge_without_leaks(ops in prop::collection::vec(op(), 1..40)) {

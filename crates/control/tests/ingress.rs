@@ -1,4 +1,5 @@
-//! Tests of the growth and removal of the ingress network.
+//! Tests of the ingress network: how it grows by adding subnets when it runs out of addresses, and when it can be
+//! removed.
 
 use crate::common::{SECOND, World};
 use model::*;
@@ -6,7 +7,8 @@ use store::Store;
 use swarmlite_control::change::{Rejection, network};
 use swarmlite_control::{Budget, reconcile_services};
 
-/// Two nodes of the current release, and an ingress network with these configured subnets.
+/// Creates two nodes that run the current release, and an ingress network with the `configured` subnets. If that list
+/// is empty, the subnet is allocated from `pool`.
 fn swarm(pool: &str, subnet_size: u32, configured: &[&str]) -> World {
     let mut world = World::with_nodes(2);
     world.change_cluster(|c| (c.default_addr_pool, c.subnet_size) = (vec![pool.into()], subnet_size));
@@ -20,6 +22,7 @@ fn swarm(pool: &str, subnet_size: u32, configured: &[&str]) -> World {
     world
 }
 
+/// Sets the newest state format that the node can read. An older format simulates an earlier release.
 fn set_format(world: &mut World, node: &NodeId, format: u32) {
     world.change_node(node, |n| n.description.as_mut().unwrap().reads_format = format);
 }

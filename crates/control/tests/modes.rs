@@ -1,4 +1,5 @@
-//! Tests of global services and jobs that the scenario files cannot express, mainly with a leader change at every step.
+//! Tests of global services and jobs. They cover cases that the scripts run by `scenarios.rs` cannot express, such as a
+//! leader change after every step.
 use crate::common::*;
 use model::*;
 use std::collections::BTreeSet;
@@ -95,7 +96,8 @@ fn global_service_never_has_two_tasks_per_node() {
         world.control();
         world.agents();
         let wanted = world.active(&id);
-        // An update's standby waits alongside the task that it replaces.
+        // During an update, a node may also have a replacement task that is held back from starting. Check held-back
+        // tasks separately: a node has at most one task of each kind.
         let (held_back, may_run): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|t| t.is_held_back());
         for tasks in [held_back, may_run] {
             assert_eq!(nodes_of(&tasks).len(), tasks.len(), "round {round}");

@@ -1,4 +1,5 @@
-//! Tests of `network why`, and of nodes that cannot use swarm networks.
+//! Tests of the `network why` command, which traces a connection between two services and reports where it fails. Also
+//! tests scheduling when a node cannot use swarm networks.
 
 use crate::common::{World, image};
 use model::*;
@@ -21,7 +22,7 @@ fn on(networks: &[(&NetworkId, &str)]) -> TaskSpec {
 }
 
 impl Swarm {
-    /// Creates the nodes `a` and `b` and two networks, of which the second has six host addresses.
+    /// Creates the nodes `a` and `b` and the networks `front` and `back`. `back` has only six host addresses.
     fn new() -> Swarm {
         let mut world = World::with_nodes(2);
         world.change_cluster(|c| c.data_path_port = 4789);
@@ -52,7 +53,7 @@ impl Swarm {
         )
     }
 
-    /// Returns the failed step of a trace, and the outcome.
+    /// Traces a connection that must fail. Returns the failed stage, its message and the trace's conclusion.
     fn failure(&self, from: &ServiceId, to: &ServiceId, name: &str) -> (TraceStage, String, String) {
         let trace = self.trace(from, to, name);
         let last = trace.steps.last().unwrap();
@@ -125,7 +126,7 @@ fn trace_reports_failure_and_remedy() {
         (TraceStage::Nodes, "no task of cache is running (`swarmlite service why cache`)")
     );
 
-    // No address is free: there are five besides the gateway, and each service and each task takes one.
+    // Exhaust the network `back`. It has five addresses besides the gateway, and every service and task needs one.
     let full = swarm.world.create_service("full", 3, on(&[(&back, "")]));
     swarm.world.settle();
     let late = swarm.world.create_service("late", 1, on(&[(&back, "")]));
@@ -158,7 +159,7 @@ fn node_without_networks_gets_no_attached_task() {
     let why = why::explain_service(&world.snapshot(), &world.service(&shop), world.now);
     let reason = "no node fits: a, b: cannot use swarm networks, because the program nft is missing";
     assert_eq!(why.tasks.last().map(|t| t.line.as_str()), Some(reason), "{why:#?}");
-    // The missing program is installed.
+    // Simulate installing `nft` on node `b`.
     world.change_node(&nodes[1], |n| n.description.as_mut().unwrap().no_networks = None);
     world.run();
     assert_eq!(nodes_of(world, &shop), vec![nodes[1].clone(); 4]);

@@ -77,7 +77,7 @@ fn vip_and_task_addresses_come_in_one_commit() {
 #[test]
 fn task_is_pending_until_an_address_is_free() {
     let mut world = World::with_nodes(3);
-    // The subnet has five addresses besides the gateway: the service's VIP and four tasks.
+    // The subnet has five addresses besides the gateway, enough for the service's VIP and four tasks.
     let small = network(&mut world, "small", "10.0.5.0/29");
     let web = world.create_service("web", 6, on(&[&small]));
     world.run();
@@ -210,8 +210,8 @@ fn step() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// The harness checks for duplicate addresses at every commit (S32). This test adds that assigned tasks have an
-    /// address and pending tasks have none.
+    /// The harness checks for duplicate addresses at every commit (invariant S32). This test also checks that assigned
+    /// tasks have an address and pending tasks have none.
     // Promise: S32
     #[test]
     fn addresses_are_never_shared(steps in prop::collection::vec(step(), 1..40), prefix in 28..=29_u8) {

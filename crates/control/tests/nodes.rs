@@ -1,4 +1,5 @@
-//! Tests of the restart supervisor, and of nodes that go down, are drained, paused or removed, and return.
+//! Tests of task replacement. They cover restart policies and backoff after a task fails, and what happens to tasks
+//! when their node is down, drained, paused or removed.
 use crate::common::*;
 use model::*;
 use std::time::Duration;
@@ -35,7 +36,7 @@ fn down_node_tasks_are_orphaned_after_a_day() {
     world.node_down(node);
     let state = |w: &World| w.snapshot().task(&lost.id).unwrap().status.state;
     world.run_for(SECOND * 3600);
-    // Editing the node does not extend the orphan period.
+    // Editing the node does not restart the 24-hour timer.
     world.set_availability(node, Availability::Drain);
     world.run_for(SECOND * (23 * 3600 - 1));
     assert_eq!(state(&world), TaskState::Running);
@@ -77,7 +78,8 @@ fn replacement_waits_out_grace_on_down_node() {
     let id = world.create_service("db", 1, spec);
     world.settle();
     let node = world.running(&id)[0].node_id.clone().unwrap();
-    // The agent does not respond. While the node is ready, the replacement waits for its report.
+    // The agent does not respond. As long as the node is marked ready, the replacement waits for the agent to report
+    // that the old task has stopped.
     world.offline.insert(node.clone());
     world.set_availability(&node, Availability::Drain);
     world.run_for(SECOND * 600);
@@ -87,7 +89,8 @@ fn replacement_waits_out_grace_on_down_node() {
     world.run();
     assert_eq!(world.running(&id).len(), 1);
 
-    // The next node goes down just after the stop request, so the replacement waits out the grace period.
+    // Drain the task's new node too. This time the node goes down just after the stop request, so the replacement waits
+    // until the grace period ends.
     let node = world.running(&id)[0].node_id.clone().unwrap();
     world.add_node();
     world.offline.insert(node.clone());
@@ -160,7 +163,8 @@ fn restart_policies_limit_restarts() {
         window: Some(Duration::from_secs(window)),
     };
     use RestartCondition::{Any, None, OnFailure};
-    // Each case is (policy, image, tasks created after ten minutes, whether one is still active).
+    // Each case is (policy, image, tasks created in ten minutes, whether a task is still active). `usize::MAX` means
+    // that the restarts never stop.
     let table = [
         (policy(None, 0, 0), "crash", 1, false),
         (policy(None, 0, 0), "nginx", 1, true),
@@ -168,7 +172,7 @@ fn restart_policies_limit_restarts() {
         (policy(OnFailure, 2, 0), "crash", 3, false),
         (policy(Any, 3, 0), "done", 4, false),
         (policy(Any, 3, 0), "reject", 4, false),
-        // In a window of 15 seconds there are never more than two failures.
+        // At most two failures fit into the 15-second window, so the limit of three attempts is never reached.
         (policy(Any, 3, 15), "crash", usize::MAX, true),
         (policy(Any, 0, 0), "crash", usize::MAX, true),
     ];
@@ -184,7 +188,7 @@ fn restart_policies_limit_restarts() {
         } else {
             assert_eq!(tasks.len(), created, "{policy:?} {image_name}");
         }
-        // A new leader does not restart the count.
+        // A new leader does not reset the number of restart attempts.
         world.change_leader();
         world.control();
         assert_eq!(world.tasks(&id).len(), tasks.len());
@@ -222,7 +226,7 @@ fn update_revives_finished_slot() {
     assert_eq!(world.running(&id).len(), 2);
 }
 
-/// Returns the delays in seconds before `count` restarts of a task that always fails.
+/// Returns the first `count` restart delays, in seconds, of a service whose task always fails.
 fn restart_delays(world: &mut World, id: &ServiceId, count: usize) -> Vec<u64> {
     let mut delays: Vec<(TaskId, u64)> = Vec::new();
     while delays.len() < count {
@@ -251,7 +255,7 @@ fn restart_delay_grows_with_failures() {
     ] {
         for image_name in ["crash", "reject"] {
             let mut world = World::with_nodes(2);
-            world.set_history_limit(1); // pruned tasks still count
+            world.set_history_limit(1); // the failure count must survive pruning of the failed tasks
             let policy = RestartPolicy { delay: Some(seconds(delay)), ..RestartPolicy::default() };
             let id =
                 world.create_service_with("web", 1, with_policy(image(image_name), policy), |s| s.backoff = backoff);

@@ -1,4 +1,5 @@
-//! Tests of the scheduler through full reconcile passes.
+//! Tests of how the scheduler chooses a node: reservations, host ports, platforms and spreading. Each test runs all
+//! control loops on a simulated cluster.
 use crate::common::*;
 use model::*;
 
@@ -7,7 +8,7 @@ const GIB: i64 = 1 << 30;
 
 fn err(world: &World, id: &ServiceId) -> String {
     let pending: Vec<_> = world.active(id).into_iter().filter(|t| t.node_id.is_none()).collect();
-    assert!(!pending.is_empty(), "everything was placed");
+    assert!(!pending.is_empty(), "expected at least one pending task");
     assert!(pending.iter().all(|t| t.status.state == TaskState::Pending));
     pending[0].status.err.clone()
 }
@@ -88,7 +89,7 @@ fn host_port_is_exclusive_per_node() {
     world.set_image(&id, "v2");
     world.settle();
     assert_eq!(world.images(&id), ["v2"; 2]);
-    // The engine chooses the port, so there is no conflict.
+    // With published port 0, Docker Engine chooses a free port, so tasks can share a node.
     let any = world.create_service_with("any", 5, image("v1"), |s| s.endpoint = Some(host_port(0)));
     world.run();
     assert_eq!(world.running(&any).len(), 5);
@@ -187,7 +188,7 @@ fn unrelated_tasks_do_not_rewrite_pending_reason() {
 fn migrated_task_restarts_next_to_its_bind_mount() {
     use swarmlite_control::change::import::{self, History, PastTask};
     let mut world = World::with_nodes(2);
-    // The scheduler would choose the other node, which is empty.
+    // Put an unrelated task on `origin`. Without the bind mount, the scheduler would then prefer the empty node.
     let other = world.create_service("other", 1, image("v1"));
     world.settle();
     let origin = world.running(&other)[0].node_id.clone();

@@ -1,6 +1,6 @@
-//! Property test of placement. For any service requirements and node changes, every task is on a valid node, no
-//! resource is assigned twice, and the cluster converges. The harness checks each commit, and the placement after each
-//! run of the loops.
+//! Property test of placement. It generates random services and node changes, and checks that every task is on a valid
+//! node, no resource is assigned twice, and the cluster converges. The harness checks the invariants after each commit,
+//! and task placement after each run of the control loops.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -203,7 +203,7 @@ proptest! {
     fn random_changes_keep_placement_valid(nodes in 1..5_usize, small in any::<bool>(), ops in prop::collection::vec(op(), 1..60)) {
         let mut world = World::with_nodes(nodes);
         if small {
-            // The smallest budget that the driver uses.
+            // The smallest transaction size limit that a real leader uses.
             world.budget = swarmlite_control::Budget { changes: 16, bytes: 64 * 1024 };
         }
         let mut services = 0;
@@ -218,9 +218,9 @@ proptest! {
                 n.spec.availability = Availability::Active;
             });
         }
-        // A pending task's reason is not rewritten each time another service places a task, but a new leader's full
-        // pass rewrites it. That pass can place tasks and so make other reasons stale again, so change the leader
-        // several times.
+        // Each pending task stores the reason why it is unschedulable. Placing other tasks can make that reason stale.
+        // A new leader refreshes all reasons, but may also place more tasks. Change the leader several times to let the
+        // reasons stabilize.
         for _ in 0..4 {
             world.run_for(SECOND * 600);
             world.change_leader();

@@ -34,7 +34,7 @@ fn any_change_but_credentials_replaces_plugin() {
     for (case, change, replaces) in changes {
         let before = running(&world, &id);
         assert_eq!(before.len(), 2, "{case}");
-        world.change_service(&id, |s| change(Arc::make_mut(&mut s.task).plugin_mut().expect("a plugin")));
+        world.change_service(&id, |s| change(Arc::make_mut(&mut s.task).plugin_mut().expect("a plugin spec")));
         world.settle();
         let now = running(&world, &id);
         assert_eq!(now.len(), 2, "{case}");

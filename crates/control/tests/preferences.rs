@@ -1,4 +1,5 @@
-//! Tests of placement preferences, which spread tasks over label values, level by level.
+//! Tests of placement preferences, which spread tasks evenly over the values of a label. The preferences arrange the
+//! nodes in a tree: each preference adds a level, and each label value is a branch at that level.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -103,7 +104,7 @@ fn engine_label_spread_survives_update() {
     assert_eq!(tasks_per_node(&world, &id, &ids), [2, 1, 1], "an update spreads them as well");
 }
 
-/// Counts the tasks of a service by their nodes' values for these labels.
+/// Groups the nodes by their values for the labels in `keys`, and counts the service's tasks in each group.
 fn by_values(world: &World, service: &ServiceId, keys: &[&str]) -> BTreeMap<Vec<String>, usize> {
     let snapshot = world.snapshot();
     let value = |node: &Arc<Node>, key: &str| node.spec.labels.get(key).cloned().unwrap_or_default();
@@ -119,8 +120,8 @@ fn by_values(world: &World, service: &ServiceId, keys: &[&str]) -> BTreeMap<Vec<
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
-    /// If all tasks fit, the branches of each level differ by at most one task after any scale-up, and so do nodes with
-    /// equal labels.
+    /// After any scale-up in which all tasks fit, the task counts of sibling branches differ by at most one. The same
+    /// holds for nodes within an innermost branch.
     // Promise: place-preferences
     #[test]
     fn every_level_is_balanced(
@@ -132,7 +133,7 @@ proptest! {
         for (id, (zone, rack)) in world.node_ids().iter().zip(&labels) {
             world.change_node(id, |n| {
                 n.spec.labels.insert("zone".into(), zone.to_string());
-                // Some nodes have no such label.
+                // Some nodes have no `rack` label.
                 if *rack > 0 {
                     n.spec.labels.insert("rack".into(), rack.to_string());
                 }

@@ -1,6 +1,6 @@
-//! Property tests of an update's guarantees when nothing else fails: enough replicas run at every moment, and tasks are
-//! spread evenly. The harness checks at every commit, even under faults, that no commit exceeds the update's limits
-//! (S21).
+//! Property tests of two guarantees of rolling updates: enough replicas run at every moment, and tasks are spread
+//! evenly. Both assume that no node or running task fails. The test harness also checks that every commit stays within
+//! the limits of the service's update config (invariant S21). That invariant holds even when there are failures.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -19,8 +19,9 @@ enum Op {
     ChangeLeader,
     /// Adds a node and rebalances the service.
     Join,
-    /// Saves a plan, which `ApplyStalePlan` commits later. It must then conflict or be harmless.
+    /// Saves the transaction that the control loops would propose now.
     SavePlan,
+    /// Applies the saved transaction, which must either be rejected as a conflict or be harmless.
     ApplyStalePlan,
 }
 
@@ -78,8 +79,8 @@ fn is_even(world: &World, id: &ServiceId) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 2000, ..ProptestConfig::default() })]
 
-    /// A stop-first update stops at most `parallelism` replicas at a time. A start-first update or a move never reduces
-    /// the running count.
+    /// A stop-first update stops at most `parallelism` replicas at a time. A start-first update or a rebalance never
+    /// reduces the running count.
     // Promise: sim-replicas
     #[test]
     fn replicas_stay_available_during_updates(
@@ -137,8 +138,8 @@ proptest! {
     // Fewer cases, because each runs many updates to completion.
     #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 500, ..ProptestConfig::default() })]
 
-    /// On identical nodes, a service's task counts differ by at most one after any scaling and updates. After nodes
-    /// have joined, this holds once the service has been rebalanced.
+    /// On identical nodes, a service's per-node task counts differ by at most one after any scaling and updates. After
+    /// nodes have joined, this holds once the service has been rebalanced.
     // Promise: sim-spread
     #[test]
     fn tasks_spread_evenly_on_identical_nodes(
@@ -164,14 +165,14 @@ proptest! {
                 }
                 _ => {}
             }
-            // As in Docker, the old task still counts during a start-first update, so the new tasks may be unevenly
-            // spread.
+            // As in Docker, the scheduler counts the old tasks when it places their start-first replacements. The new
+            // tasks may therefore be spread unevenly, so rebalance them.
             if config.order == UpdateOrder::StartFirst {
                 world.settle();
                 ids.iter().for_each(|id| rebalance(&mut world, id));
             }
             world.settle();
-            // A rebalance takes time after the state has settled, so let it finish.
+            // `settle` can return while a rebalance is still in progress. Let the rebalance finish.
             world.run_for(SECOND * 600);
             for id in &ids {
                 prop_assert!(is_even(&world, id), "{action}: {:?}", distribution(&world, id));

@@ -1,4 +1,5 @@
-//! Tests of a state near its size limit: which changes are still allowed, and which history is pruned.
+//! Tests of the 384 MiB size limit on the cluster state: which changes are still allowed when the state is full, and
+//! how much task history is pruned.
 use crate::common::*;
 use model::limits::{CONFIG_BYTES_LIMIT, STATE_BYTES_MAX};
 use model::*;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use store::{Change, Conflict, Snapshot, Store, Transaction};
 use swarmlite_control::{ReconcileKey, check_state_quota, reconcile};
 
-/// Returns the state with `count` maximum-size config payloads added.
+/// Returns the state with `count` maximum-size config payloads added. A count of 394 exceeds the size limit.
 fn with_data(state: Snapshot, count: u64) -> Snapshot {
     let of = DependencyId::Config("c".repeat(25).parse().unwrap());
     let data: Arc<[u8]> = vec![7; CONFIG_BYTES_LIMIT - 1].into();
@@ -137,7 +138,7 @@ fn restart_window_bounds_kept_history() {
     let policy = RestartPolicy { delay, window, max_attempts: Some(1_000), ..RestartPolicy::default() };
     let id = world.create_service("web", 1, with_policy(image("crash"), policy));
     world.run_for(SECOND * 600);
-    // Of 21 failures, six are within the window plus the one minute allowed for clock skew.
+    // Failed tasks are kept for the restart window plus one minute for clock skew. Six of the 21 are that recent.
     assert_eq!(world.tasks(&id).len(), 6 + 1, "including the replacement");
 }
 
@@ -151,7 +152,7 @@ fn full_state_keeps_bounded_restart_history() {
         let id = world.create_service_with("web", replicas, task, |s| s.backoff.on = false);
         world.run_for(SECOND * 12);
         let tasks = world.tasks(&id).len() as u64;
-        assert_eq!(tasks, replicas * 14, "in each slot 13 have failed, and one waits");
+        assert_eq!(tasks, replicas * 14, "each slot has 13 failed tasks and one waiting replacement");
         let changes = reconcile(&with_data(world.snapshot(), 394), &ReconcileKey::All, world.now).transaction.changes;
         let removed = changes.iter().filter(|c| matches!(c, Change::Remove(store::ObjectId::Task(_)))).count() as u64;
         assert_eq!(tasks - removed, replicas * kept_of_each, "{replicas} replicas");

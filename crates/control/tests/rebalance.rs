@@ -1,4 +1,5 @@
-//! Tests of rebalancing: one move at a time, and only moves that improve the balance.
+//! Tests of rebalancing, which moves running tasks between nodes to spread them evenly. A service moves one task at a
+//! time, and only if the move improves the balance.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -267,7 +268,7 @@ fn rebalance_respects_preferences_and_filters() {
     world.run_for(SECOND * 120);
     let counts = distribution(&world, &id);
     assert_eq!((counts[0] + counts[1], counts[2], counts[3]), (3, 3, 0), "even over the zones: {counts:?}");
-    assert!(counts[0].abs_diff(counts[1]) <= 1, "and within them: {counts:?}");
+    assert!(counts[0].abs_diff(counts[1]) <= 1, "even within zone x: {counts:?}");
 }
 
 #[test]
@@ -421,8 +422,8 @@ proptest! {
                 prop_assert!(on.iter().max().unwrap() - on.iter().min().unwrap() <= 1, "nodes {:?}", counts);
             }
         }
-        // With few tasks, one service may move twice to make space for another. Overall there are no more moves than
-        // tasks.
+        // A replica of a small service may move twice to make space for another service. Therefore check only the
+        // total: the number of moves must not exceed the number of replicas.
         let (all, created) = (replicas.iter().sum::<u64>(), ids.iter().map(|id| world.tasks(id).len() as u64).sum::<u64>());
         prop_assert!(created <= 2 * all, "{} tasks were created for {} replicas", created, all);
         world.settle();

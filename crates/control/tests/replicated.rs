@@ -1,4 +1,5 @@
-//! Tests of the replicated orchestrator and the task reaper.
+//! Tests of replicated services: creating tasks, scaling, and deleting tasks that are no longer needed. Each replica
+//! occupies a numbered slot.
 use crate::common::*;
 use model::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +45,7 @@ fn new_tasks_take_the_lowest_free_slots() {
     let id = world.create_service("web", 4, image("nginx"));
     world.settle();
     assert_eq!(slots(&world, &id), [1, 2, 3, 4]);
-    // Slots 1 and 2 are on different nodes. Slots 3 and 4 are the second task on their node, so they are removed first.
+    // Each node runs two tasks. Scaling down removes the second task from each node: slots 3 and 4.
     world.scale(&id, 2);
     world.settle();
     assert_eq!(slots(&world, &id), [1, 2]);

@@ -1,5 +1,6 @@
-//! Runs the scenario files in `tests/scenarios/`. Each describes a cluster, commands and time steps, and their expected
-//! output. They are written for readers who do not know this code; `script/mod.rs` documents the commands.
+//! Runs the scenario files in `tests/scenarios/`. A scenario is a list of commands that run against a simulated
+//! cluster, each followed by its expected output. The files are written for readers who do not know this code.
+//! `script/mod.rs` documents the commands.
 //!
 //! `SWARMLITE_RECORD_SCENARIOS=1 cargo test -p swarmlite-control --test integration scenarios::` records the current
 //! output. Review the diff before you commit it.
@@ -43,7 +44,8 @@ fn all_scenarios_match_expected_output() {
     assert!(!only.is_empty() || count >= SCENARIOS_MIN, "only {count} scenarios were found");
 }
 
-/// Runs one scenario and returns its differences. Replaces the expected output in `file` with the actual output.
+/// Runs one scenario and returns the differences between expected and actual output. Also replaces the expected output
+/// in `file`, the text of the scenario file, with the actual output.
 fn run(scenario: &Scenario, file: &mut String) -> Vec<String> {
     let mut script = Script::default();
     let mut differences = Vec::new();

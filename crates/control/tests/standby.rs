@@ -1,4 +1,5 @@
-//! Tests that an update prepares a standby task, which pulls the new image, before it stops the old task.
+//! Tests that an update pulls the new image before stopping the old task. To do so, the update creates the replacement
+//! task early but holds it back from starting. Such a task is called a standby.
 
 use crate::common::*;
 use model::*;
@@ -153,8 +154,9 @@ fn old_task_stays_when_the_new_one_fits_nowhere() {
 #[test]
 fn old_task_stays_when_stopping_it_would_not_end_the_wait() {
     let reserving = |gib| Arc::new(with_reservation(image("v1"), 0, gib * GIB));
-    // In the three cases, the other service is scaled beyond the node's memory, reserves more than the node has, or
-    // would fit if it could use the memory of the old `db` task.
+    // Both services change together on a node with 8 GiB. In case 1, `other` is scaled beyond the node's memory. In
+    // case 2, a single `other` task needs more memory than the node has. In case 3, stopping the old `db` task would
+    // let `other` fit, but the new `db` task can never fit.
     for (new_gib, other_replicas, other_gib) in [(7, 9, 2), (7, 1, 100), (100, 1, 7)] {
         let mut world = World::with_nodes(1);
         let db = world.create_service_with("db", 1, image("v1"), |s| s.task = reserving(2));
@@ -227,7 +229,8 @@ fn retries_after_a_registry_outage_respect_the_parallelism() {
 fn no_standby_is_created_while_a_manager_is_older() {
     for (format, serving) in [(persisted::FORMAT_WITH_NETWORKS, 0), (persisted::FORMAT, 1)] {
         let mut world = World::with_nodes(2);
-        // The other node is a worker of an older release, which does not matter.
+        // Make the first node a manager. `format` is the newest state format that its release can read. The second node
+        // stays a worker on an older release, because only managers need to support standbys.
         world.change_node(&world.node_ids()[0], |n| {
             (n.spec.role, n.manager) =
                 (Role::Manager, Some(ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() }));

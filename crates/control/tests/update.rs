@@ -14,8 +14,8 @@ fn count(world: &World, id: &ServiceId, image: &str) -> usize {
     world.images(id).iter().filter(|i| *i == image).count()
 }
 
-/// Runs the cluster, and returns the minimum and maximum number of running tasks and the maximum number of starting
-/// ones.
+/// Runs the cluster for the given time. Returns the observed task counts as (minimum running, maximum running, maximum
+/// starting).
 fn watch(world: &mut World, id: &ServiceId, until: Duration) -> (usize, usize, usize) {
     let end = world.now.plus(until);
     let (mut fewest, mut most, mut in_flight) = (usize::MAX, 0, 0);
@@ -100,7 +100,7 @@ fn host_port_change_replaces_tasks() {
 #[test]
 fn failing_update_pauses() {
     // Each case is (bad image, old tasks left running). If the new task is rejected, all four old tasks keep running.
-    // If the new task runs and then ends, it has already replaced one old task, and its failure pauses the update
+    // If the new task runs and then ends, it has already replaced one old task. The failure then pauses the update
     // before the next old task is stopped.
     for (bad, left) in [("crash", 3), ("reject", 4), ("done", 3)] {
         let mut world = World::with_nodes(3);
@@ -116,7 +116,7 @@ fn failing_update_pauses() {
         world.change_leader();
         world.run_for(SECOND * 60);
         assert_eq!(count(&world, &id, "v1"), left, "a new leader leaves it paused");
-        // Another update resumes it.
+        // A new spec resumes the paused update.
         world.set_image(&id, "v3");
         world.settle();
         assert_eq!(world.images(&id), ["v3"; 4]);
@@ -347,7 +347,8 @@ fn node_failure_does_not_stop_update() {
 // Promise: loops-stateless
 #[test]
 fn zero_history_still_detects_failures() {
-    // Two of four tasks may fail. Without history, the reaper could delete the tasks that record the failures.
+    // The update tolerates two failures among its four tasks, and counts them from the failed tasks in the store. Those
+    // tasks must therefore be kept during the update, even with a history limit of 0.
     for history in [0, 1, 5] {
         let mut world = World::with_nodes(3);
         world.set_history_limit(history);
@@ -402,7 +403,7 @@ fn update_outcome_ignores_leader_changes() {
         for step in 0..120 {
             if step == change_at {
                 world.change_leader();
-                world.pass(Duration::from_millis(300)); // no leader
+                world.pass(Duration::from_millis(300)); // the election takes this long
             }
             world.control();
             world.agents();

@@ -1,5 +1,5 @@
-//! Randomized tests that apply changes and faults to services with local volumes. On every commit, `World` checks
-//! invariant S37: tasks stay with their volumes.
+//! Randomized tests that apply changes and faults to services with local volumes. On every commit, the simulated
+//! cluster (`World`) checks that tasks are placed on the node that holds their volumes (invariant S37).
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
@@ -59,7 +59,8 @@ fn tasks_stay_with_their_volumes_under_random_faults() {
         println!("seed {seed}");
         let (mut world, mut rng) = (World::with_nodes(3), Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         let nodes = world.node_ids();
-        // With the current release, a task keeps running on a drained node. With an earlier one, it stops and waits.
+        // Even seeds simulate the current release, where a task with a volume keeps running on a drained node. Odd
+        // seeds simulate an earlier release, where the task stops and its replacement stays pending.
         for node in nodes.iter().filter(|_| seed % 2 == 0) {
             world.change_node(node, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
         }

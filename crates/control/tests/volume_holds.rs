@@ -1,4 +1,6 @@
-//! Tests how tasks respond to moves, backups and restores. The tests write the operations themselves, without a driver.
+//! Tests what happens to tasks while their volume is moved, backed up or restored. Such an operation places a *hold* on
+//! the volume: service tasks that mount the volume are stopped, and none may start until the hold is released. The
+//! tests write the operation records directly to the store instead of running real operations.
 use crate::common::*;
 use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, set_label, warnings};
 use model::*;
@@ -9,7 +11,8 @@ use swarmlite_control::backup_settings::{self, REPOSITORY_LABEL, SCHEDULE_LABEL,
 use swarmlite_control::change::{self, Rejection};
 use swarmlite_control::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
 
-/// Like [`volumes::database`], with nodes of a release that can move volumes.
+/// Creates a cluster in which a database service runs on node `a` with the volume `rows`. Unlike in
+/// [`volumes::database`], all nodes run a release that can move volumes.
 fn database() -> (World, ServiceId, NodeId) {
     let (mut world, db, a) = volumes::database();
     for id in world.node_ids() {
@@ -22,7 +25,8 @@ fn rows(world: &World) -> Volume {
     Volume::clone(world.snapshot().volume(&"rows".parse().unwrap()).unwrap())
 }
 
-/// Starts to hold the volume `rows` on node `a`: for a move if there is a target, and otherwise for a backup.
+/// Creates an operation that holds the volume `rows` on node `a`. The operation is a move to `target`, or a backup if
+/// `target` is `None`.
 fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
     let operation = VolumeOperation {
         id: world.id().parse().unwrap(),
@@ -46,7 +50,7 @@ fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
     id
 }
 
-/// Ends the operation. A successful move makes the target's copy the current one.
+/// Ends the operation. After a successful move, services use the copy of the volume on the target node.
 fn release(world: &mut World, id: &VolumeOperationId, outcome: OperationOutcome) {
     let mut operation = VolumeOperation::clone(world.snapshot().volume_operation(id).unwrap());
     let mut volume = rows(world);

@@ -1,4 +1,5 @@
-//! Tests of moves, backups, restores and removals of volumes, with the real drivers and simulated nodes.
+//! Tests of volume operations: move, backup, restore and removal. The `Swarm` fixture runs the leader's real control
+//! loops against simulated nodes.
 
 use crate::volume_operations_swarm::{Swarm, name, node};
 use model::OperationOutcome::{Canceled, Failed, Succeeded};
@@ -93,7 +94,7 @@ async fn cancel_or_loss_of_the_target_aborts_a_move_in_every_phase() {
         assert_failed(swarm.reach(&id, CleaningUp).await.outcome.as_ref().unwrap(), "node b went down");
         let has_stale_copy = swarm.volume("rows").copies.iter().any(|copy| copy.node == node("b"));
         assert_eq!(has_stale_copy, phase == Activating);
-        // The cleanup waits for the target, but does not block the next move.
+        // The failed move cannot finish its cleanup while node `b` is down. This must not block the next move.
         assert_eq!(swarm.finish(&move_to(&swarm, "c").await).await, Succeeded);
         swarm.assert_intact("db", "rows", &node("c"));
     }

@@ -1,4 +1,5 @@
-//! Tests the time limits, retry delays and queue of volume operations, and operations that overlap with other changes.
+//! Tests the time limits, retry delays and queueing of volume operations (move, backup, restore and removal). Also
+//! tests node and service changes that happen while an operation is in progress.
 
 use crate::volume_faults::Rng;
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};

@@ -21,17 +21,17 @@ pub struct World {
     witness: invariants::HistoryChecker,
     turns: invariants::AddressReuseChecker,
     volumes: invariants::VolumeChecker,
-    /// The nodes whose host is off or partitioned. Their agents do nothing, whatever their stored state.
+    /// The nodes whose host is off or partitioned. Their agents do nothing, even if the store lists the node as ready.
     pub offline: BTreeSet<NodeId>,
     /// The keys that the control loops have not processed yet.
     touched: BTreeSet<ReconcileKey>,
     timers: BTreeMap<ServiceId, Timestamp>,
     pub budget: Budget,
-    /// Whether every image runs successfully, whatever its name.
+    /// If true, every task runs successfully, even if its image name selects a failure (see `image`).
     pub all_images_succeed: bool,
     /// The number of control loop transactions that were applied.
     pub commits: usize,
-    /// While a dry run is being prepared, collects the changes instead of committing them.
+    /// The input for a dry run. While this is `Some`, `commit` appends transactions here instead of applying them.
     pub planned: Option<Vec<Transaction>>,
     next_id: u64,
 }
@@ -106,7 +106,7 @@ impl World {
         self.change_leader();
     }
 
-    /// Commits a change by a user or a node, or collects it if a dry run is being prepared.
+    /// Commits a change made by a user or a node. If `planned` is `Some`, appends the change there instead.
     pub fn commit(&mut self, f: impl FnOnce(&mut Transaction)) {
         let mut transaction = Transaction::new(self.now);
         f(&mut transaction);
@@ -321,7 +321,7 @@ impl World {
 
     // --- control loops ---
 
-    /// Runs the control loops until they have no immediate work, as the driver does.
+    /// Runs the control loops until they have no immediate work, as a real leader does.
     pub fn control(&mut self) {
         for _ in 0..1_000 {
             let now = self.now;
@@ -346,7 +346,7 @@ impl World {
         panic!("the control loops do not converge");
     }
 
-    /// Like `control`, and also asserts that a full pass would find nothing more to do.
+    /// Like `control`, and also asserts that a full pass over all services would find nothing more to do.
     pub fn control_and_verify(&mut self) {
         self.control();
         let more = self.plan();
@@ -356,8 +356,9 @@ impl World {
         );
     }
 
-    /// Returns true if the transaction only updates the reasons why tasks are unschedulable. These depend on all other
-    /// tasks, and are rewritten only when a change might help.
+    /// Returns true if the transaction only updates the reasons why tasks are unschedulable. A full pass may find such
+    /// reasons outdated: they depend on all other tasks, but the scheduler refreshes them only after a change that
+    /// could make the task schedulable.
     fn only_updates_reasons(&self, transaction: &Transaction) -> bool {
         let snapshot = self.snapshot();
         transaction.changes.iter().all(|change| {
@@ -369,8 +370,8 @@ impl World {
         })
     }
 
-    /// Asserts that, after the loops have run, no task is meant to run on an unsuitable or drained node, and that no
-    /// service has too many slots.
+    /// Checks the result of the control loops. Panics if a task that should run is on an unsuitable or drained node, or
+    /// if a service has too many slots.
     fn check_placement(&self) {
         let unsuited = invariants::check_node_suitability(&self.snapshot(), self.now, Duration::ZERO);
         assert!(unsuited.is_empty(), "{unsuited:#?}");
@@ -421,7 +422,7 @@ impl World {
         self.run();
     }
 
-    /// Returns the next time at which the loops or an agent act without any other change.
+    /// Returns the next time at which a timer of a control loop or of a simulated agent fires.
     pub fn next_event(&self) -> Option<Timestamp> {
         let snapshot = self.snapshot();
         let on_good_nodes = |t: &&Arc<Task>| {
@@ -461,9 +462,9 @@ impl World {
     }
 }
 
-/// Returns true if the transaction only starts rebalancing moves for a node that joined. Whether a move helps depends
-/// on all other tasks, but it is evaluated only when the node joins and when the service changes. A new leader's full
-/// pass may therefore find a move that has become useful since.
+/// Returns true if the transaction only starts rebalancing moves for a node that joined. The control loops look for
+/// such moves only when the node joins and when the service changes. Later changes to other tasks can make another move
+/// useful, and a new leader's full pass then finds that move.
 fn only_rebalances_for_join(transaction: &Transaction) -> bool {
     let moves =
         |s: &Service| s.progress.rebalance.as_ref().is_some_and(|r| r.because_of.is_some() && r.moving.is_some());
@@ -481,8 +482,8 @@ fn only_rebalances_for_join(transaction: &Transaction) -> bool {
         })
 }
 
-/// Lists the services with more active slots than they allow. It counts slots, because a start-first update has two
-/// tasks in one.
+/// Lists the services with more active slots than they allow. Counts slots rather than tasks, because a slot holds two
+/// tasks during a start-first update.
 fn excess_slots(snapshot: &Snapshot) -> Vec<String> {
     let mut found = Vec::new();
     for service in snapshot.services() {
@@ -522,15 +523,21 @@ pub fn list(tasks: impl Iterator<Item = Arc<Task>>) -> String {
         let node = t.node_id.as_ref().map_or("-".into(), |n| short(n.as_str()));
         let (id, service) = (short(t.id.as_str()), short(t.service_id.as_str()));
         let (state, wanted) = (t.status.state, t.desired);
-        format!("\n  {id} service {service} slot {} v{} on {node}: {state}, {wanted} wanted", t.slot, t.spec_version)
+        format!("\n  {id} service {service} slot {} v{} on {node}: {state}, desired {wanted}", t.slot, t.spec_version)
     };
     tasks.map(line).collect()
 }
 
-/// Returns a task spec whose image name selects its behavior: `crash` fails as soon as it runs, `reject` cannot be
-/// prepared, `done` completes, `slow` takes long to prepare, `sick` never becomes healthy, and any other image runs.
-/// `crash/5s`, `done/5s` and `slow/5s` specify a duration. `stubborn/80s` keeps running for that long after it is told
-/// to stop.
+/// Returns a task spec with the given image. The image name selects the behavior of the simulated task:
+///
+/// - `crash/5s` fails after running for 5 seconds.
+/// - `done/5s` completes after running for 5 seconds.
+/// - `slow/5s` takes 5 seconds to prepare.
+/// - `stubborn/5s` keeps running for 5 seconds after a stop request.
+/// - `reject` is rejected during preparation.
+/// - `sick` never becomes healthy.
+///
+/// The duration is optional and defaults to zero. A task with any other image runs until it is stopped.
 pub fn image(name: &str) -> TaskSpec {
     TaskSpec { runtime: ContainerSpec { image: name.into(), ..ContainerSpec::default() }.into(), ..TaskSpec::default() }
 }
@@ -573,7 +580,7 @@ fn behavior(image: &str) -> (&str, Duration) {
     (kind, Duration::from_secs(seconds))
 }
 
-/// Returns the next time at which the task's agent acts without any other change.
+/// Returns the time at which the task's current delay ends, if it has one. The image name sets the delay.
 fn next_event(task: &Task) -> Option<Timestamp> {
     let (kind, after) = behavior(task.spec.image_reference());
     let waits = match task.status.state {

@@ -1,4 +1,5 @@
-//! The scenario commands that Docker Swarm does not have: dry runs, what-ifs, `why`, rebalancing and autopilot.
+//! Implements the test scenario commands that have no Docker Swarm equivalent: `plan`, `simulate`, `why`, `rebalance`,
+//! `policy` and `autopilot`.
 
 use super::flags::{format_duration, parse_flags};
 use super::show::table;
@@ -97,7 +98,7 @@ impl Script {
     /// `policy rebalance=on-join`, `policy autopilot=10m`: sets one cluster policy.
     pub(super) fn policy(&mut self, word: &str) -> Result<String, String> {
         let (key, value) = word.split_once('=').ok_or("KEY=VALUE is needed")?;
-        let mut cluster = self.world.snapshot().cluster().expect("there is one").as_ref().clone();
+        let mut cluster = self.world.snapshot().cluster().expect("the cluster exists").as_ref().clone();
         match (key, value) {
             ("rebalance", "on-join") => cluster.spec.policy.rebalance = RebalancePolicy::OnJoin,
             ("rebalance", "off") => cluster.spec.policy.rebalance = RebalancePolicy::Off,
@@ -109,7 +110,8 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `autopilot`: shows its advice and applies the action. In scenarios, all managers that are up are reachable.
+    /// `autopilot`: prints the advice of autopilot, which replaces failed managers, and applies the advised action.
+    /// Every manager in the `Ready` state is treated as reachable.
     pub(super) fn autopilot(&mut self) -> Result<String, String> {
         let snapshot = self.world.snapshot();
         let managers = || snapshot.nodes().filter(|n| n.spec.role == Role::Manager);

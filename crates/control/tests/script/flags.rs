@@ -1,5 +1,5 @@
-//! Parses the flags of the scenario commands `service create` and `service update`, which are named as in `docker
-//! service`.
+//! Parses the flags of the scenario commands `service create` and `service update`. Flag names follow the Docker CLI
+//! where it has an equivalent.
 
 use super::{duration, number};
 use model::*;
@@ -185,8 +185,8 @@ fn set_restart(spec: &mut ServiceSpec, option: &str, value: &str) -> Result<(), 
 fn set_cron(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(), String> {
     let text = |value: &str| value.replace('_', " ");
     let cron = spec.cron.get_or_insert_with(|| CronSpec {
-        schedule: "@hourly".parse().expect("it is a schedule"),
-        timezone: "UTC".parse().expect("it is a time zone"),
+        schedule: "@hourly".parse().expect("a valid schedule"),
+        timezone: "UTC".parse().expect("a valid time zone"),
         missed_run_window: Duration::from_secs(60),
         concurrency: Concurrency::Forbid,
         history: 3,

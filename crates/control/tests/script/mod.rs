@@ -1,8 +1,9 @@
-//! The scenario language.
+//! Parser and interpreter for the test scripts in `tests/scenarios/`, which run against a simulated cluster.
 //!
 //! A scenario starts with `== title`. Lines that start with `$ ` are commands. The lines after a command, up to an
 //! empty line or the next command, are its expected output. All other lines are commentary. The line before a title may
-//! list the requirements in `docs/internals/specification.md` that the scenario verifies: `// Promise: update-room`.
+//! list the requirements that the scenario verifies: `// Promise: update-room`. The requirements are defined in
+//! `docs/internals/specification.md`.
 //!
 //! | Command | Effect |
 //! |---|---|
@@ -11,14 +12,14 @@
 //! | `node down\|up\|rm NODE…` | Fails, restores or removes hosts |
 //! | `node stop NODE…` | Stops a daemon gracefully; `up` starts it again |
 //! | `service create\|update\|scale\|rollback\|rm` | Takes the flags of `docker service`; see `flags.rs` |
-//! | `wait [TIME]` | Runs the cluster for that time, or else until no immediate work is left |
+//! | `wait [TIME]` | Runs the cluster for TIME; without TIME, runs it until no immediate work is left |
 //! | `settle` | Runs the cluster until it is in its desired state |
-//! | `watch TIME NAME` | Waits, and prints the range of running tasks and the maximum of starting ones |
+//! | `watch TIME NAME` | Runs for TIME, then prints task counts: minimum and maximum running, maximum starting |
 //! | `new leader` | Replaces the leader with one that has no state but the store |
 //! | `history N` | Sets the task history limit per slot |
 //! | `date YYYY-MM-DDTHH:MM:SSZ` | Sets the clock |
 //! | `plan COMMAND` | Shows what a command would do |
-//! | `simulate --kill\|--drain NODE --scale NAME=N` | Shows the resulting placement |
+//! | `simulate --kill\|--drain NODE --scale NAME=N` | Shows where tasks would run after these changes |
 //! | `why NAME` | Explains a service's state |
 //! | `rebalance NAME` | Same as `swarmlite node rebalance` |
 //! | `policy rebalance=on-join\|off`, `policy autopilot=10m\|off` | Configures automatic behavior |
@@ -27,7 +28,7 @@
 //!
 //! The image name selects a task's behavior: `crash` fails when it runs, `done` completes, `reject` cannot be prepared,
 //! `slow` takes long to prepare, and `sick` never becomes healthy. A suffix sets the duration, as in `crash/5s`.
-//! `stubborn/80s` takes that long to stop. All other images run normally.
+//! `stubborn/80s` takes 80 seconds to stop. All other images run normally.
 
 mod extensions;
 mod flags;
@@ -155,7 +156,8 @@ impl Script {
         snapshot.service_named(&parsed).map(|s| s.id.clone()).ok_or_else(|| format!("service {name} not found"))
     }
 
-    /// Advances time in small steps and reports the extremes of the task counts.
+    /// Advances time in small steps and reports the service's task counts: minimum and maximum running, and maximum
+    /// starting.
     fn watch(&mut self, time: Duration, name: &str) -> Result<String, String> {
         let id = self.service_id(name)?;
         let end = self.world.now.plus(time);
@@ -197,7 +199,8 @@ fn date(text: &str) -> Result<Timestamp, String> {
     let &[year, month, day, hour, minute, second] = fields.as_slice() else {
         return Err(format!("invalid date {text:?}"));
     };
-    // Days since 1970-01-01, with years that begin in March (the leap day comes last).
+    // Count the days since 1970-01-01. Treat March as the first month, so that a leap day ends its year. 719,468 is the
+    // number of days from 0000-03-01 to 1970-01-01.
     let (y, m) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
     let days = y * 365 + y / 4 - y / 100 + y / 400 + (m * 153 + 2) / 5 + day - 1 - 719_468;
     let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;

@@ -11,7 +11,7 @@ impl Script {
         for name in names {
             let id = self.world.add_node();
             self.nodes.insert(name.to_owned(), id.clone());
-            let mut node = self.world.snapshot().node(&id).expect("it was added").as_ref().clone();
+            let mut node = self.world.snapshot().node(&id).expect("the node exists").as_ref().clone();
             let description = node.description.get_or_insert_default();
             description.hostname = name.to_owned();
             for property in &properties {

@@ -7,7 +7,8 @@ use swarmlite_control::change::service::ServiceUpdate;
 use swarmlite_control::change::{self, Rejection};
 
 impl Script {
-    /// `service create --name NAME FLAGS IMAGE`. With `--plugin NAME`, the tasks are plugins and IMAGE is their remote.
+    /// `service create --name NAME FLAGS IMAGE`. With `--plugin NAME`, the service runs an engine plugin, and IMAGE is
+    /// the plugin's registry reference.
     pub(super) fn create(&mut self, words: &[&str]) -> Result<String, String> {
         let mut spec = flags::minimal_spec("unnamed", "nginx")?;
         let rest = flags::parse_flags(words, |flag, value| flags::set(&mut spec, flag, value))?;
@@ -16,7 +17,7 @@ impl Script {
             Runtime::Container(container) => container.image = (*image).to_owned(),
             Runtime::Plugin(plugin) => plugin.remote = (*image).to_owned(),
         }
-        let id = self.world.id().parse().expect("it is an id");
+        let id = self.world.id().parse().expect("a valid service ID");
         self.change(|state, now| change::service::create(state, id, spec, now))
     }
 
