@@ -201,7 +201,7 @@ fn unpromoted_spec_is_never_a_rollback_target() {
 }
 
 #[test]
-fn rollback_reverts_the_count_of_the_release() {
+fn rollback_restores_the_previous_replica_count() {
     for (image, replicas) in [("v2", 1), ("v2", 5), ("reject", 1)] {
         let mut web = Fixture::new(1, |spec| label(spec, AUTO_PROMOTE_LABEL, AUTOMATIC));
         web.update(|spec| {
@@ -224,7 +224,7 @@ fn problems(web: &Fixture) -> Vec<String> {
 }
 
 #[test]
-fn canary_hides_no_missing_replica_from_alerts() {
+fn missing_replica_alerts_despite_a_running_canary() {
     for victim in 0..3 {
         let mut web = Fixture::deployed();
         assert_eq!(problems(&web), [""; 0]);

@@ -167,7 +167,7 @@ fn node_without_networks_gets_no_attached_task() {
 
 // Promise: network-names
 #[test]
-fn why_prefers_the_own_stack_then_the_network_order() {
+fn name_lookup_prefers_same_stack_then_network_order() {
     let mut swarm = Swarm::new();
     let (front, back) = (swarm.front.clone(), swarm.back.clone());
     let mut create = |name: &str, networks: &[(&NetworkId, &str)]| {

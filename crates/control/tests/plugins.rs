@@ -19,7 +19,7 @@ fn running(world: &World, id: &ServiceId) -> BTreeSet<TaskId> {
 
 // Promise: plugin-update
 #[test]
-fn any_change_but_credentials_replaces_plugin() {
+fn any_change_except_credentials_replaces_plugin() {
     let mut world = World::with_nodes(2);
     let id = world.create_service_with("net", 0, plugin(), |s| s.mode = Mode::Global);
     world.settle();

@@ -187,7 +187,7 @@ fn services_can_swap_their_host_ports() {
 }
 
 #[test]
-fn old_task_keeps_its_place_under_max_replicas_per_node() {
+fn old_task_counts_toward_max_replicas_per_node() {
     let mut world = World::with_nodes(1);
     let id = world.create_service_with("web", 1, image("v1"), one_per_node);
     world.settle();
@@ -226,7 +226,7 @@ fn retries_after_a_registry_outage_respect_the_parallelism() {
 }
 
 #[test]
-fn no_standby_is_created_while_a_manager_is_older() {
+fn no_standby_is_created_until_managers_are_upgraded() {
     for (format, serving) in [(persisted::FORMAT_WITH_NETWORKS, 0), (persisted::FORMAT, 1)] {
         let mut world = World::with_nodes(2);
         // Make the first node a manager. `format` is the newest state format that its release can read. The second node

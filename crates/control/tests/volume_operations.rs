@@ -286,7 +286,7 @@ async fn failed_restore_of_an_unknown_name_leaves_no_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn task_requires_its_volume_once_that_has_a_backup() {
+async fn task_requires_its_volume_after_the_first_backup() {
     let required = |swarm: &Swarm| {
         let (snapshot, id) = (swarm.snapshot(), swarm.service("db").id);
         let task = snapshot.tasks_of_service(&id).find(|task| task.should_run()).cloned();

@@ -198,7 +198,7 @@ async fn task_can_start_while_an_idle_volume_is_uploaded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn move_causes_one_backup_of_the_state_if_that_has_a_schedule() {
+async fn move_triggers_state_backup_if_a_schedule_is_set() {
     let swarm = database(&[]).await;
     let count = || swarm.operations().iter().filter(|o| o.kind == OperationKind::StateBackup).count();
     swarm.finish(&move_to(&swarm, "b").await).await;
@@ -291,7 +291,7 @@ async fn service_can_be_updated_or_scaled_to_zero_during_an_operation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn service_that_is_removed_during_a_move_finds_its_data_again() {
+async fn data_survives_service_removal_during_a_move() {
     for phase in [Preparing, Copying, Finalizing] {
         let swarm = database(&[]).await;
         let id = move_to(&swarm, "b").await;
@@ -306,7 +306,7 @@ async fn service_that_is_removed_during_a_move_finds_its_data_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_two_nodes_moves_the_volume_of_each_slot_two_at_a_time() {
+async fn drain_moves_at_most_two_volumes_at_a_time() {
     let swarm = Swarm::start().await;
     swarm.create("db", &["rows-{{.Task.Slot}}"], &[]).await;
     scale(&swarm, 6).await;
