@@ -5,8 +5,8 @@ use model::{BackupStatus, Timestamp, Volume};
 use std::time::Duration;
 use store::Snapshot;
 
-/// How long after its scheduled time a backup may succeed before it is overdue. Backups run one at a time, so those
-/// with the same schedule wait for each other.
+/// The grace period after a backup's scheduled time. Backups run one at a time, so a backup may have to wait for others
+/// that are scheduled for the same time.
 pub const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
 
 /// The backup health of a volume or of the swarm's state.
@@ -76,7 +76,7 @@ fn evaluate(
     if let Some((_, error)) = &status.last_failure {
         return BackupHealth::Failed { error: error.clone() };
     }
-    // A schedule that the leader has not recorded yet cannot be overdue.
+    // The leader records the schedule that it follows in `status.schedule`. Only that schedule can be overdue.
     let followed = schedules.iter().find(|schedule| schedule.key() == status.schedule);
     let covered_until = status.last_success.as_ref().map(|last| last.time).unwrap_or_default();
     let due = followed.and_then(|schedule| schedule.next_after(covered_until.max(status.scheduled_since)));

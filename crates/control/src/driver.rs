@@ -18,14 +18,14 @@ const SERVICES_PER_BATCH: usize = 64;
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
 /// The longest sleep. Wall-clock deadlines are then checked again, in case the clock was changed.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
-/// The minimum delay of a service's timer after a reconcile pass that changed nothing. An earlier deadline is
-/// postponed. Passes triggered by state changes are not delayed.
+/// After a reconcile pass that changed nothing, a service's timer waits at least this long before it fires. Passes
+/// triggered by state changes are not delayed.
 const MIN_IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The driver pauses after a pass that took at least this long and found nothing to do.
 const SLOW_PASS: Duration = Duration::from_millis(20);
 /// The length of the pause after a slow pass, as a multiple of the duration of that pass. Each task that starts
-/// triggers a pass over all tasks of its service, so without the pause the driver would occupy a whole CPU while
-/// 100,000 tasks start.
+/// triggers a pass over all tasks of its service. Without the pause, the driver would occupy a whole CPU while 100,000
+/// tasks start.
 const THROTTLE_FACTOR: u32 = 3;
 /// The longest pause, and therefore the longest added delay before a failed task is handled.
 const MAX_THROTTLE: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ pub type SleepFn = fn(Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 pub struct DriverSettings {
     /// The sleep function.
     pub sleep: SleepFn,
-    /// Injected bugs.
+    /// The deliberate bugs that the simulation enables to test its own checks.
     pub bugs: InjectedBugs,
 }
 
@@ -48,8 +48,8 @@ pub struct DriverSettings {
 ///
 /// `client` must accept proposals only in the Raft term in which the driver was started ([`ProposeError::Deposed`] ends
 /// the driver). A later driver then sees all effects of an earlier driver, and no proposal of the earlier driver can be
-/// applied afterward. The checks in a transaction cannot ensure this on their own: two plans can each replace different
-/// tasks, and together replace too many.
+/// applied afterward. Conflict detection alone is not enough: two drivers could replace different tasks without a
+/// conflict, and together replace too many.
 pub async fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, stop: impl Future<Output = ()>) {
     run_with(client, clock, DriverSettings::default(), stop).await;
 }
@@ -85,6 +85,7 @@ struct Driver {
     timers_checked_at: Timestamp,
     /// The number of consecutive failures.
     failures: u32,
+    /// The size limit of the next transaction.
     budget: Budget,
 }
 
@@ -145,7 +146,7 @@ impl Driver {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::NotManager | ProposeError::Deposed { .. }) => return Err(Stopped),
                 Err(error) => {
-                    tracing::debug!(%error, "failed to commit a barrier entry; retrying");
+                    tracing::debug!(%error, "failed to commit a no-op after an unconfirmed write; retrying");
                     self.back_off().await;
                 }
             }
@@ -262,7 +263,7 @@ impl Driver {
 
     async fn handle_propose_error(&mut self, error: ProposeError, services: Vec<ServiceId>) -> Result<(), Stopped> {
         if services.is_empty() {
-            // Work that belongs to no service, such as pruning unused data, is found again by a full pass.
+            // The failed work belongs to no service (for example, pruning unused data). Queue a full pass to retry it.
             self.touched.insert(ReconcileKey::All);
         }
         self.add_due(services);
@@ -275,12 +276,12 @@ impl Driver {
                     self.failures = 1;
                     return Ok(());
                 }
-                // Make the next plan smaller. When thousands of tasks are starting, a large plan would always conflict,
-                // because some task changes while the plan is being computed.
+                // Make the next transaction smaller. When thousands of tasks are starting, a large transaction would
+                // always conflict, because one of its tasks would change before the commit.
                 self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {
-                tracing::warn!(%error, "a transaction was larger than estimated; retrying with a smaller one");
+                tracing::warn!(%error, "a batch of task changes was too large to commit; retrying with fewer");
                 self.budget = self.budget.halved();
             }
             ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } => {

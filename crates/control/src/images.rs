@@ -30,8 +30,9 @@ pub(crate) fn needed_with_tasks<'a>(
     keys
 }
 
-/// Returns the value of every `Image` field in a stack's record, which is compact JSON. An image reference contains no
-/// character that JSON escapes. A label that is named `Image` also matches, which at worst keeps an image.
+/// Returns the value of every `Image` field in a stack's record, which is compact JSON. A text search is enough,
+/// because image references never need escaping in JSON. A label that is named `Image` also matches, which at worst
+/// keeps an unneeded image.
 fn recorded_images(record: &str) -> impl Iterator<Item = &str> {
     record.split(r#""Image":""#).skip(1).filter_map(|rest| rest.split('"').next())
 }

@@ -13,7 +13,7 @@ pub struct InjectedBugs {
     pub reuse_addresses: BugSwitch,
     /// The scheduler ignores which node holds the volume of a task.
     pub abandon_volumes: BugSwitch,
-    /// A move commits without the final copy pass.
+    /// A volume move commits without the final copy pass.
     pub skip_final_pass: BugSwitch,
     /// A scaling step changes the version of the spec, like an update.
     pub scale_as_update: BugSwitch,

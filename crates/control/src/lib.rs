@@ -1,21 +1,22 @@
 //! The control loops, which turn the desired state into task assignments and maintain them.
 //!
-//! **Owns** the orchestrators for all modes (replicated, global, jobs and scheduled jobs), the updater, the restart
-//! supervisor, the task reaper, the scheduler, the constraint enforcer and the rollout of new secret and config data.
-//! Together they form one pure function of a snapshot, [`reconcile`]. It is level-triggered: it acts on the current
-//! state, not on events, and reads all progress (updates, schedules, restart delays, failure counts) from the store. A
-//! single commit takes a service from its spec to assigned tasks. The `driver` module runs the function on the leader.
-//! Other pure functions turn user requests into transactions (`change`), decide which nodes are managers (`autopilot`,
-//! `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
+//! This crate contains the orchestrators for all modes (replicated, global, jobs and scheduled jobs), the updater, the
+//! restart supervisor, the task reaper, the scheduler, the constraint enforcer and the rollout of new secret and config
+//! data. Together they form one pure function of a snapshot, [`reconcile`]. It is level-triggered: it acts on the
+//! current state, not on events, and reads all progress (updates, schedules, restart delays, failure counts) from the
+//! store. A single commit takes a service from its spec to assigned tasks. The `driver` module runs the function on the
+//! leader. Other pure functions turn user requests into transactions (`change`), decide which nodes are managers
+//! (`autopilot`, `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
 //!
-//! **Must never** do I/O outside the driver, read a clock, use randomness that the caller did not supply, or keep
-//! progress in memory.
+//! This crate must never do I/O outside the driver, read a clock, use randomness that the caller did not supply, or
+//! keep progress in memory.
 //!
-//! A plan enters the log in the term of the leader that made it, or not at all (`driver::run`), so each leader sees the
-//! effects of all earlier leaders' plans. However, a proposal with an unknown outcome may be applied late, and other
-//! writers can commit at any time. Every plan is therefore safe to apply twice or never. It checks the version of the
-//! service, of each node that it assigns a task to, and of each task that it changes. A new task's ID is derived from
-//! its predecessor ([`next_task_id`]), so the same replacement is never created twice.
+//! A *plan* is the transaction that [`reconcile`] returns. It can enter the Raft log only during the term of the leader
+//! that computed it (see `driver::run`). Each leader therefore sees the effects of all earlier leaders' plans. However,
+//! a proposal with an unknown outcome may be applied late, and other writers can commit at any time. Every plan must be
+//! safe even if it is lost or proposed twice. To ensure this, it checks the version of the service, of each node that
+//! it assigns a task to, and of each task that it changes. A new task's ID is derived from its predecessor
+//! ([`next_task_id`]), so the same replacement is never created twice.
 
 #![forbid(unsafe_code)]
 
@@ -92,7 +93,8 @@ pub fn reconcile_services(
     reconcile_with_bugs(snapshot, services, now, budget, InjectedBugs::default())
 }
 
-/// Like [`reconcile_services`], but with deliberate bugs enabled, so that tests can prove that they detect them.
+/// Like [`reconcile_services`], but with deliberate bugs enabled, so that tests can prove that their checks detect the
+/// bugs.
 pub fn reconcile_with_bugs(
     snapshot: &Snapshot,
     services: impl IntoIterator<Item = ServiceId>,

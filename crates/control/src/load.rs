@@ -30,8 +30,8 @@ use store::{Object, Snapshot};
 const STALE_AFTER_INTERVALS: u32 = 3;
 /// The number of CPU samples kept for each task, in addition to the latest one.
 const EARLIER_CPU_SAMPLES: usize = 3;
-/// The intervals are multiplied by a factor, the pace, which grows by one per `NODES_PER_PACE` nodes or per
-/// `TASKS_PER_PACE` tasks, whichever gives the larger factor.
+/// Large swarms are sampled less often: all intervals are multiplied by a factor called the pace. The pace is the
+/// larger of `nodes / NODES_PER_PACE` and `tasks / TASKS_PER_PACE`, rounded up.
 const NODES_PER_PACE: usize = 500;
 const TASKS_PER_PACE: usize = 10_000;
 /// Limits on the routes with separate counters. The requests of other routes still count toward their service.
@@ -95,7 +95,7 @@ pub struct ServiceLoad {
     pub requests: Option<Box<RequestMeter>>,
     /// The requests by route name.
     pub routes: BTreeMap<String, Box<RequestMeter>>,
-    /// The tasks that ended although they should run.
+    /// The count of tasks that ended unexpectedly.
     pub restarts: RestartCounter,
     /// The latest changes to its task spec, oldest first.
     pub deployments: Vec<Deployment>,
@@ -234,8 +234,9 @@ impl Load {
         }
         service.requests.get_or_insert_with(|| Box::new(new_meter())).record(&total, now);
         self.requests.get_or_insert_with(new_meter).record(&total, now);
-        // Take the larger of the two totals, because `forwardauth` calls to a service appear only in its per-task
-        // counts. Requests that the proxy rejects are never in flight, so they do not keep a service awake.
+        // Take the larger of the per-route and per-task totals, because `forwardauth` calls to a service appear only in
+        // its per-task counts. Requests that the proxy rejects are never in flight, so they do not prevent a service
+        // from scaling to zero.
         let in_flight = in_flight(&total).max(in_flight_by_task.values().fold(0.0, |sum, n| sum + n));
         if in_flight > 0.0 || traffic.waiting > 0 {
             service.last_request = Some(now);
@@ -341,9 +342,9 @@ impl Load {
         demand
     }
 
-    /// Returns whether every node that serves routes and is not down has reported recently. Otherwise a service may
-    /// receive more requests than [`Load::demand`] shows. Returns false if there is no such node, because a node that
-    /// is down may only have a stopped daemon, and its proxy then keeps serving.
+    /// Returns true if all live proxy nodes have reported recently. If a report is missing, a service may receive more
+    /// requests than [`Load::demand`] shows. Returns false if no proxy node is live: a node is marked down when its
+    /// daemon stops, but its proxy may still be serving requests.
     pub fn has_all_traffic(&self, snapshot: &Snapshot, now: Timestamp) -> bool {
         let Some(cluster) = snapshot.cluster() else { return false };
         snapshot

@@ -1,4 +1,5 @@
-//! Reads the credentials for the backup repository from the secret that the swarm's settings name.
+//! Reads the credentials for the backup repository from the backup secret. The swarm label
+//! `swarmlite.policy.backup-secret` names that secret.
 
 use super::env_file;
 use super::labels::{REPOSITORY_REMEDY, SwarmBackup};

@@ -1,5 +1,5 @@
-//! Parses the `KEY=VALUE` format of credential secrets. Errors name only line numbers, because any text may be a
-//! credential.
+//! Parses the `KEY=VALUE` format of credential secrets. Errors give a line number but never quote the input, because
+//! any part of it may be a credential.
 
 /// One assignment.
 pub(crate) struct Entry<'a> {
@@ -35,13 +35,18 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
     Ok(entries)
 }
 
-/// Reads a value up to its closing quote. `first` is the text after the opening quote, and `more` the following lines.
+/// Reads a value up to its closing quote. `first` is the text after the opening quote, and `more` yields the following
+/// lines.
 fn quoted<'a>(quote: char, first: &'a str, more: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
     let mut value = String::new();
     for content in std::iter::once(first).chain(more) {
         match content.split_once(quote) {
             Some((last, after)) if is_blank(after) => return Ok(value + last),
-            Some(_) => return Err("has text after its closing quote; use the other kind of quotes, or none"),
+            Some(_) => {
+                return Err(
+                    "has text after its closing quote; to include a quote, use the other kind around the value",
+                );
+            }
             None => value.extend([content, "\n"]),
         }
     }

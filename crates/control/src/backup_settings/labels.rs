@@ -12,11 +12,11 @@ pub const SCHEDULE_LABEL: &str = "swarmlite.backup.schedule";
 pub const TIMEZONE_LABEL: &str = "swarmlite.backup.timezone";
 /// The service label with the retention policy.
 pub const KEEP_LABEL: &str = "swarmlite.backup.keep";
-/// The service label with the consistency method.
+/// The service label with the backup method: `stop`, `command` or `live`.
 pub const METHOD_LABEL: &str = "swarmlite.backup.method";
 /// The service label with the command that runs before each backup.
 pub const COMMAND_LABEL: &str = "swarmlite.backup.command";
-/// The service label with the time for which a node must be lost before its volumes are restored elsewhere.
+/// The service label that sets how long a node must be lost before its volumes are restored elsewhere.
 pub const RESTORE_AFTER_LABEL: &str = "swarmlite.volume.restore-after";
 /// The labels that [`ServiceBackup::from_labels`] reads.
 pub const SERVICE_LABELS: [&str; 6] =
@@ -47,7 +47,7 @@ pub(crate) const REPOSITORY_REMEDY: &str =
 
 /// The maximum length of a backup command. Each backup operation stores a copy of it.
 const COMMAND_BYTES_MAX: usize = 4096;
-/// The maximum number of characters of an invalid label that an error repeats.
+/// Error messages quote at most this many characters of an invalid label.
 const SHOWN_CHARS_MAX: usize = 64;
 
 type Labels = BTreeMap<String, String>;
@@ -61,7 +61,7 @@ pub struct BackupSchedule {
     pub timezone: TimeZoneName,
 }
 
-/// The backup settings of a service. They apply to all its pinned volumes.
+/// The backup settings of a service. They apply to all its pinned volumes (local volumes that tie a task to a node).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceBackup {
     /// The schedule, or `None` if backups are taken only on request.
@@ -85,7 +85,7 @@ pub struct SwarmBackup {
     pub secret: String,
     /// The schedule of the backups of the swarm's state.
     pub schedule: Option<BackupSchedule>,
-    /// The backups of the swarm's state to keep.
+    /// The retention policy for the backups of the swarm's state.
     pub retention: BackupRetention,
 }
 
@@ -200,7 +200,7 @@ impl SwarmBackup {
             )
         })?;
         if secret.parse::<DependencyName>().is_err() {
-            // The value is not repeated, because it may be the credentials themselves.
+            // Do not quote the value: the user may have entered the credentials instead of the secret's name.
             return Err(format!("invalid swarm label {SECRET_LABEL}: expected the name of a secret"));
         }
         let schedule = get(labels, STATE_SCHEDULE_LABEL);
@@ -264,7 +264,7 @@ fn parse_retention(text: &str) -> Option<BackupRetention> {
             return None;
         }
     }
-    // Reject a policy of only zeros: it would keep every backup, although `last=0` suggests keeping none.
+    // A policy of only zeros represents `all`. Reject it here, because `last=0` reads as "keep none".
     (retention != BackupRetention::default()).then_some(retention)
 }
 

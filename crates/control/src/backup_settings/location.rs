@@ -22,7 +22,8 @@ pub(super) fn check_location(location: &str) -> Result<(), &'static str> {
 }
 
 fn check_s3(rest: &str) -> Result<(), &'static str> {
-    // A secret key can contain a slash, so the whole text is searched, not only the part before the first slash.
+    // Search the whole text for credentials. In `KEY:SECRET@HOST/BUCKET`, the secret can contain a slash, so the `@`
+    // may come after the first slash.
     if rest.contains(['@', '?']) {
         return Err(PASSWORD_IN_LOCATION);
     }
@@ -45,7 +46,8 @@ fn check_sftp(rest: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Returns true for a user name, or a host with an optional port, that `ssh` cannot mistake for an option.
+/// Returns true if the text is a valid user name or `HOST[:PORT]`. A leading `-` is invalid, because `ssh` would parse
+/// the text as an option.
 fn is_plain(text: &str) -> bool {
     !text.is_empty()
         && !text.starts_with('-')

@@ -1,7 +1,7 @@
 //! The backup settings of services and of the swarm, and the credentials for the backup repository.
 //!
 //! The settings are stored only in labels, because an older manager that rewrites an object keeps its labels but drops
-//! unknown fields. The API validates them with the same functions that the leader uses to read them.
+//! unknown fields. The API validates the labels with the same functions that the leader uses to read them.
 
 mod credentials;
 pub(crate) mod env_file;

@@ -1,19 +1,21 @@
-//! Compares the canaries' error rate and latency with those of the stable tasks.
+//! Compares the canaries' error rate and latency with those of the stable (old) tasks.
 //!
-//! Both checks compare two proportions: of failed requests, and of slow requests. A regression is *significant* if the
-//! gap between their Wilson score intervals exceeds the tolerance, and *suspected* if only the observed difference does.
-//! A significant regression ends the deployment. A suspected one delays the promotion until more requests decide it.
+//! The error check compares the proportion of failed requests in the two groups. The latency check compares the
+//! proportion of slow requests. If the canaries' proportion is higher by more than a tolerance, a regression is
+//! *suspected*, and the promotion waits for more requests. If the gap between the groups' Wilson score intervals also
+//! exceeds the tolerance, the regression is *significant*, and the deployment is rolled back.
 
 use super::policy::{AutoPromotion, TimeoutAction};
 use super::traffic::TrafficComparison;
 use model::{LatencyHistogram, RequestCounts};
 use std::time::Duration;
 
-/// The width of a confidence interval in standard deviations. It is wide because the test is repeated every second.
+/// The z-score of the confidence intervals. It is high because the test runs every second, and each run could produce a
+/// false positive.
 const Z: f64 = 3.0;
-/// The number of canary requests below which no regression is significant.
+/// The canaries must serve at least this many requests before a regression can be significant.
 const SIGNIFICANT_REQUESTS_MIN: u64 = 20;
-/// The increase in latency that is always tolerated, because a task's node alone can cause it.
+/// The increase in latency that is always tolerated, because differences between nodes can cause it.
 const LATENCY_NOISE: Duration = Duration::from_millis(25);
 /// The tolerated increase in the proportion of slow requests.
 const SLOW_TOLERANCE: f64 = 0.05;
@@ -71,8 +73,8 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
 }
 
 /// Prevents a promotion if the canaries served no requests, although their traffic share (`percent`) should have given
-/// them many. The proxies skip a task that does not listen on the route's port, so a release with that fault causes no
-/// errors until it is promoted.
+/// them many. The proxies skip a task that does not listen on the route's port. Such a canary causes no errors, so the
+/// error check would miss it.
 pub(crate) fn check_served(
     policy: &AutoPromotion,
     traffic: &TrafficComparison,
@@ -87,8 +89,8 @@ pub(crate) fn check_served(
     Some(if elapsed >= policy.timeout { AnalysisResult::RollBack(reason) } else { AnalysisResult::Continue(reason) })
 }
 
-/// Counts slow requests instead of comparing two percentiles, which would be unstable for a service where about 5% of
-/// the requests are much slower than the rest.
+/// Compares the proportions of slow requests. Comparing the 95th percentiles would be unreliable: if about 5% of a
+/// service's requests are much slower than the rest, that percentile jumps between fast and slow values.
 fn latency_regression(traffic: &TrafficComparison, percent: u32) -> Option<Regression> {
     let baseline = traffic.stable.latency.quantile(0.95)?;
     let limit = baseline.saturating_add((baseline.saturating_mul(percent) / 100).max(LATENCY_NOISE));

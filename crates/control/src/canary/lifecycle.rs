@@ -1,4 +1,7 @@
 //! How a change to a service's spec starts, continues or withdraws its canary deployment.
+//!
+//! In a canary deployment, a few tasks (the canaries) run the new spec, while the old tasks keep running the *stable*
+//! spec. *Withdrawing* a deployment ends it without promoting the canaries.
 
 use super::policy::{CanaryError, CanaryPolicy};
 use model::{
@@ -30,7 +33,8 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
         return unsupported(format!("both versions would need the host port {}", port.published_port));
     }
-    // A leader of an earlier release would treat the deployment as an ordinary update.
+    // A leader of an earlier release would treat the deployment as an ordinary update. `supports_volumes` is used to
+    // detect such releases.
     let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
     match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
         Some(old) => unsupported(format!("manager {} runs an earlier release and must be upgraded", old.hostname)),
@@ -52,7 +56,8 @@ pub(crate) fn check_reachable(service: &Service) -> Result<(), CanaryError> {
     } else {
         return Ok(());
     };
-    let reason = format!("this update changes its {changed}, which the old tasks and the canaries must share");
+    let reason =
+        format!("this update changes its {changed}, which must be the same for the old tasks and the canaries");
     Err(CanaryError::Unsupported(new.name.clone(), reason))
 }
 
@@ -66,8 +71,8 @@ fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {
 
 // === Transitions ===
 
-/// Applies an update from `old` to `new` to the canary deployment. However many updates follow each other, the spec from
-/// before the first one remains the stable spec and the rollback target.
+/// Applies an update from `old` to `new` to the canary deployment. The spec from before the deployment remains the
+/// stable spec and the rollback target, even after further updates.
 pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     let policy = CanaryPolicy::of(&new.spec);
     let mut canary = match &old.progress.canary {
@@ -92,8 +97,8 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     // Time without replicas does not count toward the analysis.
     canary.running_since = canary.running_since.filter(|_| continues && old.spec.replicas() != Some(0));
     new.spec_version = new.spec_version.max(canary.stable_version + 1);
-    // If the replica count changed separately from the task spec, copy it to the stable spec, so that a rollback keeps
-    // it. A count that changed together with the task spec is rolled back with it.
+    // A rollback must not undo plain scaling, so copy the new replica count to the stable spec. If one update changes
+    // both the count and the task spec, a rollback reverts both.
     if canary.is_withdrawn || continues && new.spec.mode != old.spec.mode {
         canary.stable.mode = new.spec.mode.clone();
     }
@@ -109,9 +114,9 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     new.progress.canary = Some(canary);
 }
 
-/// Applies new secret or config data to the canary deployment. No canary deployment starts if the data is rolled out as
-/// part of a rollback, or of a user's update that has no canaries. Starting one would halt that rollout and treat its
-/// spec as stable.
+/// Applies new secret or config data to the canary deployment. The data may arrive during a rollback, or during an
+/// update without canaries. In that case no canary deployment starts, because it would halt the unfinished rollout and
+/// treat the partly deployed spec as stable.
 pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
     let joins_rollout = match old.current_update() {
         Some(update) => update.state == UpdateState::RollbackStarted,
@@ -122,7 +127,8 @@ pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
     }
 }
 
-/// Returns the spec that a rollback of the deployment restores. An autoscaled spec keeps the service's current count.
+/// Returns the spec that a rollback of the deployment restores. An autoscaled spec keeps the service's current replica
+/// count.
 pub(crate) fn rollback_target(canary: &CanaryDeployment, service: &Service) -> ServiceSpec {
     let counted =
         if canary.stable.labels.contains_key(model::AUTOSCALE_LABEL) { &service.spec } else { &canary.stable };
@@ -134,8 +140,9 @@ pub(crate) fn on_rollback(old: &Service, new: &mut Service) {
     let Some(canary) = &mut new.progress.canary else { return };
     canary.is_withdrawn = true;
     new.progress.waits = None;
-    // Do not keep the rejected spec as `previous_spec`, because a second rollback would deploy it. Record only its
-    // secret and config versions there, so that they are not rolled out again.
+    // Do not keep the rejected spec as `previous_spec`, because a second rollback would deploy it. Instead, store the
+    // restored spec with the rejected secret and config versions. This record prevents those versions from being rolled
+    // out again.
     let mut record = new.spec.clone();
     Arc::make_mut(&mut record.task).copy_data_selections(&old.spec.task);
     new.previous_spec = (record != new.spec).then_some(record);
@@ -151,7 +158,7 @@ pub(crate) fn pause(service: &mut Service, reason: &str, now: Timestamp) {
 
 fn is_in_service(service: &Service) -> bool {
     let has_started = service.progress.waits != Some(PendingChange { before: None });
-    // An autoscaled service with no replicas is only asleep, so it still counts as in service.
+    // An autoscaled service with no replicas is still in service: it is only scaled to zero while idle.
     has_started && (service.spec.replicas() != Some(0) || service.spec.labels.contains_key(model::AUTOSCALE_LABEL))
 }
 
@@ -164,7 +171,8 @@ fn is_same_release(a: &TaskSpec, b: &TaskSpec) -> bool {
 
 // === The update status ===
 
-/// Returns the status message of a deployment in progress. The CLI recognizes the prefix and "waiting for promotion".
+/// Returns the status message of a deployment in progress. The CLI recognizes the prefix "canary:" and the words
+/// "waiting for promotion".
 pub(crate) fn progress_message(policy: &CanaryPolicy, canary: &CanaryDeployment) -> &'static str {
     match (canary.running_since, &policy.auto_promotion) {
         (None, _) => "canary: starting new tasks alongside the old ones",

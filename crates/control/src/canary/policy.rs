@@ -24,7 +24,7 @@ pub struct CanaryPolicy {
     pub count: u64,
     /// The canaries' percentage of routed requests. The default is their share of all tasks.
     pub traffic_percent: u8,
-    /// The options of automatic promotion, or `None` if only a user promotes.
+    /// The options of automatic promotion, or `None` if promotion is manual.
     pub auto_promotion: Option<AutoPromotion>,
 }
 
@@ -85,8 +85,8 @@ impl CanaryPolicy {
         CanaryPolicy::parse(spec).ok().flatten()
     }
 
-    /// Parses the labels. The traffic and promotion labels are accepted even if the canary count is 0, so that a user
-    /// can skip the canaries for one update without removing them.
+    /// Parses the labels. The traffic and promotion labels are accepted even if the canary count is 0. This lets a user
+    /// skip the canaries for one update and keep those labels.
     pub(crate) fn parse(spec: &ServiceSpec) -> Result<Option<CanaryPolicy>, CanaryError> {
         let label = |name: &str| spec.labels.get(name).map(|text| text.trim());
         let number = |name: &'static str, text: &str, max: u64| {
@@ -110,7 +110,10 @@ impl CanaryPolicy {
         let can_compare = spec.has_routes() && !matches!(traffic, Some(0 | 100));
         if auto_promotion.as_ref().is_some_and(needs_requests) && !can_compare {
             return Err(invalid(
-                "the analysis needs an HTTP route that sends requests to both versions; add a route and a traffic share of 1 to 99, or set requests=0 to promote after a fixed time".into(),
+                "automatic promotion needs an HTTP route that sends requests to both the canaries and the old tasks; \
+                 add a route and set --update-canary-traffic between 1 and 99, or set requests=0 to promote after a \
+                 fixed time"
+                    .into(),
             ));
         }
         let replicas = spec.replicas().unwrap_or(0);

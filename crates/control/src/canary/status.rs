@@ -27,7 +27,7 @@ pub enum CanaryPhase {
     Waiting,
     /// The canaries are running, and the leader analyzes them for automatic promotion.
     Analyzing,
-    /// A canary failed, and all were stopped.
+    /// A canary failed, and all canaries were stopped.
     Paused,
 }
 

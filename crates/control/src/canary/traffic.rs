@@ -1,12 +1,13 @@
-//! Request counts of canaries and stable tasks over the same period. Every manager keeps them, so a new leader continues
-//! the analysis.
+//! Counts the requests to a service's canaries and to its stable (old) tasks over the same period, for the canary
+//! analysis. Every manager keeps these counts, so that a new leader can continue the analysis.
 
 use model::{RequestCounts, Service, ServiceId, Timestamp, TrafficSample};
 use std::collections::BTreeMap;
 use std::fmt;
 use store::Snapshot;
 
-/// The requests of all canary deployments, each with the start time that identifies the deployment.
+/// The request counts of all canary deployments, by service. The timestamp is the time when the canaries started to
+/// run. It distinguishes successive deployments of one service.
 #[derive(Debug, Clone, Default)]
 pub struct CanaryTraffic(BTreeMap<ServiceId, (Timestamp, TrafficComparison)>);
 

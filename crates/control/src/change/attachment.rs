@@ -37,8 +37,8 @@ pub enum AttachError {
     Exhausted(String),
 }
 
-/// Allocates an address to a container on this node. The transaction is `None` if the node already holds the address,
-/// for example when a task's container restarts.
+/// Allocates an address to a container on `node`. The transaction is `None` if the node already holds the address, for
+/// example when a task's container restarts.
 ///
 /// # Errors
 /// Fails if the network is not attachable, the requested address is in use, or no address is free.
@@ -153,7 +153,7 @@ fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachm
     (!attachment.addresses.is_empty()).then_some(attachment)
 }
 
-/// Adds checks that the addresses that are new to this node are still free at commit time.
+/// Makes the transaction check that each newly claimed address is still free at commit time.
 fn add_address_checks(state: &Snapshot, attachment: &Attachment, tx: &mut Transaction) {
     for address in attachment.addresses.iter().map(IpNet::addr).filter(|a| !state.is_held(&attachment.network, *a)) {
         tx.check(Check::AddressFree { network: attachment.network.clone(), address });
@@ -166,8 +166,8 @@ fn with_prefix(network: &Network, address: IpAddr) -> Option<IpNet> {
     IpNet::new(address, subnet.subnet.prefix_len()).ok()
 }
 
-/// Returns a free address. The search starts at a random point instead of at the cursor from which tasks get their
-/// addresses, so it rarely conflicts with a task's allocation and rarely reuses a recently freed address.
+/// Returns a free address. Tasks get their addresses sequentially, but this search starts at a random point. As a
+/// result, it rarely conflicts with a task's allocation and rarely reuses a recently freed address.
 fn find_free_address(state: &Snapshot, network: &Network, is_ipv6: bool, id: &AttachmentId) -> Option<IpNet> {
     let seed = id.as_str().bytes().fold(0_u64, |sum, b| sum.wrapping_mul(31).wrapping_add(b.into()));
     network.subnets.iter().filter(|s| s.subnet.addr().is_ipv6() == is_ipv6).find_map(|subnet| {
@@ -263,8 +263,8 @@ mod tests {
         };
         let (tx, _) = allocate(&before, &id(1), &request(10, Some("10.0.1.9")), id(100), NOW).unwrap();
         let given = after(&before, &tx.unwrap()).unwrap();
-        // The report lists the container that got the address, one that the managers do not know yet, and one that
-        // claims a task's address.
+        // The report lists three containers: `web` has the allocated address, `old` is unknown to the managers, and
+        // `thief` claims a task's address.
         let both = [reported("10.0.1.9", "web"), reported("10.0.1.8", "old"), reported("10.0.1.2", "thief")];
         let named = after(&given, &report(&given, 1, &both)).unwrap();
         let names = |state: &Snapshot| -> Vec<(String, String)> {
@@ -276,8 +276,8 @@ mod tests {
         };
         let pair = |a: &str, n: &str| (a.to_owned(), n.to_owned());
         assert_eq!(names(&named), [pair("10.0.1.8/24", "old"), pair("10.0.1.9/24", "web")]);
-        assert!(report(&named, 1, &both).is_empty(), "nothing is new");
-        assert!(report(&named, 2, &[]).is_empty(), "another node has none");
+        assert!(report(&named, 1, &both).is_empty(), "a repeated report changes nothing");
+        assert!(report(&named, 2, &[]).is_empty(), "a report from node 2 does not affect node 1");
         let one = after(&named, &report(&named, 1, &both[..1])).unwrap();
         assert_eq!(names(&one), [pair("10.0.1.9/24", "web")]);
         assert!(!one.is_held(&id(10), "10.0.1.8".parse().unwrap()));

@@ -34,7 +34,7 @@ pub struct ClusterSettings {
     pub force_rotate: u64,
 }
 
-/// A validated cluster update that still needs its CA operation.
+/// A validated cluster update. The caller must perform `ca_operation` before it commits the update.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedUpdate {
     /// The updated cluster, without the results of the CA operation.
@@ -175,14 +175,15 @@ fn new_root(cluster: &Cluster, cert_pem: &str, key_pem: &str, force_rotate: u64)
     match (cert_pem.is_empty(), key_pem.is_empty()) {
         (false, true) => Ok(Some(NewRoot::External { cert_pem: cert_pem.to_owned() })),
         (false, false) => Ok(Some(NewRoot::Given { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned() })),
-        // An omitted or zero value keeps the current root CA.
+        // A zero or unchanged `force_rotate` keeps the current root CA.
         (true, _) if force_rotate == 0 || force_rotate == cluster.security.force_rotate => Ok(None),
         (true, _) => Ok(Some(NewRoot::Generated)),
     }
 }
 
-/// Updates the unlock key to match the spec: removes it without autolock, and creates one when autolock is turned on or
-/// `rotates` is set. As in SwarmKit (controlapi/cluster.go), a rotation without autolock has no effect.
+/// Updates the unlock key to match the spec. If autolock is off, the key is removed. If autolock is on, a new key is
+/// created when none exists or `rotates` is set. As in SwarmKit (controlapi/cluster.go), a rotation without autolock
+/// has no effect.
 fn update_unlock_key(cluster: &mut Cluster, rotates: bool, rng: &dyn Rand) {
     let unlock_key = &mut cluster.security.unlock_key;
     match cluster.spec.autolock {

@@ -1,4 +1,4 @@
-//! Rejects published ports that are bound to specific host addresses until all nodes run a release that supports them.
+//! Checks that the nodes support publishing a port on specific host addresses. Older releases lack this feature.
 
 use super::Rejection;
 use model::persisted::FORMAT_WITH_HOST_IPS;
@@ -6,7 +6,7 @@ use model::{Node, NodeState, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// Rejects a spec that adds ports bound to host addresses while a node runs an older release. An older manager would
+/// If any node runs an older release, rejects a spec that adds ports bound to host addresses. An older manager would
 /// drop the addresses from its state, and an older worker would keep the ports closed. Workers that are down are
 /// ignored, because they hold no state that could be lost.
 pub(super) fn check_supported(

@@ -1,4 +1,5 @@
-//! Records and removes pushed images, and resolves image references to them.
+//! Records and removes pushed images, and resolves image references to them. A pushed image is stored in the swarm
+//! itself instead of in a registry.
 
 use crate::images::needed_with_tasks;
 use model::{ContainerSpec, Image, NodeState, Role, TaskSpec, Timestamp, image_key};
@@ -45,7 +46,8 @@ pub fn find<'a>(state: &'a Snapshot, reference: &str) -> Option<&'a Arc<Image>> 
     state.images().filter(|image| image.tags.contains(&key)).max_by_key(|image| image.pushed_at)
 }
 
-/// If the container names a pushed image, pins it to that image, so that no node asks a registry for the name.
+/// If the container spec names a pushed image, pins the spec to that image's digest. Nodes then do not look up the name
+/// in a registry.
 pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
     let Some(image) = find(state, &container.image) else { return };
     container.is_image_pushed = true;
@@ -85,7 +87,8 @@ pub fn push(state: &Snapshot, mut image: Image, now: Timestamp) -> Result<Transa
     for other in state.images().filter(|other| other.id != image.id) {
         let tags = &other.tags - &image.tags;
         let is_recent = now.since(other.pushed_at) < DEPLOY_GRACE_PERIOD;
-        // An image that loses its tag in this push is kept, because a client may just have resolved the tag to it.
+        // An image that loses its tag in this push is kept, because a client may have just resolved the tag and be
+        // about to deploy that image.
         if other.tags.is_empty() && !is_recent && !needed.contains(other.id.as_str()) {
             tx.remove(&other.id, other.meta.version);
             continue;

@@ -20,7 +20,7 @@ pub struct History {
     pub previous_spec: Option<ServiceSpec>,
     /// The ingress ports, with the numbers that Docker assigned.
     pub ports: Vec<PortConfig>,
-    /// The last tasks.
+    /// The service's most recent tasks in the Docker swarm.
     pub tasks: Vec<PastTask>,
     /// The node of each volume whose location cannot be derived from the imported tasks.
     pub volumes: BTreeMap<VolumeName, NodeId>,
@@ -35,9 +35,9 @@ pub struct PastTask {
     pub slot: u64,
     /// The node on which it ran, if that machine is part of this swarm.
     pub node: Option<NodeId>,
-    /// `Complete`, `Failed`, or `Shutdown` if the migration interrupted it.
+    /// The final state: `Complete`, `Failed` or `Shutdown`. `Shutdown` means that the migration interrupted the task.
     pub state: TaskState,
-    /// The volumes of that node whose data is on shared storage.
+    /// The volumes on `node` that keep their data on shared storage.
     pub non_local_volumes: Vec<String>,
 }
 
@@ -57,7 +57,8 @@ pub fn create(
         return Err(Rejection::NotFound { kind: Kind::Node, names: vec![unknown.to_string()] });
     }
     let (mut tx, new) = service::build(state, id, spec, now)?;
-    // The control loops would otherwise change the spec, and the tasks below would be out of date.
+    // Pin the secret and config versions now. If the control loops pinned them later, the spec would change, and the
+    // tasks created below would be out of date.
     let mut new = data_versions::pin_versions(state, &new, &Slots::new()).unwrap_or(new);
     new.previous_spec = history.previous_spec;
     let assigned = new.spec.match_mesh_ports(&history.ports).filter_map(|(requested, assigned)| {

@@ -1,8 +1,9 @@
 //! User requests: each function turns a request into one transaction, or rejects it.
 //!
-//! Every function here is pure. It validates a request against a snapshot, the current time and, if it generates
-//! values, a random number generator. The transaction checks the state that the validation relied on, so the proposer
-//! can validate again after a conflict. A dry run calls the same functions and proposes nothing.
+//! Every function here is pure. Its inputs are the request, a snapshot of the state, the current time and sometimes a
+//! random number generator. The returned transaction fails with a conflict if the state that was validated has changed
+//! by commit time. The caller can then validate the request again. A dry run calls the same functions and proposes
+//! nothing.
 //!
 //! The `api` crate parses Docker's JSON and translates rejections into Docker's error messages.
 

@@ -31,7 +31,8 @@ pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp
     let (cluster, network) = build_network(state, cluster, id, spec)?;
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Network, name });
-    // Writing the cluster makes concurrent creations conflict. They would otherwise get the same subnet and VNI.
+    // Update the cluster object so that concurrent transactions conflict. Two new networks could otherwise get the same
+    // subnet and VNI.
     tx.update(cluster);
     tx.create(network);
     Ok(tx)
@@ -135,9 +136,9 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
     if requests.iter().all(|s| s.subnet.is_some_and(|net| net.addr().is_ipv6())) {
         requests.insert(0, SubnetSpec::default());
     }
-    // Avoid subnets that nodes have routes to, because containers could not reach the hosts in those subnets. The
-    // ingress network is exempt, since it routes each address individually. If the routes cover all pools, as in a
-    // large corporate network, any free subnet is used.
+    // Avoid subnets that appear in a node's routing table. An overlay network with such a subnet would keep its
+    // containers from reaching the real hosts in that subnet. The ingress network is exempt, since it routes each
+    // address individually. If the routes cover all pools, as in a large corporate network, any free subnet is used.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
     let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
     let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {
@@ -195,8 +196,8 @@ fn unique_local_pool(cluster: &Cluster) -> IpNet {
     IpNet::new(IpAddr::V6(Ipv6Addr::from_bits(site)), 48).expect("48 is a prefix length")
 }
 
-/// Returns the first free VNI after the most recent one, so that a late packet of a removed network is not delivered to
-/// a new one.
+/// Returns the first free VNI after the most recently allocated VNI. Reusing a VNI immediately could deliver a delayed
+/// packet from a removed network to a new network.
 fn free_vni(state: &Snapshot, cluster: &Cluster) -> Vni {
     let after = cluster.newest_vni.filter(|v| *v < Vni::LAST).map_or(Vni::FIRST.0, |v| v.0 + 1);
     let is_free = |vni: &u32| state.networks().all(|n| n.vni.0 != *vni);
@@ -274,7 +275,7 @@ mod tests {
         assert_eq!(create_ingress_after_upgrade(&initialized, id(2), NOW), None);
         let gone =
             after(&initialized, &remove(&initialized, initialized.network(&id(1)).unwrap(), NOW).unwrap()).unwrap();
-        assert_eq!(create_ingress_after_upgrade(&gone, id(2), NOW), None, "a user has removed it");
+        assert_eq!(create_ingress_after_upgrade(&gone, id(2), NOW), None, "a removed ingress is not re-created");
         let manager = |reads_format| {
             let mut node = testing::node("h1");
             node.manager = Some(ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
@@ -286,7 +287,7 @@ mod tests {
         let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
         let upgraded = after(&upgraded, &create_ingress_after_upgrade(&upgraded, id(2), NOW).unwrap()).unwrap();
         assert!(upgraded.network(&id(2)).unwrap().spec.ingress);
-        // A user took the name first.
+        // A user has already created a network named `ingress`.
         let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
         let with_own = with(&upgraded, 3, spec("ingress", &[]));
         let both = after(&with_own, &create_ingress_after_upgrade(&with_own, id(2), NOW).unwrap()).unwrap();

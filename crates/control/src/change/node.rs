@@ -54,8 +54,8 @@ pub fn update(
     Ok(tx)
 }
 
-/// Returns false if the node runs a release that could not decode the volume or image records in the state, or
-/// would drop route settings that restrict access.
+/// Returns true if the node's release is recent enough to manage the current state. An older release cannot decode
+/// volume or image records, and would drop route settings that restrict access.
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
     let has_settings =
         state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
@@ -64,8 +64,8 @@ pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
         || node.supports_volumes()
 }
 
-/// Rejects a demotion that would remove the last manager or break the quorum. Adds checks on the other managers, so
-/// that the second of two concurrent demotions is validated again.
+/// Rejects a demotion that would remove the last manager or break the quorum. Also makes the transaction check that the
+/// other managers are unchanged. If two demotions race, the second one then conflicts and is validated again.
 fn check_demotion(
     state: &Snapshot,
     node: &Node,
@@ -86,7 +86,7 @@ fn check_demotion(
 }
 
 /// Invalidates the manager certificates that a promoted node may still hold from an earlier period as a manager. The
-/// node gets a new one. Does nothing if the node has not left the Raft group yet.
+/// node gets a new one. Does nothing if the node is still a member of the Raft group.
 pub(crate) fn invalidate_old_manager_certs(state: &Snapshot, node: &Node, tx: &mut Transaction) {
     let Some(cluster) = state.cluster().filter(|_| node.manager.is_none()) else { return };
     let mut cluster = Cluster::clone(cluster);

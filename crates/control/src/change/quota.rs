@@ -6,7 +6,7 @@ use model::{Mode, Service};
 use store::{Change, Conflict, Kind, Object, Snapshot, Transaction, bytes_of, bytes_of_task};
 
 /// Rejects a transaction that would make the state too large, counting the tasks that will be created as a result. A
-/// transaction that shrinks the state always passes, and so does one that adds only a little to existing objects.
+/// transaction always passes if it shrinks the state or only slightly enlarges existing objects.
 pub fn check_state_quota(state: &Snapshot, transaction: &Transaction) -> Result<(), Conflict> {
     let grown = transaction.changes.iter().map(|change| growth(state, change)).sum::<i128>();
     let brings = u64::try_from(grown.max(0)).unwrap_or(u64::MAX);

@@ -63,7 +63,7 @@ pub enum Rejection {
     IsManager(NodeId),
     /// A node that is ready can be removed only with force.
     NotDown(NodeId),
-    /// Services or the backup settings use the secret or config.
+    /// Services or the swarm's settings use the secret or config.
     InUse(InUse),
     /// Too many versions of the secret's or config's data are in use.
     TooManyVersions(TooManyVersions),
@@ -98,7 +98,8 @@ pub enum Rejection {
         network: NetworkId,
         /// The service, task or attachment that uses it.
         by: ObjectId,
-        /// For a standalone container, its name and its node, because the attachment ID means nothing to users.
+        /// The container's name and node, if `by` is the attachment of a standalone container. Users would not
+        /// recognize the attachment ID.
         container: Option<(String, String)>,
     },
     /// A manager runs an older release that could not decode the change.
@@ -107,7 +108,7 @@ pub enum Rejection {
     HostIpUnsupported(NodeId),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
-    /// The maximum number of additional join tokens, besides the permanent worker and manager tokens, is reached.
+    /// The swarm has the maximum number of additional join tokens. The permanent tokens do not count.
     TooManyTokens,
     /// A login with this name already exists.
     LoginExists(String),
@@ -186,9 +187,9 @@ pub struct PortTaken {
 }
 
 /// The limit on the total data of all secrets and configs, including old versions that are still in use. Every manager
-/// holds this data in memory, and a snapshot larger than 512 MiB can be neither installed nor restored from a backup,
-/// so this limit leaves space for the rest of the state. It is checked against one manager's snapshot, so concurrent
-/// requests can exceed it slightly.
+/// holds this data in memory. The whole state must also fit in 512 MiB, because a larger Raft snapshot cannot be
+/// installed or restored from a backup. This limit leaves space for the rest of the state. It is not checked again at
+/// commit time, so concurrent requests can exceed it slightly.
 pub(super) const MAX_TOTAL_DATA_BYTES: usize = 128 << 20;
 
 /// The error for data that would exceed the total size limit of secrets and configs.
@@ -215,8 +216,7 @@ pub struct InUse {
     pub is_certificate: bool,
     /// Whether the swarm's backup settings name it. `services` is then empty.
     pub is_backup_secret: bool,
-    /// If another swarm setting uses the secret or config, the `swarm update` flag of that setting. `services` is then
-    /// empty.
+    /// The `swarm update` flag of any other swarm setting that uses the secret. If this is set, `services` is empty.
     pub swarm_flag: Option<&'static str>,
 }
 
@@ -257,7 +257,8 @@ impl std::error::Error for InUse {}
 /// The error for a data update while the maximum number of versions is in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{kind} {name} has {} versions of its data in use: that is the limit; try again when the services that use it have finished updating",
+    "{kind} {name} has {} versions of its data in use, which is the limit: update it again when the services \
+     that use it have finished updating",
     limits::DATA_VERSIONS_MAX
 )]
 pub struct TooManyVersions {

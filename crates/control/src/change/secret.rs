@@ -118,8 +118,8 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     Ok(tx)
 }
 
-/// Verifies that removing or updating a secret leaves every routed host with a certificate, and adds checks to `tx`
-/// that the other certificates are unchanged at commit time. `new` is the secret's data after an update.
+/// Verifies that removing or updating a secret leaves every routed host with a TLS certificate. Also makes `tx` check
+/// that the remaining certificates are unchanged at commit time. `new` is the secret's data after an update.
 ///
 /// # Errors
 /// Fails if a host would lose its last certificate.

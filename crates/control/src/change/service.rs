@@ -61,7 +61,8 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
     Ok(tx)
 }
 
-/// Validates a new service. Returns a transaction with the checks, and the service, which the caller must add to it.
+/// Validates a new service. Returns a transaction that holds only the commit-time checks, together with the service.
+/// The caller must add the service to the transaction.
 pub(super) fn build(
     state: &Snapshot,
     id: ServiceId,
@@ -122,7 +123,7 @@ pub fn update(
     build_update(state, service, request, true, now)
 }
 
-/// Like [`update`], but starts no canary deployment. One that is in progress continues.
+/// Like [`update`], but starts no canary deployment. A canary deployment that is already in progress continues.
 ///
 /// # Errors
 /// Fails in the same cases as [`update`].
@@ -160,7 +161,8 @@ fn build_update(
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let mut new = with_spec(service, spec);
-    // Wake a sleeping service for a new release, so that the next request does not wait for the image to be pulled.
+    // If the service was autoscaled to zero and its tasks change, start one replica now. The next HTTP request then
+    // does not wait for the image to be pulled.
     if new.spec.replicas() == Some(0) && !has_same_tasks(&new.spec, &service.spec) {
         autoscale::set_bounded_count(&mut new.spec, 1);
     }
@@ -184,12 +186,13 @@ fn build_update(
         let mode = if new.spec.mode == service.spec.mode { &before.mode } else { &new.spec.mode };
         new.previous_spec = Some(ServiceSpec { mode: mode.clone(), ..before.clone() });
     }
-    // If new secret or config data is still rolling out, keep the rollback target from before that rollout. The service
-    // never ran completely with the intermediate spec, so a rollback reverts both changes.
+    // If new secret or config data is still rolling out, keep the rollback target from before that rollout. The new
+    // data never reached all tasks, so a rollback reverts both the data and this update.
     if !rollback && is_rolling_out_data(service) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
-    // Every update of a job starts a new run. The control loops start the runs of a scheduled job.
+    // Every update of a job starts a new run, unless the job has a cron schedule. The control loops start scheduled
+    // runs.
     if new.spec.mode.is_job() && new.spec.cron.is_none() {
         let iteration = new.progress.job.map_or(0, |job| job.iteration + 1);
         new.progress.job = Some(JobRun { iteration, last_execution: now });
@@ -262,7 +265,7 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
     let is_unchanged = service.spec.replicas() == Some(requested);
     if !update.spec.labels.contains_key(label) {
         return (requested == 0 && is_unchanged && autoscale::can_sleep(&service.spec))
-            .then(|| format!("service {name} has 0 replicas, and requests no longer wake it: scale it to start it"));
+            .then(|| format!("service {name} has 0 replicas and no longer autoscales: scale it up to start it"));
     }
     // Do not warn if the client read the service before the last scaling step and is only sending back the count that
     // it read.
@@ -276,7 +279,7 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
 }
 
 /// Resets the failed certificate orders of a service's hosts so that they are retried immediately, for example after a
-/// DNS change. Returns `None` if there are none.
+/// DNS change. Returns `None` if no order needs a reset.
 fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
         routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
@@ -354,8 +357,8 @@ pub fn rebalance<'a>(services: impl IntoIterator<Item = &'a Arc<Service>>, now: 
 
 /// Returns the service with a new spec and spec version. The old spec becomes the rollback target.
 ///
-/// An autoscaled spec takes over the current replica count. Clients always send a count, and the API cannot tell a
-/// deliberate one from an outdated one or from the default of a stack file.
+/// An autoscaled service keeps its current replica count and ignores the count in `spec`. Clients always send a count,
+/// and the API cannot tell whether it is deliberate, outdated or a stack file's default.
 pub(crate) fn with_spec(service: &Service, mut spec: ServiceSpec) -> Service {
     autoscale::set_bounded_count(&mut spec, service.spec.replicas().unwrap_or(0));
     Service {
@@ -592,7 +595,7 @@ mod tests {
         let request = ServiceUpdate { version: web.meta.version, spec: publishing("web", &[81]), rollback: false };
         let now = after(&before, &update(&before, web, request, NOW).unwrap()).unwrap();
         assert_eq!(created(&now), Ok(()));
-        assert_eq!(now.service(&web.id).unwrap().endpoint.ports, [testing::port(81)], "the other one stays open");
+        assert_eq!(now.service(&web.id).unwrap().endpoint.ports, [testing::port(81)], "port 81 stays published");
     }
 
     #[test]
@@ -666,8 +669,8 @@ mod tests {
         let back = step(&step(&updating, more, false), with("r.org/web:2", "new"), true);
         let spec = &back.service(&id(9)).unwrap().spec;
         assert_eq!((spec.task.image_reference(), spec.replicas()), ("r.org/web:1", Some(5)));
-        assert_eq!(spec.task.registry_auth().unwrap().0, "old", "the new credentials may have caused the failure");
-        // An update that also scales down, sent twice.
+        assert_eq!(spec.task.registry_auth().unwrap().0, "old", "a rollback restores the old credentials");
+        // Send the same update twice. It changes both the image and the replica count, and a rollback reverts both.
         let none = || ServiceSpec { mode: Mode::Replicated { replicas: 0 }, ..with("r.org/web:2", "new") };
         let back = step(&step(&in_progress(step(&created, none(), false)), none(), false), none(), true);
         assert_eq!(back.service(&id(9)).unwrap().spec, created.service(&id(9)).unwrap().spec);

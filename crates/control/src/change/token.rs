@@ -67,7 +67,7 @@ pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
     tx
 }
 
-/// Returns the root CA digest from the permanent tokens, which joining nodes verify.
+/// Returns the root CA digest that the permanent tokens contain. A joining node uses it to verify the root CA.
 pub fn root_digest(cluster: &Cluster) -> &str {
     cluster.join_tokens.worker.split('-').nth(2).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! A model of the agents: which task states they would report, and when.
+//! Simulates the nodes' agents in a dry run: predicts which task states they would report, and when.
 //!
 //! | Transition | Duration |
 //! |---|---|
@@ -21,7 +21,8 @@ pub(super) const PREPARE_TIME: Duration = Duration::from_millis(500);
 pub(super) const START_TIME: Duration = Duration::from_millis(500);
 /// The time that a container takes to stop if it handles its stop signal.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(1);
-/// The run time of a job's task. The real value is unknown; this one only shows the order of the batches.
+/// The run time of a job's task. The real value is unknown; this placeholder only lets the dry run show the order in
+/// which the tasks run.
 pub(super) const JOB_TIME: Duration = Duration::from_secs(10);
 /// The engine's default interval between health check probes.
 const HEALTH_INTERVAL_DEFAULT: Duration = Duration::from_secs(30);

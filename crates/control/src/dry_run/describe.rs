@@ -1,5 +1,5 @@
-//! Describes changes to objects for a dry run. It never shows the values of environment variables, secret or config
-//! data, keys or tokens.
+//! Describes changes to objects for a dry run. The descriptions never contain sensitive values: environment variables,
+//! the data of secrets and configs, keys, or tokens.
 
 use model::{Cluster, ContainerSpec, Dependency, Mode, Node, PluginSpec, Runtime, Service, ServiceSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
         ("published ports", b.endpoint != a.endpoint),
         ("schedule", b.cron != a.cron),
         ("restart backoff", b.backoff != a.backoff),
-        ("preference for local tasks", b.prefer_local != a.prefer_local),
+        ("label swarmlite.mesh.prefer-local", b.prefer_local != a.prefer_local),
         ("request limits", b.route_limits != a.route_limits),
         ("shutdown delay", b.shutdown_delay != a.shutdown_delay),
         ("dependencies", b.after != a.after),

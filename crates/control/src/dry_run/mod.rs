@@ -97,8 +97,8 @@ pub struct ServiceImpact {
     pub desired_after: u64,
     /// The lowest number of running tasks at any time.
     pub min_running: u64,
-    /// The total time during which fewer tasks run than the lower of `desired_before` and `desired_after`. Always zero
-    /// for a job.
+    /// The total time during which the number of running tasks is below both `desired_before` and `desired_after`.
+    /// Always zero for a job.
     pub degraded_for: Duration,
 }
 
@@ -144,11 +144,11 @@ pub enum DryRunOutcome {
 pub struct DryRunOptions {
     /// The maximum simulated time.
     pub horizon: Duration,
-    /// The number of task changes after which the dry run is aborted. It runs alongside the real control loops and must
-    /// not starve them.
+    /// The number of task changes after which the dry run is aborted. A dry run shares the CPU with the real control
+    /// loops and must not starve them.
     pub task_changes_max: usize,
-    /// The number of task visits, summed over all passes, after which the dry run is aborted. A large service that is
-    /// updated one task at a time causes few changes but much work.
+    /// The dry run is aborted after the control loops have examined this many tasks in total. This limit covers a large
+    /// service that is updated one task at a time: each pass changes little, but examines every task.
     pub task_visits_max: usize,
     /// The maximum number of steps to list.
     pub steps_max: usize,
@@ -209,8 +209,8 @@ impl fmt::Display for StepAction {
 
 // === Entry point ===
 
-/// Predicts the effects of committing these transactions now, in order. Steps that would happen without them, such as
-/// those of an update in progress, are omitted and mentioned in a note.
+/// Predicts the effects of committing these transactions now, in order. Some steps would happen anyway, for example
+/// because an update is in progress. The result omits these steps and gives their number in a note.
 ///
 /// This does as much work as the control loops would, plus a scan of all tasks, so do not call it on a thread that
 /// serves requests.

@@ -15,14 +15,16 @@ use store::{Snapshot, Transaction};
 /// Returns the next step of an operation, or `None` if no operation can make progress now.
 pub(super) fn next_step(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let mut in_progress = snapshot.volume_operations().filter(|operation| operation.is_in_progress()).peekable();
-    // Drains move one group of volumes at a time, so that each choice of a target accounts for the earlier ones.
+    // Drains move one group of volumes at a time, so that the choice of each target node accounts for the earlier
+    // moves.
     if in_progress.peek().is_none() {
         return start_drain_move(snapshot, now);
     }
     in_progress.find_map(|operation| advance(snapshot, operation, now))
 }
 
-/// Returns the moves that were started in the run with the change but not in the baseline run without it.
+/// Returns the volume moves that the user's change causes. `base` is the initial state, `end` is the final state with
+/// the change, and `baseline_end` is the final state without it.
 pub(super) fn caused_by_change(base: &Snapshot, baseline_end: &Snapshot, end: &Snapshot) -> Vec<VolumeOperation> {
     let is_new_move =
         |o: &VolumeOperation| o.trigger == OperationTrigger::Drain && base.volume_operation(&o.id).is_none();
@@ -60,7 +62,7 @@ fn start_drain_move(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
     Some(transaction)
 }
 
-/// Advances a move. Any other operation ends without an effect, which releases its tasks.
+/// Advances a move. Any other kind of operation is canceled, so that the tasks it has stopped can start again.
 fn advance(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> Option<Transaction> {
     let is_up = |node: &&NodeId| operation.kind == OperationKind::Move && !is_down(snapshot.node(node));
     let mut transaction = Transaction::new(now);

@@ -1,4 +1,5 @@
-//! Derives the reason for a dry run step from the task, its predecessor and the state.
+//! Derives the reason for a dry run step from the task, its predecessor and the state. In this module, `base` is the
+//! state before the user's change, and `after` is the state after the step.
 
 use super::{StepAction, describe};
 use crate::orchestrator::rebalance;

@@ -11,7 +11,7 @@ use store::{Commit, Delta, Object, Snapshot};
 /// The record of a simulated run.
 pub(super) struct RunRecord {
     pub(super) steps: Vec<DryRunStep>,
-    /// The number of steps beyond the limit.
+    /// The number of steps that were dropped because `steps` was full.
     pub(super) omitted: usize,
     /// For each service, a time series of its number of running tasks. The first entry is for the start of the run.
     pub(super) running: BTreeMap<ServiceId, Vec<(Duration, u64)>>,
@@ -136,8 +136,8 @@ impl Recorder {
         at: Duration,
     ) {
         let from = before.node_id.clone();
-        // If a standby (a replacement that was assigned to a node in advance) exists, the step that assigned it already
-        // reports the end of the old task.
+        // A standby is a replacement task that was assigned to a node in advance. Its assignment was already recorded
+        // as a restart or move, so the old task needs no separate stop step.
         let is_standby = |t: &Arc<Task>| t.id != before.id && t.is_held_back() && t.node_id.is_some();
         let is_replaced =
             replaced_slots.contains(&slot_id(before)) || self.newest.get(&slot_id(before)).is_some_and(is_standby);
@@ -190,7 +190,7 @@ impl Recorder {
         self.step(at, action, task.service_name.to_string(), task.slot, id, nodes, reason);
     }
 
-    #[expect(clippy::too_many_arguments, reason = "they are the fields of a step, in its order")]
+    #[expect(clippy::too_many_arguments, reason = "the arguments are the fields of `DryRunStep`")]
     fn step(
         &mut self,
         at: Duration,

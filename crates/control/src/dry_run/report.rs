@@ -1,4 +1,5 @@
-//! Builds the report of a dry run from the differences to a baseline run without the change.
+//! Builds the report of a dry run by comparing two simulated runs: one with the user's change, and a baseline without
+//! it.
 
 use super::run::RunResult;
 use super::{
@@ -48,7 +49,7 @@ pub(super) fn compare(
     if let Some(change) = transactions.first() {
         warnings.extend(volumes::drain_warnings(base, &run_result.end, change.at));
     }
-    // `unplaced` omits the tasks that are unschedulable even without the change, so warn here about those that are
+    // `unplaced` omits the tasks that are unschedulable even without the change. Still warn about such a task if it is
     // waiting for a volume.
     warnings.extend(volumes::pending_warnings(&run_result.end, |task| {
         (options.show_all_placements || affected.contains_key(&task.service_id)) && known.contains(&as_unplaced(task))
@@ -103,7 +104,7 @@ fn affected_services(
         })
         .collect();
     let all = base.services().chain(run_result.end.services());
-    // A service that loses a task which cannot be rescheduled has no step, so also compare the running counts.
+    // Also compare the numbers of running tasks, because a lost task produces no step if it cannot be rescheduled.
     let is_affected = |s: &&Arc<Service>| {
         let runs = |c: &RunResult| c.records.running.get(&s.id).cloned();
         named.contains(s.spec.name.as_str()) || changed.contains(&s.id) || runs(baseline) != runs(run_result)
@@ -229,7 +230,7 @@ impl Notes {
             }
             if service.active_canary().is_some() && state == Some(UpdateState::Updating) {
                 self.0.push(format!(
-                    "the plan for {name} ends with its canaries: the old tasks are replaced only after the promotion"
+                    "the plan for {name} covers only its canaries: the old tasks are replaced only after the promotion"
                 ));
             }
             let failed = end

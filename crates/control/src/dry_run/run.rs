@@ -161,8 +161,8 @@ impl Simulation<'_> {
         }
     }
 
-    /// Returns true if a service with a timer is still converging. Other timers, such as the next time of a schedule or
-    /// the wait for a node to return, do not keep the run going.
+    /// Returns true if a service with a timer is still converging. Other timers, such as those for a cron schedule or
+    /// for a node's return, do not prolong the simulation.
     fn has_pending_timer(&self, snapshot: &Snapshot) -> bool {
         self.timers.keys().any(|id| is_converging(snapshot, id, &self.agents))
     }

@@ -31,8 +31,8 @@ pub enum WhatIfError {
     },
 }
 
-/// Returns a transaction that applies the hypothetical changes. It must never be committed. A node can be both killed
-/// and drained.
+/// Returns a transaction that applies the hypothetical changes. It must never be committed to the real state. The nodes
+/// in `kill` are marked as down. A node may appear in both `kill` and `drain`.
 ///
 /// # Errors
 /// Fails if a node or service does not exist, or if a service cannot be scaled as requested.

@@ -1,6 +1,6 @@
 //! Pure functions that attach authenticators to the ingress network, where the proxies can reach them. An authenticator
 //! is a service that a `forwardauth` middleware calls to authorize requests. A service that provides the pages of an
-//! `errors` middleware is treated as one too.
+//! `errors` middleware is also treated as an authenticator.
 
 use crate::allocator::endpoint::{ingress, is_in_mesh};
 use crate::change::service::with_spec;
@@ -32,7 +32,8 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
             service.progress.is_authenticator = is_needed;
             return Some(service);
         }
-        // A new version of the same spec makes the updater replace the tasks that are not on the ingress network.
+        // Increment the spec version without changing the spec. The updater then replaces the tasks that are not on the
+        // ingress network.
         (is_needed && needs_new_tasks(snapshot, service)).then(|| with_spec(service, service.spec.clone()))
     })?;
     let mut tx = Transaction::new(now);
@@ -40,8 +41,8 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     Some(tx)
 }
 
-/// Returns true if the service's tasks must be replaced to join the ingress network. A deferred, running or paused
-/// update or rollback must finish first.
+/// Returns true if the service's tasks must be replaced to join the ingress network. Returns false while an update or
+/// rollback is deferred, running or paused.
 fn needs_new_tasks(snapshot: &Snapshot, service: &Service) -> bool {
     let is_finished = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let is_idle = service.revision_before_pending_change().is_none()

@@ -10,8 +10,8 @@ use store::Snapshot;
 /// Services by network and lowercase name or alias.
 type Names<'a> = BTreeMap<(&'a NetworkId, String), Vec<&'a Arc<Service>>>;
 
-/// Resolves the host in a middleware's address from the point of view of a container of the service that defines the
-/// middleware.
+/// Resolves the host in a middleware's address. The result depends on the stack and networks of the service that
+/// defines the middleware.
 pub(crate) struct AuthenticatorResolver<'a> {
     snapshot: &'a Snapshot,
     /// Built on first use: most swarms have no `forwardauth`.
@@ -36,8 +36,8 @@ impl<'a> AuthenticatorResolver<'a> {
         hosts.into_iter().map(|host| (host.clone(), self.resolve(service, &host))).collect()
     }
 
-    /// Like [`Self::of`], for the dynamic configuration. It belongs to no stack or network, so a host must be the full
-    /// name of a service.
+    /// Like [`Self::of`], for the swarm's Traefik configuration file. That file belongs to no stack or network, so a
+    /// host must be the full name of a service.
     pub(crate) fn of_file(&self, file: &routes::Labels) -> Vec<(String, Option<&'a Arc<Service>>)> {
         routes::authenticator_hosts(file).into_iter().map(|host| (host.clone(), self.named(&host))).collect()
     }
@@ -67,9 +67,9 @@ impl<'a> AuthenticatorResolver<'a> {
         if let Some(services) = found.first() {
             return only(services);
         }
-        // Without a shared network, a service can still be found by its full name if it has a route. The exception is a
-        // client in a stack that names a service outside any stack: that client most likely means the short name of a
-        // service in its own stack.
+        // Without a shared network, a service can still be found by its full name if it has a route. However, if the
+        // client is in a stack, ignore services that are in no stack. In that case, `host` was most likely meant as the
+        // short name of a service in the client's stack.
         let is_full_name = |service: &Service| stack(client).is_none() || stack(service).is_some();
         self.named(host).filter(|service| service.effective_spec().has_routes() && is_full_name(service))
     }

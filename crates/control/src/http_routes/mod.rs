@@ -1,4 +1,4 @@
-//! The HTTP routes and auth services that follow from the labels of all services.
+//! Derives the swarm's HTTP routes and forward-auth services from the labels of all services.
 
 pub mod authenticators;
 pub(crate) mod forward_auth;

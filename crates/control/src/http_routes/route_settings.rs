@@ -60,7 +60,8 @@ pub fn check_removal(state: &Snapshot, config: &Dependency, tx: &mut Transaction
 /// Checks the route settings of a new swarm.
 ///
 /// # Errors
-/// Fails if they name a config or a middleware, which cannot exist yet, or contradict each other.
+/// Fails if the settings contradict each other. Also fails if they name a config or a middleware, because a new swarm
+/// has neither.
 pub fn check_initial(policy: &RoutePolicy) -> Result<(), String> {
     if policy.traefik.config.is_some() || !policy.traefik.middlewares.is_empty() {
         return Err("cannot set --route-traefik-config or --route-middlewares on a new swarm, which has no configs yet: initialize the swarm, create the config, and then run `swarmlite swarm update`".to_owned());
@@ -68,8 +69,8 @@ pub fn check_initial(policy: &RoutePolicy) -> Result<(), String> {
     check_reservations(policy)
 }
 
-/// Returns the cluster if its route settings use the config. Whether or not they do, this adds a check that makes `tx`
-/// fail if the cluster changes concurrently.
+/// Returns the cluster if its route settings use the config. Even for an unused config, this makes `tx` fail if the
+/// cluster changes concurrently.
 fn cluster_naming<'a>(state: &'a Snapshot, config: &Dependency, tx: &mut Transaction) -> Option<&'a Cluster> {
     let cluster: &Cluster = state.cluster().filter(|_| Kind::from(config.id.kind()) == Kind::Config)?;
     tx.check(Check::Unchanged { id: ObjectId::from(&cluster.id), version: cluster.meta.version });
@@ -117,8 +118,8 @@ fn validate(state: &Snapshot, cluster: &Cluster) -> Result<(), String> {
     check_routes_stay_open(state, &policy.routes, &before.routes.traefik)
 }
 
-/// Checks that every route that works with the settings in `before` still works with the dynamic configuration and
-/// default middlewares of `policy`. This keeps a typing error from taking down all routes.
+/// Checks that the new dynamic configuration and default middlewares in `policy` do not break a working route. `before`
+/// holds the current settings. This keeps a typing error from taking down all routes.
 fn check_routes_stay_open(state: &Snapshot, policy: &RoutePolicy, before: &RouteSettings) -> Result<(), String> {
     let (services, mut labels): (Vec<_>, Vec<_>) = service_labels(state, policy).into_iter().unzip();
     // Add a dummy route that uses only the default middlewares, so that they are checked even if the swarm has no

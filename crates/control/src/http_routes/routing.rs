@@ -1,4 +1,5 @@
-//! Pure functions that derive the HTTP routes from the labels of all services.
+//! Pure functions that derive the HTTP routes from the labels of all services. A *route node* is a node that runs the
+//! HTTP proxy. An *authenticator* is a service that a `forwardauth` middleware calls.
 
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
@@ -15,15 +16,15 @@ use store::{Kind, Snapshot};
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
 pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
-/// The prefix of the error that a node reports if its proxy is running but unreachable, because a service publishes the
-/// proxy's port.
+/// The prefix of the error that a node reports when a service publishes the proxy's port. The proxy is then running but
+/// unreachable.
 pub const PORT_PUBLISHED: &str = "its port is published";
 /// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
 
 /// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
-/// conflict. The list is empty if no node serves routes. The labels include the swarm's route settings, so they can
-/// be parsed only as a whole list.
+/// conflict. The list is empty if no node serves routes. The swarm-wide route settings are merged into the labels, but
+/// not repeated for every service. Always parse the whole list together.
 pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
     let Some(policy) = policy else { return Vec::new() };
@@ -59,7 +60,7 @@ pub fn is_users_file(object: &store::Object) -> bool {
 }
 
 /// If the route uses `basicauth.usersfile` and a manager or route node is too old to support it, returns a message that
-/// names the node. Its release rejects all requests to such a route.
+/// names the node. That node rejects all requests to such a route.
 pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
     let policy = &snapshot.cluster().filter(|_| route.middlewares.needs_users_file())?.spec.policy;
     let outdated = snapshot.nodes().filter(|node| !node.supports_volumes());
@@ -105,8 +106,8 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
     services.into_iter().zip(readings).collect()
 }
 
-/// Returns a warning for each case in which one route rejects or redirects requests that are meant for another route
-/// and that Traefik might have served. Only cases in which the service `id` owns one of the two routes are reported.
+/// Returns a warning for each override that involves a route of the service `id`. In an override, one route rejects or
+/// redirects requests that are meant for another route. Traefik might have served these requests.
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
@@ -140,8 +141,8 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
         .collect()
 }
 
-/// Returns warnings, one sentence each, about routing problems that a service causes: labels that block requests when
-/// combined with those of all other services, and published ports that take traffic away from all routes.
+/// Returns warnings, one sentence each, about a service's routing problems. They cover invalid labels, conflicts with
+/// other routes, and published ports that take traffic away from the proxy.
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (own, others): (Vec<_>, Vec<_>) =
         parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
@@ -153,7 +154,8 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
             format!("the service receives all requests on port {port}, including those for the routes of other services, such as {name}")
         })
     });
-    // Routes from Traefik labels are excluded, because the service that publishes the port is normally Traefik.
+    // Warn if another service publishes port 80 or 443. Skip this for routes from Traefik labels: the other service is
+    // then normally Traefik itself, which serves those routes.
     let has_own_routes = snapshot.service(id).is_some_and(|service| !service.spec.routes.is_empty());
     let hidden = WEB_PORTS.into_iter().filter(|_| has_own_routes).filter_map(|port| {
         let name = &snapshot.services().find(|other| other.id != *id && publishes(other, port))?.spec.name;
@@ -171,7 +173,7 @@ pub(crate) fn publishes(service: &Service, port: u16) -> bool {
     service.endpoint.ports.iter().chain(specified).any(is_match)
 }
 
-/// Returns a reserved host that the spec has a route for but is not entitled to.
+/// Returns a host reservation that the spec violates: the spec has a route for the host, but lacks the required label.
 pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Option<&'a ReservedHost> {
     if policy.reserved.is_empty() || !spec.has_routes() {
         return None;

@@ -1,12 +1,13 @@
-//! The gossip encryption keys: decides the next step of their rotation (see `key_ring`).
+//! Decides the next step in the rotation of the gossip encryption keys. A rotation stages a new key, makes it the
+//! primary (encrypting) key, and then retires the old key (see `key_ring`).
 
 use crate::keys::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed, newest_id};
 use model::{Cluster, NodeId, NodeState, SharedKey, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
-/// The minimum age at which a key is rotated because a member reports it as exhausted, so that members cannot force
-/// rapid rotations.
+/// A node reports a key as exhausted when it has encrypted too much data with it. Such reports are ignored until the
+/// key reaches this age, so that nodes cannot force rapid rotations.
 const MIN_AGE_IF_EXHAUSTED: Duration = Duration::from_secs(600);
 
 /// Returns the next rotation step, if one is due. The order of the keys records the progress. `held` returns the keys
@@ -203,7 +204,8 @@ mod tests {
     #[test]
     fn stale_keys_never_replace_newer_ones() {
         let keys = |ids: &[u32]| ids.iter().map(|n| key(*n)).collect::<Vec<_>>();
-        // Key lists in the order in which the leader writes them. Each may replace any earlier one, but no later one.
+        // Key lists in the order in which the leader writes them. A list may replace earlier lists, but never later
+        // lists.
         let order = [keys(&[1]), keys(&[1, 2]), keys(&[2, 1]), keys(&[2, 3]), keys(&[3, 2]), keys(&[70_000, 3])];
         for (n, earlier) in order.iter().enumerate() {
             assert!(may_replace(earlier, earlier));

@@ -3,8 +3,8 @@
 //! A rotation takes three steps, each a write to the cluster object. First the new key is staged behind the primary
 //! key, so that all nodes can decrypt with it but none encrypts with it. Then it becomes the primary key. Finally the
 //! old key is retired. The leader takes a step once every ready node that needs the keys has acknowledged the previous
-//! one. Managers distribute the keys, and gossip carries the acknowledgments. Like all gossip they are only hints: a
-//! member that lies can delay a step, but nothing more.
+//! one. Managers distribute the keys, and gossip carries the acknowledgments. Acknowledgments are only hints: a node
+//! that reports false information can at most delay a step.
 
 use model::{SharedKey, Timestamp};
 use std::time::Duration;
@@ -89,8 +89,8 @@ pub(crate) fn newest_id(keys: &[SharedKey]) -> u32 {
     keys.iter().map(|k| k.id).max().unwrap_or_default()
 }
 
-/// Returns the time elapsed since `at`. A time further in the future than clock skew explains was written by an
-/// incorrect clock. It is treated as long past, because it would otherwise block the rotation.
+/// Returns the time elapsed since `at`. If `at` is more than [`ROTATION_INTERVAL`] in the future, it came from an
+/// incorrect clock. The result is then `Duration::MAX`, so that the bad timestamp does not block the rotation.
 pub(crate) fn elapsed(at: Timestamp, now: Timestamp) -> Duration {
     if at > now.plus(ROTATION_INTERVAL) { Duration::MAX } else { now.since(at) }
 }

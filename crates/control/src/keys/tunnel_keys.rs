@@ -1,19 +1,19 @@
 //! The keys of encrypted networks: decides the next step of their rotation (see `key_ring`).
 //!
-//! One key ring serves all networks. Nodes never receive it: each network's keys are derived from it and sent only to
-//! the nodes on that network.
+//! One key ring serves all networks. The ring itself stays on the managers. Each network's keys are derived from the
+//! ring and sent only to the nodes on that network.
 
 use crate::keys::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed};
 use model::{Cluster, Network, NodeId, NodeState, Timestamp};
 use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot};
 
-/// Returns the next rotation step, if one is due. `held` returns the keys that a node reports. A node outside gossip
-/// has an empty report, and delays a step until the timeout like any unresponsive node.
+/// Returns the next rotation step, if one is due. `held` returns the keys that a node reports. A node that does not
+/// take part in gossip has an empty report, and delays a step until the timeout like any unresponsive node.
 pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
     let cluster = state.cluster()?;
-    // Wait until a network has been created, which requires all managers to support networks. An older manager would
-    // drop the keys.
+    // A manager without network support would drop the keys. `newest_vni` is set when the first network is created, and
+    // that is possible only once all managers support networks.
     cluster.newest_vni?;
     let ring = &cluster.tunnel_keys;
     let (staged, age) = (elapsed(ring.staged_at, now), elapsed(ring.since, now));

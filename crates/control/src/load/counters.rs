@@ -13,7 +13,8 @@ pub struct RequestMeter {
     /// The requests since this manager started.
     pub total: RequestCounts,
     pub(super) updated_at: Timestamp,
-    /// The totals at the start of the previous and the current history interval.
+    /// The totals at the start of the previous and the current history interval. A history interval is the time between
+    /// two calls to `advance`.
     marks: [(Timestamp, RequestCounts); 2],
 }
 
@@ -28,7 +29,7 @@ pub struct TrafficRates {
     pub latency_ms: Option<[f32; 3]>,
 }
 
-/// Counts the tasks that ended although they should run.
+/// Counts the tasks that ended unexpectedly.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RestartCounter {
     /// The restarts since this manager started.

@@ -1,4 +1,5 @@
-//! Time series of the last hour, and of the last 24 hours at a lower resolution.
+//! The history of resource usage and traffic. Each time series covers the last hour at full resolution and the last 24
+//! hours at a lower resolution.
 
 use super::counters::TrafficRates;
 use model::{NodeId, RequestCounts, ResourceSample, Resources, ServiceId, Timestamp};
@@ -70,8 +71,8 @@ pub(super) struct History {
 pub(super) struct Series {
     hour: Vec<HistoryPoint>,
     day: Vec<HistoryPoint>,
-    /// The requests and the period that the last point of `day` covers so far. Percentiles cannot be averaged, so that
-    /// point is computed from the merged histogram.
+    /// The request counts and the duration accumulated for the last, unfinished point of `day`. The raw counts are
+    /// needed because latency percentiles cannot be averaged.
     open: (RequestCounts, Duration),
 }
 
@@ -141,7 +142,7 @@ impl History {
         self.by_kind.iter().find_map(|all| all.range::<Subject, _>(range).next())
     }
 
-    /// Adds the points of another manager's series that precede this manager's own.
+    /// Prepends points from another manager's series. Only points older than the first local point are added.
     pub(super) fn backfill(&mut self, subject: Subject, other: Series) {
         let Some(series) = self.series_mut(subject) else { return };
         if series.day.is_empty() {

@@ -1,4 +1,5 @@
-//! The handle through which the components of a manager share its [`Load`].
+//! The handle through which the components of a manager share its [`Load`]: the measured resource usage and traffic of
+//! the swarm.
 
 use super::Load;
 use std::sync::{Arc, PoisonError, RwLock};

@@ -1,4 +1,4 @@
-//! Totals for services and nodes, and the periodic pass that adds them to the history.
+//! Computes the total resource usage of each service and node, and periodically adds these totals to the history.
 
 use super::Load;
 use super::history::{DAY_STEP, Gauges, HistoryPoint, HistoryRange, Subject};
@@ -34,6 +34,7 @@ impl Load {
             return Gauges::default();
         }
         let host = self.host(id, now);
+        // With a capacity of zero, the remaining resources are the negated reservations.
         let left = snapshot.usage_of(id).map(|usage| usage.remaining(Resources::default())).unwrap_or_default();
         Gauges {
             usage: host.map(|host| host.resources),

@@ -1,4 +1,4 @@
-//! Tests of the load and its history.
+//! Tests of `Load`, a manager's record of the swarm's resource usage and traffic, and of its history.
 
 use super::history::{DAY_POINTS, HOUR_POINTS, MAX_SERIES};
 use super::*;
@@ -100,6 +100,7 @@ fn history_keeps_one_day_in_order() {
     let lengths =
         [HistoryRange::Hour, HistoryRange::Day].map(|range| load.history.points(&Subject::Swarm, range).len());
     assert_eq!(lengths, [HOUR_POINTS, DAY_POINTS]);
+    // Set the clock back from 90,000 to 88,000 seconds.
     load.advance(&state, at(88_000));
     assert!(load.history(&Subject::Swarm, HistoryRange::Day, at(88_000)).is_sorted_by_key(|point| point.at));
 }

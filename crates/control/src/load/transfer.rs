@@ -1,4 +1,5 @@
-//! Copies the history to a manager that has just started, one subject at a time.
+//! Copies the history of resource usage and traffic to a manager that has just started. Each record covers one subject:
+//! the swarm, a node, a service or a route.
 
 use super::history::{Series, Subject};
 use super::{Deployment, Load, MAX_DEPLOYMENTS, RequestMeter, RestartCounter};

@@ -4,7 +4,7 @@
 //! (a ready worker with the label [`SPARE_MANAGER_LABEL`]), and demotes the lost manager once the spare is a reachable
 //! voter. It replaces one manager at a time, and never demotes a manager that the quorum needs. Progress is stored in
 //! the spare's [`stands_in_for`](model::NodeStatus::stands_in_for), so a new leader can resume it. If the lost manager
-//! returns before it is demoted, it stays and its replacement becomes a worker again.
+//! returns before it is demoted, it stays a manager, and its replacement becomes a worker again.
 //!
 //! Autopilot is off by default, but users can still query what it would do.
 
@@ -49,8 +49,8 @@ pub enum AutopilotAction {
         /// The replacement.
         spare: NodeId,
     },
-    /// Clears the replacement marker, because the lost manager was demoted or removed, or because a user demoted the
-    /// replacement.
+    /// Clears the spare's `stands_in_for` marker. This is needed when the lost manager was demoted or removed, or when
+    /// a user demoted the replacement.
     Finish {
         /// The replacement.
         spare: NodeId,
