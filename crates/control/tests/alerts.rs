@@ -1,4 +1,6 @@
 //! Tests of the alert rules and their timing, against the real control loops.
+//!
+//! The image name selects a simulated task's behavior. For example, `crash/20s` fails after 20 seconds.
 
 use crate::common::*;
 use model::*;
@@ -22,7 +24,8 @@ fn stored(world: &World) -> AlertState {
     world.snapshot().cluster().unwrap().alerts.clone()
 }
 
-/// Runs a new leader for a time. Returns its messages, with `+KIND` for a new alert and `-KIND` for a resolved one.
+/// Runs a fresh alert tracker for `seconds`, as a newly elected leader would. Returns the webhook messages, with
+/// `+KIND` for a new alert and `-KIND` for a resolved one.
 fn messages(world: &mut World, seconds: u64) -> Vec<String> {
     let (mut tracker, mut messages) = (AlertTracker::default(), Vec::new());
     for _ in 0..seconds / 5 {
@@ -31,7 +34,8 @@ fn messages(world: &mut World, seconds: u64) -> Vec<String> {
         let Some(state) = tracker.step(&snapshot, &RaftGroup::default(), world.now) else { continue };
         let name = |a: &Alert| format!("{}{}", if a.resolved_at.is_some() { '-' } else { '+' }, a.key.kind);
         messages.push(state.alerts.iter().filter(|a| !a.is_delivered).map(name).collect::<Vec<_>>().join(" "));
-        let webhook = AlertSettings::of(&snapshot).webhook(&snapshot).expect("no write without a webhook");
+        let webhook =
+            AlertSettings::of(&snapshot).webhook(&snapshot).expect("alerts are stored only if a webhook is set");
         let state = after_delivery(&state, &webhook, Ok(()), world.now);
         world.change_cluster(|cluster| cluster.alerts = state);
     }

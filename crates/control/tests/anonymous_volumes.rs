@@ -5,7 +5,7 @@ use model::*;
 use std::sync::Arc;
 use swarmlite_control::dry_run::{DryRunOptions, simulate};
 
-/// Plans a change of a service whose task reports these anonymous volumes, and returns the plan's warnings.
+/// Returns the warnings from a dry run of `change`. The service's task reports anonymous volumes at `paths`.
 fn warnings(paths: &[&str], change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {
     let mut world = World::with_nodes(1);
     let id = world.create_service("db", 1, image("postgres"));

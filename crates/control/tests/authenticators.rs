@@ -38,6 +38,7 @@ fn deploy(world: &mut World, name: &str, networks: &str, change: impl FnOnce(&mu
     })
 }
 
+/// Deploys a service that defines a `forwardauth` middleware with `host` as its auth service.
 fn define(world: &mut World, name: &str, networks: &str, host: &str) -> ServiceId {
     deploy(world, name, networks, |spec| _ = spec.labels.insert(ADDRESS.into(), format!("http://{host}/")))
 }
@@ -49,7 +50,7 @@ fn settle(world: &mut World) {
         let Some(change) = authenticators::connect(&world.snapshot(), world.now) else { return };
         world.apply(&change).unwrap();
     }
-    panic!("the leader task does not converge");
+    panic!("`authenticators::connect` did not converge");
 }
 
 // Promise: proxy-labels
@@ -92,7 +93,7 @@ fn authenticator_without_route_joins_the_ingress_network() {
     let tasks = world.running(&gate);
     world.remove_service(&web);
     settle(&mut world);
-    assert_eq!((world.running(&gate), is_listed(&world)), (tasks, false), "no second restart");
+    assert_eq!((world.running(&gate), is_listed(&world)), (tasks, false), "shop_gate is not restarted again");
 }
 
 #[test]
@@ -141,6 +142,7 @@ fn use_config(world: &mut World, text: &str, defaults: &[&str]) -> Result<Depend
     Ok(config)
 }
 
+/// Creates a swarm whose node supports this version of the state format. Route settings require version 3.
 fn world_with_format(format: u32) -> World {
     let mut world = world();
     let mut node = Node::clone(world.snapshot().nodes().next().unwrap());

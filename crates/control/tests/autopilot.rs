@@ -1,4 +1,4 @@
-//! Tests of autopilot: its steps, and the cases in which it does nothing.
+//! Tests of autopilot, which replaces a lost manager by promoting a worker that is labeled as a spare.
 use crate::common::{SECOND, World};
 use model::*;
 use std::collections::BTreeSet;
@@ -106,7 +106,7 @@ fn spare_replaces_manager_after_timeout() {
     assert_eq!(advice.lines, ["manager m1 has been down for 0 s; it is considered lost after 10 min"]);
     swarm.world.pass(AFTER - SECOND);
     assert_eq!(swarm.apply_advice(), None);
-    // A new leader's clock is behind.
+    // Simulate a new leader whose clock is behind. Autopilot must keep waiting.
     let now = swarm.world.now;
     swarm.world.now = Timestamp(now.0 - 660 * 1_000_000_000);
     assert_eq!(swarm.apply_advice(), None);
@@ -157,7 +157,7 @@ fn replaces_one_at_a_time_longest_lost_first() {
         let step = swarm.apply_advice();
         taken.extend(step);
         let waiting = swarm.world.snapshot().nodes().filter(|n| n.status.stands_in_for.is_some()).count();
-        assert!(waiting <= 1, "one at a time");
+        assert!(waiting <= 1, "only one replacement is in progress at a time");
         swarm.sync_raft_group();
         assert!(swarm.group().reachable.len() * 2 > swarm.group().voters.len(), "there is always a quorum");
     }
@@ -202,7 +202,7 @@ fn replacement_adapts_to_concurrent_events() {
             &["m0", "m2", "w4"],
         ),
         (
-            "a user demotes the replacement, which clears its marker",
+            "a user demotes the promoted spare, so autopilot ends the replacement",
             |s| {
                 let id = s.nodes[4].clone();
                 s.world.change_node(&id, |n| n.spec.role = Role::Worker);
@@ -221,7 +221,7 @@ fn replacement_adapts_to_concurrent_events() {
             None,
             &["m0", "m1", "m2", "w4"],
         ),
-        ("nothing", |_| {}, None, &["m0", "m1", "m2", "w4"]),
+        ("no event", |_| {}, None, &["m0", "m1", "m2", "w4"]),
     ];
     for (case, event, step, managers) in cases {
         let mut swarm = Swarm::new(true);
@@ -241,7 +241,7 @@ fn only_eligible_spares_are_promoted() {
     type Prepare = fn(&mut Swarm);
     let cases: [(&str, Prepare); 4] = [
         ("no label", |_| {}),
-        ("another value", |s| {
+        ("label is not true", |s| {
             let id = s.nodes[3].clone();
             s.world.change_node(&id, |n| drop(n.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "no".into())));
         }),

@@ -46,7 +46,8 @@ impl Fixture {
         self.service().spec.replicas().unwrap()
     }
 
-    /// Runs under a constant load, and returns the successive replica counts. `None` means that samples are missing.
+    /// Runs under a constant load, and returns the successive replica counts. Pass `None` for `cores` or `requests` to
+    /// omit the samples of that metric.
     fn run(&mut self, seconds: u32, cores: Option<f64>, requests: Option<f64>) -> Vec<u64> {
         let mut counts = vec![self.replicas()];
         for _ in 0..seconds / 2 {
@@ -125,7 +126,7 @@ fn highest_metric_wins_and_missing_one_holds() {
     let task = Arc::new(with_reservation(image("web:1"), 0, 100 << 20));
     let mut web = Fixture::new(ServiceSpec { task, ..spec("max=9,cpu=50,memory=40,down-after=10s") });
     assert_eq!(web.run(2, Some(0.1), None), [1, 3]);
-    assert_eq!(web.report_cpu(&[0; 15]), [3; 15], "the kernel does not measure memory");
+    assert_eq!(web.report_cpu(&[0; 15]), [3; 15], "no scale-down while memory usage is not reported");
 
     let mut web = Fixture::new(routed("max=9,cpu=50,requests=10,down-after=10s"));
     assert_eq!(web.run(2, None, Some(35.0)), [1, 4]);
@@ -197,7 +198,7 @@ fn scale_up_during_canary_uses_the_stable_spec() {
 fn service_sleeps_only_if_requests_can_wake_it() {
     let original = routed("min=0,max=1,idle=10s");
     let mut web = Fixture::new(original.clone());
-    assert_eq!(web.run(14, None, None), [1], "the proxy is not reporting");
+    assert_eq!(web.run(14, None, None), [1], "the service stays awake while the proxy sends no reports");
     assert_eq!(web.run(14, None, Some(0.0)), [1, 0]);
     web.send(web.update(original.clone()));
     assert!(web.why().starts_with("it is asleep"));
@@ -205,7 +206,7 @@ fn service_sleeps_only_if_requests_can_wake_it() {
     assert_eq!(web.run(14, None, Some(1.0)), [0, 1]);
     assert_eq!(web.run(14, None, Some(0.0)), [1, 0]);
     web.send(web.update(ServiceSpec { task: Arc::new(image("web:2")), ..original }));
-    assert_eq!(web.run(14, None, Some(0.0)), [1, 0], "a release wakes it");
+    assert_eq!(web.run(14, None, Some(0.0)), [1, 0], "an image update wakes the service");
     web.world.change_cluster(|cluster| cluster.spec.policy.route_nodes = None);
     assert_eq!(web.run(20, None, Some(0.0)), [0, 1]);
 }

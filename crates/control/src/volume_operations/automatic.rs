@@ -1,5 +1,8 @@
-//! Starts the operations that no user requests: moves off drained nodes, restores after the loss of a node, and
-//! scheduled backups.
+//! Starts the automatic volume operations: moves off drained nodes, restores after the loss of a node, and scheduled
+//! backups.
+//!
+//! A local volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
+//! otherwise.
 
 use super::group::{Group, current_copies, locate, used_copies, users};
 use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle, require_upgraded_managers};
@@ -21,13 +24,13 @@ use store::{Snapshot, Transaction};
 
 /// The delay after an unsuccessful automatic move or restore.
 const RELOCATION_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_secs(900) };
-/// The delay after drain moves that stopped tasks and then failed. Each of them was an outage, so it counts as two
-/// failures: the delays are 1, 4, 16 and 64 minutes, and then 4 hours.
+/// The retry delay for a move off a drained node, if the move failed after it had stopped tasks. Such a failure causes
+/// an outage, so it advances the backoff by two steps. The delays are 1, 4, 16 and 64 minutes, and then 4 hours.
 const OUTAGE_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_hours(4) };
 /// The delay after a failed scheduled backup.
 const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: Duration::from_mins(16) };
-/// The maximum number of attempts for one scheduled time. The delays add up to 30 minutes, which is the age at which
-/// restic discards the lock of a node that has died.
+/// The maximum number of attempts for one scheduled time. The retry delays add up to 30 minutes. After that time,
+/// restic (the backup tool) discards a repository lock that a crashed node left behind.
 const BACKUP_ATTEMPTS_MAX: usize = 5;
 
 /// The move that a drain would start.
@@ -44,8 +47,8 @@ pub(super) struct Scan<'a> {
     pub(super) now: Timestamp,
     /// The earliest time at which something is due even if the state does not change.
     pub(super) wake_at: Option<Timestamp>,
-    /// When this leader first saw each removed node that has a current copy. The store does not keep the time of a
-    /// removal.
+    /// For each removed node with a current copy, the time at which this leader noticed the removal. The store does not
+    /// keep the time of a removal.
     pub(super) removed_since: &'a mut BTreeMap<NodeId, Timestamp>,
     pub(super) new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
 }
@@ -96,7 +99,7 @@ pub(crate) fn drain_plan(
     Ok(MovePlan { volumes: group.volumes, target })
 }
 
-/// Returns the records as they are after the move from `source` has succeeded.
+/// Returns the volume records that a successful move from `source` would produce.
 pub(crate) fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, now: Timestamp) -> Vec<Volume> {
     plan.volumes.iter().map(|name| records::relocated(snapshot, name, Some(source), &plan.target, now)).collect()
 }
@@ -281,8 +284,8 @@ impl Scan<'_> {
         history: impl Iterator<Item = &'s Arc<VolumeOperation>>,
     ) -> Option<Due> {
         let key = schedule.map(BackupSchedule::key).unwrap_or_default();
-        // Also reset the schedule after a large backward clock jump. Backups would otherwise pause until the clock has
-        // caught up.
+        // Reset the status if the schedule has changed, or if the clock has jumped far back. Without a reset, backups
+        // would pause until the clock catches up.
         if key != status.schedule || status.scheduled_until.since(self.now) > BACKUP_BACKOFF.max {
             let since = if schedule.is_some() { self.now } else { Timestamp::default() };
             let reset =
@@ -318,7 +321,7 @@ impl Scan<'_> {
         Some(transaction)
     }
 
-    /// Returns true if the delay after these unsuccessful attempts, newest first, has passed.
+    /// Returns true if the retry delay has passed. `attempts` lists the unsuccessful attempts, newest first.
     fn may_retry(&mut self, attempts: &[&Arc<VolumeOperation>], backoff: Backoff) -> bool {
         let delay = backoff.delay(u32::try_from(attempts.len()).unwrap_or(u32::MAX));
         attempts.first().is_none_or(|last| self.has_waited(last, delay))
@@ -330,7 +333,7 @@ impl Scan<'_> {
         attempt.phase_since > self.now || self.is_due(attempt.phase_since.plus(delay))
     }
 
-    /// Returns true if the time has come, and otherwise requests a wake-up for it.
+    /// Returns true if `at` has been reached. Otherwise, requests a wake-up at that time.
     fn is_due(&mut self, at: Timestamp) -> bool {
         if at > self.now {
             self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));

@@ -1,4 +1,8 @@
-//! Sends the requests of an operation's current phase to the nodes. Every request is safe to repeat.
+//! Sends the requests of a volume operation's current phase to the nodes. Every request is safe to repeat.
+//!
+//! A move or restore first writes the data to a temporary staging volume on the target node. Activating the staging
+//! volume puts that data into the real volume. Volumes that the same task mounts are linked: one operation handles them
+//! together.
 
 use super::advance::{PhaseResult, is_on_lost_node, staging_name};
 use super::executor::VolumeExecutor;
@@ -22,9 +26,9 @@ use std::time::Duration;
 use store::Snapshot;
 use tokio::time::timeout;
 
-/// The longest wait for the target to pull images that the operation can continue without.
+/// The timeout for optional image pulls on the target node. The operation continues if they time out.
 const PULL_TIMEOUT: Duration = Duration::from_secs(300);
-/// After one end of a transfer has lost its connection, the longest wait for the other end to report the cause.
+/// How long to wait for the peer's error after one end of a transfer has lost its connection.
 const PEER_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 /// A backup that is this many times smaller than an earlier one suggests that the volume has lost its data.
 const SHRINK_FACTOR: u64 = 4;
@@ -91,7 +95,8 @@ impl Attempt<'_> {
                 return Err(unexpected_response());
             };
             backups.retain(|backup| at.is_none_or(|at| backup.time <= at));
-            // Another swarm can have an unrelated volume with the same name, so only a user may restore its backups.
+            // Another swarm can have an unrelated volume with the same name. Use another swarm's backups only if a user
+            // requested the restore and this swarm has no suitable backup.
             if self.operation.trigger != OperationTrigger::User || backups.iter().any(is_own) {
                 backups.retain(is_own);
             }
@@ -269,7 +274,8 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Deletes the preliminary backups, and those that the retention policy does not keep.
+    /// Deletes the backups that the retention policy does not keep. Also deletes preliminary backups, which were taken
+    /// before the tasks stopped.
     async fn expire(&self) -> Outcome {
         let retention = settings::retention(&self.group()?).map_err(VolumeFailure::permanent)?;
         let keep_all = BackupRetention::default();
@@ -305,7 +311,7 @@ impl Attempt<'_> {
     }
 
     /// Returns true if a failed backup saved only some of the linked volumes. The retention policy could then delete
-    /// the last backups that match each other.
+    /// the last complete set of backups.
     async fn is_partly_backed_up(&self) -> Outcome<bool> {
         let mut newest = BTreeSet::new();
         if self.operation.outcome != Some(OperationOutcome::Succeeded) && self.operation.volumes.len() > 1 {
@@ -412,8 +418,9 @@ impl Attempt<'_> {
     }
 }
 
-/// Fails if a task's image declares a `VOLUME` below the mount point of a named volume. The files there appear to be
-/// in the named volume, but a copy omits them, and replacing the task discards them.
+/// Fails if a task's image declares a `VOLUME` below the mount point of a named volume. The files there appear to be in
+/// the named volume, but are stored in an anonymous volume. A move or backup would omit them, and replacing the task
+/// would discard them.
 fn require_no_hidden_data(snapshot: &Snapshot, operation: &VolumeOperation) -> Outcome {
     // A task on a lost node must not block a restore, because the user cannot copy its files out.
     let tasks = unfinished_tasks(snapshot, operation).filter(|task| !is_on_lost_node(snapshot, task));
@@ -436,8 +443,8 @@ fn require_no_hidden_data(snapshot: &Snapshot, operation: &VolumeOperation) -> O
     Ok(())
 }
 
-/// Runs both ends of a transfer and returns the receiver's response. A failure at one end breaks the connection of the
-/// other, so a permanent error is preferred: it is the cause, and the retryable one is the effect.
+/// Runs both ends of a transfer and returns the receiver's response. When one end fails, its peer sees only a retryable
+/// connection error. If either end reports a permanent error, that error is the cause and is returned.
 async fn both_ends(
     send: impl Future<Output = Outcome<VolumeResponse>>,
     receive: impl Future<Output = Outcome<VolumeResponse>>,
@@ -456,8 +463,8 @@ async fn both_ends(
     })
 }
 
-/// Chooses one backup from each volume's list. If there are times at which every volume has a backup, this chooses the
-/// backups with the latest such time. Otherwise, it chooses the newest backup of each volume.
+/// Chooses one backup from each volume's list. Prefers the latest timestamp that all lists share. If they share none,
+/// chooses the newest backup of each volume.
 fn choose_backups(candidates: Vec<Vec<BackupInfo>>) -> impl Iterator<Item = Option<BackupInfo>> {
     let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect::<BTreeSet<_>>());
     let common = times.reduce(|a, b| &a & &b).and_then(|times| times.last().copied());
@@ -477,5 +484,5 @@ fn unexpected_response() -> VolumeFailure {
 }
 
 fn incomplete(missing: &str) -> VolumeFailure {
-    VolumeFailure::permanent(format!("the stored operation has no {missing}; start the operation again"))
+    VolumeFailure::permanent(format!("the record of this operation has no {missing}; start the operation again"))
 }

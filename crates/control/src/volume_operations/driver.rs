@@ -235,16 +235,16 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns the current state if the operation is unchanged and its phase should still run.
+    /// Returns the latest snapshot if the operation is unchanged and its phase should still run.
     fn snapshot_if_running(&self, operation: &VolumeOperation) -> Option<Snapshot> {
         let snapshot = self.client.local();
         let is_unchanged = snapshot.volume_operation(&operation.id)?.meta.version == operation.meta.version;
         (is_unchanged && matches!(advance::next_step(&snapshot, operation, self.now()), Step::Run)).then_some(snapshot)
     }
 
-    /// Proposes a transaction and returns true if it is known to be applied. Whatever the result, the transaction can
-    /// no longer be applied after this function returns.
-    /// `failures` counts the caller's consecutive failures for the backoff.
+    /// Proposes a transaction and returns true if it is known to be applied. When this function returns, the
+    /// transaction is no longer in flight: either it has been applied, or it never will be. `failures` counts the
+    /// caller's consecutive failures for the backoff.
     async fn propose(&self, mut transaction: Transaction, failures: &mut u32) -> Result<bool, Stopped> {
         let mut is_barrier = false;
         loop {
@@ -266,13 +266,13 @@ impl Driver {
             if matches!(error, ProposeError::Conflict(_) | ProposeError::TooLarge(_)) {
                 return Ok(false);
             }
-            // Once an empty transaction is committed, the earlier transaction with the unknown outcome can no longer be
-            // applied.
+            // The outcome is unknown: the transaction may still be in flight. Propose an empty transaction as a
+            // barrier. No earlier proposal can be applied after the barrier has been committed.
             (transaction, is_barrier) = (Transaction::new(self.now()), true);
         }
     }
 
-    /// Waits for a change, or until the time, but no longer than [`MAX_SLEEP`].
+    /// Waits for a change or for the deadline `until`, but no longer than [`MAX_SLEEP`].
     async fn wait(&self, changed: &mut watch::Receiver<()>, until: Option<Timestamp>) {
         let pause = until.map_or(MAX_SLEEP, |at| at.since(self.now()).min(MAX_SLEEP));
         tokio::select! {

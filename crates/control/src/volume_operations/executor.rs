@@ -1,4 +1,4 @@
-//! The interface through which the driver reaches nodes and the backup repository.
+//! The interface through which the leader reaches nodes and the backup repository while it runs volume operations.
 
 use async_trait::async_trait;
 use model::{
@@ -34,7 +34,7 @@ pub trait VolumeExecutor: Send + Sync {
 
 /// A data channel that stays open until the lease is dropped.
 pub struct ChannelLease {
-    /// The address and the ticket for both nodes.
+    /// The address that both nodes connect to, and the ticket that authorizes their connections.
     pub channel: DataChannel,
     /// Closes the channel when it is dropped.
     pub guard: Box<dyn Send + Sync>,

@@ -1,4 +1,10 @@
-//! Finds the volumes and services that an operation has to handle together.
+//! Finds the volumes and services that a volume operation has to handle together.
+//!
+//! A task needs all of its local volumes on one node, and several services can mount the same volume. A [`Group`]
+//! collects everything that is linked in this way.
+//!
+//! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
+//! otherwise. A task is pinned if it must run on the node that has its current copy.
 
 use super::error::OperationError;
 use crate::volume_location::{Evidence, host, observe};
@@ -14,13 +20,13 @@ const VOLUMES_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct Group<'a> {
     pub(super) volumes: BTreeSet<VolumeName>,
-    /// The existing services that use these copies, ordered by name.
+    /// The existing services that use these volumes on that node, ordered by name.
     pub(super) services: Vec<&'a Arc<Service>>,
-    /// A service whose tasks are not tied to the node of one of the volumes, with that volume.
+    /// Set if a service mounts one of the volumes without being pinned to it. Holds the service and the volume's name.
     unpinned: Option<(&'a Arc<Service>, VolumeName)>,
 }
 
-/// A service that mounts a volume, and the slot in which it does.
+/// A service that mounts a volume, and the task slot that has the mount.
 pub(super) struct User<'a> {
     pub(super) service: &'a Arc<Service>,
     pub(super) slot: u64,
@@ -65,7 +71,7 @@ impl<'a> Group<'a> {
         Ok(group)
     }
 
-    /// Returns the present group of an operation, which differs from the original one if services have changed.
+    /// Recomputes the group of an operation. The result reflects changes to services since the operation started.
     pub(super) fn of_operation(
         snapshot: &'a Snapshot,
         operation: &VolumeOperation,
@@ -82,7 +88,7 @@ impl<'a> Group<'a> {
         Ok(all)
     }
 
-    /// Fails if a service mounts one of the volumes but its tasks are not tied to that volume's node.
+    /// Fails if a service mounts one of the volumes but its tasks are not pinned to that volume's node.
     pub(super) fn require_pinned(&self) -> Result<(), OperationError> {
         let Some((service, volume)) = &self.unpinned else { return Ok(()) };
         let (cause, remedy) = if service.spec.mode.is_global() {
@@ -98,7 +104,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Returns the volume's record as placement sees it.
+/// Returns the volume's record as the scheduler sees it: a task counts as having a copy once it is assigned to a node.
 pub(super) fn locate(snapshot: &Snapshot, name: &VolumeName) -> Volume {
     observe(snapshot, name, Evidence::Assigned)
 }
@@ -141,7 +147,7 @@ fn slot_of(snapshot: &Snapshot, service: &Service, name: &VolumeName) -> Option<
     wanted.chain(tasks().map(|task| task.slot)).chain(1..=slots).find(mounts)
 }
 
-/// Returns the tasks on the operation's source and target that mount its volumes and have not ended.
+/// Returns the unfinished tasks that mount the operation's volumes on its source or target node.
 pub(super) fn unfinished_tasks<'a>(
     snapshot: &'a Snapshot,
     operation: &'a VolumeOperation,

@@ -2,8 +2,8 @@
 //!
 //! Each is a stored [`model::VolumeOperation`]. Pure functions start it (`start`, `remove`, `automatic`), admit it
 //! (`queue`) and take it from one phase to the next (`advance`). The [`driver`] on the leader sends the requests of the
-//! current phase to the nodes (`calls`) and commits the results. Every transaction checks the versions of the
-//! operation and of the records that it changes, so it is safe to apply late, twice or never.
+//! current phase to the nodes (`calls`) and commits the results. Every transaction checks the versions of the operation
+//! and of the records that it changes. A delayed, duplicated or lost transaction is therefore harmless.
 
 mod advance;
 mod automatic;

@@ -1,4 +1,4 @@
-//! Limits how many operations run at a time, and how many finished ones are kept.
+//! Limits how many volume operations run at a time, and how many finished ones are kept.
 
 use crate::orchestrator::eligibility::is_down;
 use model::{NodeId, OperationKind, OperationPhase, OperationTrigger, Timestamp, VolumeOperation};
@@ -10,8 +10,8 @@ use store::{Snapshot, Transaction};
 const TRANSFERS_PER_NODE: usize = 2;
 /// The number of most recently finished operations that are always kept.
 const HISTORY_MIN: usize = 100;
-/// Beyond [`HISTORY_MIN`], the number of operations that are kept for each volume and trigger. Retry delays are
-/// computed from them.
+/// The number of finished operations to keep for each volume and trigger, even if the total exceeds [`HISTORY_MIN`].
+/// Retry delays are computed from this history.
 const HISTORY_PER_VOLUME: usize = 6;
 /// The maximum number of finished operations.
 const HISTORY_MAX: usize = 1000;
@@ -20,13 +20,13 @@ const PRUNED_AT_ONCE: usize = 100;
 
 /// Starts the next queued operation that the limits allow. Scheduled backups yield to all other operations.
 ///
-/// The caller must know the outcome of one admission before it computes the next.
+/// Wait for the outcome of the returned transaction before calling this function again.
 pub(super) fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let mut backup_runs = false;
     let mut transfers: BTreeMap<&NodeId, usize> = BTreeMap::new();
     for operation in snapshot.volume_operations().filter(|o| o.phase != OperationPhase::Queued) {
-        // A backup in its cleanup phase still blocks other backups, because restic needs an exclusive lock to delete
-        // data.
+        // A backup in its cleanup phase still blocks other backups, because restic (the backup tool) needs an exclusive
+        // lock to delete data.
         backup_runs |= is_backup(operation) && operation.phase != OperationPhase::Finished;
         if operation.is_in_progress() {
             transfer_nodes(snapshot, operation).for_each(|node| *transfers.entry(node).or_default() += 1);

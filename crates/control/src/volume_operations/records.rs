@@ -1,4 +1,7 @@
-//! Writes the results of operations to the records of volumes and of the swarm.
+//! Writes the results of volume operations to the stored records of volumes and of the swarm.
+//!
+//! A volume's record lists its copies, at most one per node, and the services that use each copy. A copy that lists no
+//! services is stale. A replaced copy is earlier data that a node keeps under another volume name.
 
 use super::group::{locate, users};
 use crate::volume_location::{Evidence, node_name, observe};
@@ -8,8 +11,8 @@ use model::{
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot, Transaction};
 
-/// The placeholder in [`VolumeCopy::services`] for a copy that was restored before any service used the volume. A copy
-/// without services would be stale, and a service that is created later would not be placed on it.
+/// The placeholder in [`VolumeCopy::services`] for a copy that was restored before any service used the volume. Without
+/// the placeholder, the copy would be stale, and the scheduler would not send a new service to the restored data.
 pub const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
 /// The maximum number of replaced copies in a record. Older ones stay on their nodes, but are no longer listed.
 const REPLACED_MAX: usize = 64;
@@ -22,8 +25,9 @@ pub(super) fn read(snapshot: &Snapshot, name: &VolumeName) -> Volume {
 
 /// Stores a record that was derived from [`read`].
 pub(super) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: Volume) {
-    // Fail the transaction if a task starts on an unrecorded node between the read and the write. That location could
-    // be lost, because `observe` ignores an ended task that is older than the record.
+    // Between the read and this write, a task could start and end on a node that the record does not list. `observe`
+    // ignores ended tasks that are older than the record, so that node's copy would never be recorded. To prevent this,
+    // fail the transaction if any such task changes.
     for task in snapshot.tasks_mounting(&volume.id).filter(|task| task.is_active() && !task.has_started()) {
         if volume.copy_of(&task.service_name).map(|copy| &copy.node) != task.node_id.as_ref() {
             require_unchanged(snapshot, transaction, (&task.id).into());
@@ -59,8 +63,8 @@ pub(super) fn require_unchanged(snapshot: &Snapshot, transaction: &mut Transacti
     });
 }
 
-/// Gives the nodes a new version. A plan of the control loops checks the version of each node that it assigns a task
-/// to, so a plan that was made before this transaction can no longer assign a task to these nodes.
+/// Invalidates uncommitted task assignments to these nodes by giving each node a new version. The scheduler's
+/// transactions check the node's version, so an assignment computed before this transaction fails to commit.
 pub(super) fn fence_nodes<'a>(
     snapshot: &Snapshot,
     transaction: &mut Transaction,

@@ -1,4 +1,7 @@
 //! Validates the removal of a volume's copies, and takes deleted copies out of its record.
+//!
+//! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
+//! otherwise. Forgetting a copy removes it from the record but leaves its data on the node.
 
 use super::error::OperationError::{self, Conflict, NotFound};
 use super::group::users;
@@ -15,7 +18,7 @@ use store::{Check, Snapshot, Transaction};
 pub struct Removal {
     /// Whether to keep the current copies.
     pub stale_only: bool,
-    /// The only node whose copies are deleted.
+    /// If set, only the copies on this node are deleted.
     pub node: Option<NodeId>,
     /// Whether to forget the copies on nodes that cannot be reached, and leave their data there.
     pub force: bool,
@@ -113,8 +116,9 @@ pub(super) fn commit(
     }
 }
 
-/// Returns the record without these copies. Also deletes the old tasks that point to a removed current copy. Locations
-/// are derived from tasks, so those tasks would otherwise add the copy to the record again.
+/// Returns the record without the copies in `gone`. If a service loses its current copy, this also deletes the
+/// service's finished tasks that mounted the volume. Locations are derived from tasks, so those tasks would otherwise
+/// add the copy to the record again.
 fn without(
     snapshot: &Snapshot,
     transaction: &mut Transaction,

@@ -33,7 +33,7 @@ pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
     Ok(method)
 }
 
-/// Returns a retention policy that keeps every backup that one of the group's services asks for. If any service has
+/// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has
 /// backup labels, the services without them are ignored. If the group has no services, every backup is kept.
 pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
     let has_labels = |service: &Service| service.spec.labels.keys().any(|key| key.starts_with(LABEL_PREFIX));
@@ -58,7 +58,7 @@ pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
 }
 
 /// Returns true if no successful backup to this location is recorded. After the first successful backup, a missing
-/// repository is an error, because it means that a directory is not shared or that the repository was lost.
+/// repository is an error: either the repository was lost, or it is a local directory that the nodes do not share.
 pub(super) fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
     let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
     !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))

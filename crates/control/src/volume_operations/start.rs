@@ -1,4 +1,7 @@
 //! Validates requests for moves, backups and restores, and creates their operations.
+//!
+//! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
+//! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
 
 use super::error::OperationError::{self, Conflict, Invalid, NotFound};
 use super::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
@@ -30,8 +33,8 @@ pub struct Started {
     pub transaction: Transaction,
 }
 
-/// Starts to move a volume, and the volumes that are linked to it, to `target` or else to the best suitable node.
-/// `from` selects one of several current copies.
+/// Starts to move a volume and its linked volumes to `target`, which defaults to the best suitable node. `from` selects
+/// one of several current copies.
 ///
 /// # Errors
 /// Fails if the volume has no single location, is busy, or cannot be read, or if there is no suitable target.
@@ -102,8 +105,9 @@ pub(super) fn plan_backup(
     Ok(VolumeOperation { source: Some(source.node.clone()), ..new_operation(id, kind, &group.volumes, now) })
 }
 
-/// Starts to restore a volume, and the volumes that are linked to it, from the newest backup at or before `at`.
-/// Without `node`, the volume stays on its node if that accepts tasks, and otherwise goes to the best suitable node.
+/// Starts to restore a volume, and the volumes that are linked to it, from the newest backup at or before `at`. Without
+/// `node`, the volume stays on its node if that node accepts tasks. Otherwise, the volume goes to the best suitable
+/// node.
 ///
 /// # Errors
 /// Fails if the backup settings are missing or invalid, if the volume has no single location or is busy, or if there
@@ -217,8 +221,8 @@ fn only_copy<'v>(
     match copies {
         [copy] => Ok(copy),
         [] => {
-            // A volume that does not tie its tasks to one node has no record. Report that cause if it applies, because
-            // it is more useful than "not found".
+            // No location is recorded for a volume that a global service or several replicas mount. Report that cause
+            // if it applies, because it is more useful than "not found".
             Group::of(snapshot, name, None)?.require_pinned()?;
             Err(NotFound(format!(
                 "volume {name} not found: no node has a current copy that a service has used; `swarmlite volume ls` \
@@ -250,7 +254,7 @@ pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) 
     Ok(())
 }
 
-/// Fails if a current or future manager could not decode an operation.
+/// Fails if a manager, or a node being promoted, runs a release that cannot decode volume operations.
 pub(super) fn require_upgraded_managers(snapshot: &Snapshot) -> Result<(), OperationError> {
     let mut managers = snapshot.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
     let Some(old) = managers.find(|node| !node.supports_volumes()) else { return Ok(()) };
@@ -286,8 +290,8 @@ pub(super) fn new_operation(
     }
 }
 
-/// Creates the operation. The transaction rewrites the records that it concerns, so of two concurrent requests for the
-/// same volume, or for the swarm's state, only one succeeds.
+/// Creates the operation. The transaction also rewrites the record of each volume, or the cluster object for a state
+/// backup. Concurrent requests for the same object therefore conflict, and only one succeeds.
 pub(super) fn create(
     snapshot: &Snapshot,
     operation: VolumeOperation,

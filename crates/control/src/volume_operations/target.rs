@@ -1,4 +1,4 @@
-//! Chooses or validates the node that receives a move or a restore, with the scheduler's filters.
+//! Chooses or validates the target node of a volume move or restore, using the scheduler's filters.
 
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate};
@@ -11,7 +11,7 @@ use store::Snapshot;
 /// The number of rejected nodes that an error lists.
 const REJECTIONS_SHOWN: usize = 3;
 
-/// Tests nodes as the new location of a group.
+/// Evaluates candidate nodes for a [`Group`]: volumes and services that must stay together.
 pub(super) struct Targets<'a> {
     snapshot: &'a Snapshot,
     group: &'a Group<'a>,
@@ -21,7 +21,8 @@ pub(super) struct Targets<'a> {
 }
 
 impl<'a> Targets<'a> {
-    /// Reserves room for the services of each other operation in progress for which `counts` returns true.
+    /// Prepares the evaluation. Other operations in progress will bring services to their own target nodes, so capacity
+    /// is reserved there first. `counts` selects the operations to reserve capacity for.
     pub(super) fn new(
         snapshot: &'a Snapshot,
         group: &'a Group<'a>,
@@ -89,7 +90,7 @@ impl<'a> Targets<'a> {
                 return Some(format!("its copy of volume {} has the current data of service {service}", volume.id));
             }
         }
-        // A task that is already on the node has its reservations there.
+        // Skip a service that already has a task on the node, because its resources are already reserved.
         let runs_there = |service: &Service| {
             let mut tasks = self.group.volumes.iter().flat_map(|name| self.snapshot.tasks_mounting(name));
             tasks.any(|t| t.service_id == service.id && t.holds_resources() && t.node_id.as_ref() == Some(&node.id))
@@ -110,7 +111,7 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// Reserves room for one task of the service on the node. Returns false if it does not fit.
+/// Reserves capacity for one task of the service on the node. Returns false if it does not fit.
 fn place(view: &mut ClusterView, service: &Service, node: &NodeId) -> bool {
     let ports = service.host_ports();
     let request = TaskRequirements::new(&service.spec.task, &ports);

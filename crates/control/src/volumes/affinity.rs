@@ -1,4 +1,8 @@
 //! Turns the location of a task's volumes into a request to the scheduler.
+//!
+//! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
+//! otherwise. A pinned volume ties its task to the node with the current copy. A service's volume policy
+//! ([`OnNodeLoss`]) decides what happens when that node is lost.
 
 use super::drain;
 use crate::planning::context::ServiceContext;
@@ -21,8 +25,9 @@ const GROUP_MAX: usize = 64;
 pub(crate) enum Affinity {
     /// No effect. The task can be placed in a batch with others.
     None,
-    /// The scheduler tries `nodes` first, and then the nodes that satisfy each of `specs` in turn. If none fits, the task
-    /// stays pending with the reason `otherwise`, or runs on any node if that is `None`.
+    /// The scheduler tries `nodes` first, and then the nodes that satisfy each of `specs` in turn. If no node fits and
+    /// `otherwise` is set, the task stays pending with that reason. If `otherwise` is `None`, the task may run on any
+    /// node.
     Preferred { nodes: Vec<NodeId>, specs: Vec<TaskSpec>, otherwise: Option<String> },
     /// The task runs only on this drained node, which has its data until a move succeeds.
     Drained(NodeId),
@@ -50,8 +55,8 @@ pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: 
     let is_required = |name: &VolumeName| {
         let volume = observe(snapshot, name, Evidence::Started);
         let copy = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty());
-        // Even a service with the `start-empty` policy requires the volume if it shares the copy with a service that
-        // has another policy. Otherwise, it could create an empty volume that the other service would then use.
+        // The volume is required unless all services that share the copy have the `start-empty` policy. One service
+        // must not create an empty volume where another service expects its data.
         copy.is_some_and(|copy| {
             let mut users = copy.services.iter().filter_map(|name| snapshot.service_named(name));
             keeps_data(service) || users.any(|user| keeps_data(user))
@@ -229,11 +234,11 @@ fn check_failover(planner: &mut Planner<'_>, location: &VolumeLocation) {
     }
 }
 
-/// Returns the affinity of a task whose volumes have no node yet, given the services that are linked to it through
-/// shared volumes.
+/// Returns the affinity of a task whose volumes have no node yet. The task prefers a node that also suits the services
+/// that share its volumes, directly or indirectly.
 ///
-/// If `backup` mounts the volumes of both `db` and `app`, all three need one node, and it has to meet all their
-/// constraints.
+/// For example, if service `backup` mounts the volumes of `db` and `app`, all three must run on the same node. That
+/// node must meet the constraints of all three.
 fn group_affinity(snapshot: &Snapshot, locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) -> Affinity {
     let mut volumes: Vec<_> = pinned_volumes(task, &service.spec.mode).collect();
     let (mut seen_volumes, mut seen_services) = (BTreeSet::new(), BTreeSet::from([service.id.clone()]));

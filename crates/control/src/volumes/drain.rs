@@ -8,7 +8,8 @@ use model::{Availability, NodeId, NodeState, OperationKind, Service, Task, Times
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Returns true if the task may run on the drained node, because its volumes are being moved away or can be.
+/// Returns true if the task may run on the drained node. It may if a move of one of its volumes is in progress or is
+/// possible.
 pub(crate) fn awaits_move(snapshot: &Snapshot, service: &Service, task: &Task, node: &NodeId, now: Timestamp) -> bool {
     !is_down(snapshot.node(node))
         && pinned_volumes(task, &service.spec.mode)

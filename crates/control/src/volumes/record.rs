@@ -1,4 +1,6 @@
 //! Keeps the stored records of volumes up to date, and bounds their size.
+//!
+//! A record lists the nodes that have a copy of the volume, and the services that use each copy.
 
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
@@ -9,8 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Check, Snapshot};
 
-/// Returns a manager, or a node being promoted, whose release is too old to decode volume records. Such a node blocks
-/// only the first record. Once a record exists, the node cannot read the state anyway, so this returns `None`.
+/// Returns a manager, or a node being promoted, whose release is too old to decode volume records. Storing the first
+/// record would make the state unreadable for that node. Returns `None` if a record already exists, because further
+/// records do no more harm.
 pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     if snapshot.volumes().len() > 0 {
         return None;
@@ -18,8 +21,8 @@ pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes())
 }
 
-/// Records the volume locations that the service's started tasks reveal. Returns false if the transaction is full. The
-/// caller must then leave the tasks unchanged, because they are the only evidence of those locations.
+/// Records the nodes of the service's started tasks as the locations of their volumes. Returns false if the transaction
+/// is full. The caller must then leave the tasks unchanged, because they are the only evidence of those locations.
 pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
     let snapshot = planner.snapshot;
     let mode = snapshot.service(id).map(|service| &service.spec.mode);
@@ -50,7 +53,8 @@ pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots:
     true
 }
 
-/// Returns true if the task adds nothing to the stored record. This is the common case, and much cheaper than [`observe`].
+/// Returns true if the task adds nothing to the stored record. This is the common case, and the check is much cheaper
+/// than [`observe`].
 fn is_recorded(snapshot: &Snapshot, task: &Task, name: &VolumeName) -> bool {
     let Some(copy) = snapshot.volume(name).and_then(|volume| volume.copy_of(&task.service_name)) else { return false };
     !task.should_run()
@@ -61,7 +65,7 @@ fn is_recorded(snapshot: &Snapshot, task: &Task, name: &VolumeName) -> bool {
 fn trim(snapshot: &Snapshot, volume: &mut Volume) {
     let exists = |name: &ServiceName| snapshot.service_named(name).is_some();
     for copy in &mut volume.copies {
-        // At least one name stays: a copy without services is treated as outdated.
+        // This never removes the last service name, which would mark the copy as stale.
         let mut excess = copy.services.len().saturating_sub(limits::VOLUME_HISTORY_MAX);
         copy.services.retain(|name| exists(name) || !take_one(&mut excess));
     }
@@ -82,8 +86,8 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
     if !planner.writes_volumes() || snapshot.volumes().len() <= limits::UNUSED_VOLUMES_MAX {
         return;
     }
-    // The store's reference index covers only the volumes of a service's first slot. Keep the records of its other
-    // slots too, because the service may be scaled down only temporarily.
+    // If a service has one volume per slot, the store's reference index lists only the volume of slot 1. Keep the
+    // records for the other slots too, because the service may be scaled down only temporarily.
     let has_slots = |name: &ServiceName| {
         snapshot.service_named(name).is_some_and(|service| service.local_mounts(1).any(|mount| mount.per_slot))
     };

@@ -1,4 +1,7 @@
-//! Warnings and explanations about volumes for `info`, deployments and plans.
+//! Warnings and explanations about volumes for `swarmlite info`, deployments and dry runs.
+//!
+//! A volume is pinned if it ties its task to the node that has the data. The volume policy ([`OnNodeLoss`]) decides
+//! what happens when that node is lost.
 
 use super::drain::{current_on, stays_behind};
 use super::record::blocking_manager;
@@ -56,7 +59,8 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         let volumes = pinned_in_slot(service, slot);
         let decision = locator.decide(service, &service.spec.task, volumes);
         match decision.target {
-            // The task starts on the drained node, or on the target once the volume has moved.
+            // No warning is needed: the task starts either on the drained node or, after the move, on the volume's new
+            // node.
             PlacementTarget::Blocked(_) if can_leave_drained_node(snapshot, service, slot) => None,
             PlacementTarget::Blocked(reason) => {
                 Some(format!("new tasks of service {name} will stay pending: {reason}"))
@@ -80,7 +84,8 @@ fn can_leave_drained_node(snapshot: &Snapshot, service: &Service, slot: u64) -> 
     })
 }
 
-/// Warnings for a change between one replica and several, which pins or unpins the service's volumes.
+/// Warnings for scaling from one replica to several, which unpins the service's volumes, or back to one, which pins
+/// them.
 fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let (name, is_single) = (&service.spec.name, service.spec.mode.has_single_slot());
     let was_single = service.previous_spec.as_ref().map_or(is_single, |before| before.mode.has_single_slot());
@@ -102,8 +107,8 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         let node = snapshot.node(&own.node);
         (is_down(node) || node.is_some_and(|n| n.spec.availability == Availability::Drain)).then(|| {
             format!(
-                "service {name} will start without its data: volume {id} is on node {}, which is unavailable, and several \
-                 replicas that share a volume name do not wait for its node",
+                "service {name} will start without its data: volume {id} is on node {}, which is unavailable; \
+                 a service waits for that node only if it has one replica, or one volume per replica",
                 host(own)
             )
         })
@@ -111,7 +116,7 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     service.local_mounts(1).filter(|mount| !mount.per_slot).filter_map(warning).take(LINES_MAX).collect()
 }
 
-/// Warnings for the tasks that `is_selected` accepts and that wait for the node of a volume.
+/// Warnings for pending tasks that wait for a volume's node. `is_selected` filters the tasks.
 pub(crate) fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool) -> Vec<String> {
     let mut locator = VolumeLocator::new(snapshot);
     let lines = snapshot.unplaced_tasks().filter(|task| is_selected(task)).filter_map(|task| {
@@ -238,8 +243,8 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
     }
 }
 
-/// Returns a dry run's warnings about the volumes that stay on the nodes that the change drains. `base` is the state
-/// before the change, and `end` the final state.
+/// Returns a dry run's warnings about volumes left behind on newly drained nodes. `base` is the state before the
+/// change, and `end` the final state.
 pub(crate) fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<String> {
     let is_drained = |state: &Snapshot, id| state.node(id).is_some_and(|n| n.spec.availability == Availability::Drain);
     let drained = end.nodes().filter(|node| is_drained(end, &node.id) && !is_drained(base, &node.id));

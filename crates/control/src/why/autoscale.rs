@@ -5,7 +5,7 @@ use crate::autoscale::{AutoscalePolicy, ProxyCoverage, Restriction, restriction,
 use model::{Service, Timestamp};
 use store::Snapshot;
 
-/// Describes the bounds of an autoscaled service, whatever limits its scaling, and its recent steps.
+/// Describes an autoscaled service: its replica range, any current restrictions, and its recent scaling events.
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(policy) = AutoscalePolicy::of(&service.spec) else { return Vec::new() };
     let (min, max, delay) = (policy.min, policy.max, format_duration(policy.down_after));

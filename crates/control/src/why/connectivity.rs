@@ -29,7 +29,7 @@ pub struct ProbeResponse {
 /// The result of a connectivity check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectivityReport {
-    /// The nodes, those with a fault first.
+    /// The result for each node. Nodes with a fault come first.
     pub nodes: Vec<NodeConnectivity>,
     /// One line for each fault, with its remedy.
     pub faults: Vec<String>,
@@ -292,7 +292,9 @@ impl Diagnosis<'_> {
         let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
         if blocked == tried && nodes.len() > 2 {
             let line = format!(
-                "no node receives {traffic} from any other: open {port} between all nodes. Some platforms reserve this port; in that case, choose another port: gossip uses the daemon's --gossip-port, and network traffic follows `swarm init --data-path-port`"
+                "no node receives {traffic} from any other: open {port} between all nodes. Some platforms reserve \
+                 this port; in that case, choose another port: use the daemon's --gossip-port for gossip, or \
+                 `swarm init --data-path-port` for overlay networks"
             );
             return self.fault(nodes, line);
         }
@@ -381,7 +383,8 @@ impl Diagnosis<'_> {
         TUNNEL_OVERHEAD[usize::from(is_ipv6)]
     }
 
-    /// Returns each clock's offset from the median, because the clock of the querying manager may be the wrong one.
+    /// Returns each clock's offset from the median, and reports large offsets. The querying manager's clock is not the
+    /// reference, because it may be wrong itself.
     fn clocks(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) -> BTreeMap<NodeId, i64> {
         let responded = responses.iter().filter(|(_, a)| a.report.is_ok());
         let mut ahead: BTreeMap<NodeId, i64> = responded.map(|(id, a)| (id.clone(), a.ahead_ms)).collect();

@@ -39,8 +39,8 @@ fn short(id: &TaskId) -> &str {
     &id.as_str()[..SHORT_ID_LEN]
 }
 
-/// Groups nodes by reason, as in `a, b: paused; c: drained`. Lists at most `named_max` reasons, and as many nodes per
-/// reason.
+/// Groups nodes by reason, as in `a, b: paused; c: drained`. Lists at most `named_max` reasons, and at most `named_max`
+/// nodes per reason.
 pub(super) fn by_reason(nodes: &[(String, String)], named_max: usize) -> String {
     let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
     for (name, reason) in nodes {

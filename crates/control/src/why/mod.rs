@@ -1,4 +1,4 @@
-//! `service why`: explains, from the state alone, why a service or task is not in its desired state.
+//! `service why`: explains, from the stored cluster state alone, why a service or task is not in its desired state.
 //!
 //! It uses the scheduler's own filters and the same timers as the control loops, so its explanations match their
 //! behavior.
@@ -87,8 +87,8 @@ struct Explainer<'a> {
     volumes: VolumeLocator<'a>,
 }
 
-/// The maximum number of nodes to name when listing the nodes that get no task of a global service. The remaining nodes
-/// are only counted.
+/// The maximum number of names in the list of nodes that a global service excludes. The remaining nodes are only
+/// counted.
 const NODES_NAMED_MAX: usize = 5;
 
 /// Explains a service's state at `now`, including when it has converged.
@@ -162,8 +162,8 @@ impl<'a> Explainer<'a> {
         slot.key.run.is_some_and(|run| !self.runs.contains(&run))
     }
 
-    /// Explains the tasks of a slot that are not in their desired state: those that should run but do not, those that
-    /// should have stopped but have not, and the last task of a slot that gets no replacement.
+    /// Explains the tasks of a slot that are not in their desired state. If the slot's last task has ended and is not
+    /// being replaced, explains that task too.
     fn explain_slot(&mut self, slot: &Slot) -> Vec<TaskExplanation> {
         if !slot.is_occupied() && !slot.present().any(|i| i.task.holds_resources()) {
             return Vec::new();
@@ -317,8 +317,8 @@ impl<'a> Explainer<'a> {
             unmet.filter(|_| counts).unwrap_or_else(|| crate::scheduler::unavailable(n))
         };
         let mut ineligible: Vec<_> = ineligible.collect();
-        // Only a few reasons are listed. Start with the down nodes that will run a task once they return, because those
-        // are the nodes that users and the CLI wait for.
+        // Only a few reasons are listed. Start with the nodes that are down but meet the constraints, because users and
+        // the CLI wait for their tasks.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
         ineligible.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();

@@ -60,12 +60,12 @@ struct Tracer<'a> {
     to: &'a Service,
     /// The name that the containers of `from` use for the destination.
     name: &'a str,
-    /// The resolution of that name, if it includes `to`.
+    /// The result of resolving `name`, or `None` if `name` does not resolve to the destination.
     resolved: Option<Resolved<'a>>,
 }
 
-/// Returns the service that the containers of `from` reach by this name, which is a service name or an alias on a
-/// shared network.
+/// Resolves `name` to a service as the containers of `from` would. `name` is a service name or an alias on a shared
+/// network.
 pub fn resolve_service<'a>(state: &'a Snapshot, from: &Service, name: &str) -> Option<&'a Arc<Service>> {
     match resolve(state, from, name)?.targets.first()? {
         Target::Service(service) => Some(service),
@@ -237,7 +237,8 @@ impl<'a> Tracer<'a> {
         self.state.tasks_of_service(&service.id).filter(runs)
     }
 
-    /// Returns the running tasks of a service or, while it has none, those that are not healthy yet.
+    /// Returns the running tasks of a service. If there are none, returns its starting tasks, which are not healthy
+    /// yet.
     fn started(&self, service: &Service) -> Vec<&'a Arc<Task>> {
         let running: Vec<_> = self.running(service).collect();
         let is_starting = |t: &&Arc<Task>| t.status.state == TaskState::Starting && t.should_run();

@@ -70,8 +70,7 @@ impl<'a> RouteHealth<'a> {
             return Vec::new();
         }
         let of_nodes = self.node_faults().iter().map(|fault| lasting(fault));
-        // If a Traefik service publishes the web ports, it serves the routes in Traefik labels, whether or not the
-        // built-in proxy is running.
+        // Routes from Traefik labels do not need the built-in proxy if Traefik itself runs on port 80 or 443.
         let needs_proxy =
             || !service.spec.routes.is_empty() || !*self.has_traefik.get_or_init(|| has_traefik(self.snapshot));
         let of_nodes = of_nodes.filter(|_| needs_proxy());
@@ -120,7 +119,7 @@ impl<'a> RouteHealth<'a> {
     }
 }
 
-/// Returns the port to which the proxy sends a service's routes that have no explicit or published port.
+/// Returns the container port that the proxy uses if a route sets no port and the service publishes none.
 pub(super) fn default_port(snapshot: &Snapshot, service: &Service) -> u16 {
     model::most_common_route_port(listeners(snapshot, service).filter_map(|(_, ports)| ports.default_route_port()))
 }
@@ -195,8 +194,8 @@ fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
 }
 
 /// Returns whether the route is expected to forward requests to a task. A route that is blocked, is a no-op or might
-/// redirect does not count. Traefik requires a port even for such routes, so stack files name an arbitrary one, which
-/// must not be checked.
+/// redirect does not count. Traefik requires a port even for such routes, so stack files often set a dummy port. It is
+/// not a fault if no task listens on that port.
 pub(super) fn forwards(route: &Route) -> bool {
     let may_redirect = route.middlewares.steps.iter().any(|step| matches!(step, routes::MiddlewareStep::Redirect(..)));
     !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect

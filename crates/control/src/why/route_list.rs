@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Kind, Snapshot, Store, Transaction};
 
-/// The endings of the labels whose values never contain credentials.
+/// Label key suffixes. The value of a label with one of these suffixes never contains credentials.
 const PUBLIC_OPTIONS: [&str; 7] =
     [".middlewares", ".service", ".entrypoints", ".port", ".options", ".tls", ".priority"];
 
@@ -257,8 +257,8 @@ impl RouteLister<'_> {
         status.problems.extend_from_slice(self.health.node_faults());
         if !is_active {
             status.problems.push(match has_own_network(&status.service) {
-                true => format!("it is inactive: run `service update --force {}`", status.service.spec.name),
-                false => "the proxy cannot reach a service on the network host or none".to_owned(),
+                true => format!("the route is inactive: run `service update --force {}`", status.service.spec.name),
+                false => "the proxy cannot reach a service that uses the `host` or `none` network".to_owned(),
             });
         }
     }

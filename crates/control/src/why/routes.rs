@@ -8,7 +8,7 @@ use routes::{Resolution, RouteSettings, RouteTable};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
-/// Returns one sentence for each problem with, or remark about, the service's routes.
+/// Returns problems and notes about the service's routes, one sentence each.
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(cluster) = snapshot.cluster() else { return Vec::new() };
     let policy = &cluster.spec.policy;
@@ -44,7 +44,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     if !service.spec.has_routes() {
         lines.push(match service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()) {
-            true => "requests cannot reach the service, because its containers have no network namespace of their own".into(),
+            true => "requests cannot reach the service, because it uses the `host` or `none` network".into(),
             false => format!(
                 "its Traefik labels are inactive, because they predate the swarm's built-in routing: run `service update --force {}` to activate them",
                 service.spec.name
@@ -81,21 +81,22 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
         let (owner, _) = all.get(taken.by_service)?;
-        let reason = if taken.is_stricter { "whose route is stricter" } else { "which is older" };
+        let reason = if taken.is_stricter { "whose route restricts access more" } else { "which is older" };
         Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
     let hosts: BTreeSet<_> = rules().flat_map(|rule| rule.hosts()).collect();
-    // Several hosts can share the order for a wildcard.
+    // Remove duplicates, because several hosts can share one ACME order for a wildcard certificate.
     lines.extend(hosts.into_iter().filter_map(|host| describe_order(cluster, host, now)).collect::<BTreeSet<_>>());
     lines
 }
 
-/// Warns if a service publishes this port, which takes precedence over all routes.
+/// Warns if a service publishes this port. That service then receives the traffic instead of the proxy.
 fn port_conflict(snapshot: &Snapshot, port: u16) -> Option<String> {
     let by = snapshot.services().find(|service| routing::publishes(service, port))?;
     let name = &by.spec.name;
     Some(format!(
-        "service {name} publishes port {port} and receives all requests on it. This is harmless if routes use other ports (--http-port, --https-port)"
+        "service {name} publishes port {port} and receives all requests on it. Routes are unreachable on that port, \
+         which is harmless only if the proxy uses other ports (--http-port, --https-port)"
     ))
 }
 
@@ -156,7 +157,8 @@ mod tests {
         assert_eq!(labeled, [""; 0], "the labels are left to Traefik");
         let expected = [
             "requests go to container port 80; to use another port, set `--route HOST=PORT` or publish that port",
-            "service old publishes port 80 and receives all requests on it. This is harmless if routes use other ports (--http-port, --https-port)",
+            "service old publishes port 80 and receives all requests on it. Routes are unreachable on that port, \
+             which is harmless only if the proxy uses other ports (--http-port, --https-port)",
             "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate",
             "requests for a.org go to service old, which is older",
             "no certificate for b.org yet: DNS problem; retrying in 2 min",

@@ -26,7 +26,8 @@ pub(super) fn rejections(
     if task.node_id.is_some() || !task.should_run() || matches!(target, PlacementTarget::Blocked(_)) {
         return Vec::new();
     }
-    // As in the scheduler, the task can reuse its predecessors' resources unless it runs alongside one.
+    // As in the scheduler, the task can reuse its predecessors' resources unless a predecessor keeps running alongside
+    // it.
     let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
     let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
     let request = TaskRequirements::new(&task.spec, &task.host_ports);
@@ -138,7 +139,7 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
 fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let before: Vec<&SlotTask> = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted()).collect();
     let delay = restart_delay(explainer.service, task.failures);
-    // A start time further away than the restart delay means that the clock went back, so the delay is treated as over.
+    // If `run_after` is more than one restart delay in the future, the clock was set back. Treat the delay as over.
     if let Some(at) = task.run_after.filter(|at| *at > explainer.now && at.since(explainer.now) <= delay) {
         let last = before.iter().rev().find(|i| i.ended_on_its_own());
         let cause = last.map_or_else(String::new, |i| format!(": {}", describe_failure(&i.task, task.failures)));
@@ -157,9 +158,8 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
         ShutdownState::Unconfirmed(since, time) => {
             let remaining = time_left(explainer, since, time);
             let old = name_with_node(explainer, old);
-            (!remaining.is_zero()).then(|| {
-                format!("waiting {} for {old}, which went down while stopping that task", format_duration(remaining))
-            })
+            (!remaining.is_zero())
+                .then(|| format!("waiting {} for {old} to stop; that node went down", format_duration(remaining)))
         }
     })
 }
@@ -200,7 +200,7 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     }
 }
 
-/// In a start-first update, describes the old task that keeps running until this one runs.
+/// In a start-first update, describes the old task that keeps running until `task` is running.
 fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let old = slot.present().find(|i| i.is_wanted() && i.task.id != task.id);
     let old = old.filter(|_| explainer.service.progress.canary.is_none());
@@ -265,8 +265,8 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {
                 let grace = task.spec.stop_grace_period();
-                // Use `updated_at` as the time of the stop request. The request was made no later than that, and the
-                // node sends no further status until the task has stopped.
+                // `updated_at` approximates the time of the stop request: the request updates the task, and the node
+                // sends no further status until the task has stopped.
                 let late = explainer.now.since(task.meta.updated_at.plus(grace.saturating_add(limits::KILL_MARGIN)));
                 if late.is_zero() {
                     return format!(

@@ -9,8 +9,8 @@ use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::plural::pluralize;
 use model::{TaskState, UpdateConfig, UpdateState, limits};
 
-/// Describes what the service's update or rollback is waiting for. Returns an empty string if none is in progress or
-/// paused.
+/// Describes what the service's update or rollback is waiting for. Returns an empty string if there is no update, or if
+/// it has completed.
 pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String {
     let service = explainer.service;
     if let Some(blocked) =
@@ -63,8 +63,8 @@ fn describe_canary(explainer: &Explainer<'_>, canary: &CanaryStatus, message: &s
     }
 }
 
-/// Returns true if the slot's new task is not running yet. The update does not wait in slots where a new task has
-/// already failed.
+/// Returns true if the update is waiting for the slot's new task to run. The update stops waiting for a slot once a new
+/// task has failed there.
 fn is_pending(explainer: &Explainer<'_>, slot: &Slot) -> bool {
     let runs = slot.newest().is_some_and(|i| !i.is_wanted() || i.task.status.state == TaskState::Running);
     !runs && first_failed(explainer, slot).is_none()

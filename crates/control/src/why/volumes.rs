@@ -16,10 +16,10 @@ use model::{
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// The maximum number of slots, of volumes, and of other copies of one volume that are described.
+/// Bounds the output. The limit applies separately to slots, to volumes, and to each volume's other copies.
 const DESCRIBED_MAX: usize = 10;
 
-/// Describes the service's pinned volumes.
+/// Describes the service's pinned volumes, which tie a task to the node that has its data.
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: Timestamp) -> Vec<String> {
     let on_loss = match on_node_loss(snapshot, service) {
         OnNodeLoss::Wait => "down, the task waits for it; if it is drained, the volume moves",
@@ -140,7 +140,7 @@ fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
     let remedy = format!("to delete it, run `swarmlite volume rm --stale {id}`");
     let copies = volume.copies.iter().filter(|copy| copy.node != own.node).map(|copy| match copy.services.first() {
         None => format!("node {} has an older copy of volume {id}, which is no longer used; {remedy}", host(copy)),
-        Some(other) => format!("node {} has a separate copy of volume {id}, of service {other}", host(copy)),
+        Some(other) => format!("node {} has a separate copy of volume {id}, used by service {other}", host(copy)),
     });
     let replaced = volume.replaced.iter().map(|copy| {
         format!("node {} keeps earlier data of volume {id} in volume {}; {remedy}", copy.hostname, copy.name)

@@ -1,3 +1,5 @@
+//! Tests how `network check` plans its probes and diagnoses faults from the nodes' reports.
+
 use super::*;
 use model::testing::{cluster, node};
 use model::{Cluster, ManagerStatus, NodeStatus};
@@ -15,7 +17,7 @@ fn state(objects: impl IntoIterator<Item = Object>) -> Snapshot {
     let store = Store::new();
     let mut tx = Transaction::new(model::Timestamp(1));
     objects.into_iter().for_each(|o| _ = tx.create(o));
-    store.apply(1, &tx).expect("new objects");
+    store.apply(1, &tx).expect("the objects do not exist yet");
     store.snapshot()
 }
 
@@ -55,8 +57,8 @@ impl Fixture {
     }
 
     fn report(&mut self, n: usize) -> &mut ProbeReport {
-        let response = self.responses.get_mut(&self.ids[n - 1]).expect("an answer");
-        response.report.as_mut().expect("a report")
+        let response = self.responses.get_mut(&self.ids[n - 1]).expect("the node responded");
+        response.report.as_mut().expect("the probe succeeded")
     }
 
     /// Blocks overlay network traffic from one node to another.
@@ -78,7 +80,7 @@ fn open_paths_report_no_faults() {
     let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
     assert_eq!(found.faults, Vec::<String>::new());
     let all = Some(PathCount { open: 2, tried: 2 });
-    let h2 = found.nodes.iter().find(|n| n.name == "h2").expect("a row");
+    let h2 = found.nodes.iter().find(|n| n.name == "h2").expect("h2 is listed");
     assert_eq!((h2.control, h2.gossip, h2.data_path), (Some(PathCount { open: 1, tried: 1 }), all, all));
     assert_eq!((h2.mtu, h2.ahead_ms, h2.is_at_fault), (Some(1450), Some(0), false));
 }
@@ -134,7 +136,7 @@ fn gossip_control_and_clock_faults_are_reported() {
     for n in [2, 3] {
         fixture.report(n).control.insert(manager.clone(), Some("no answer".into()));
     }
-    fixture.responses.get_mut(&fixture.ids[2]).expect("an answer").ahead_ms = -90_000;
+    fixture.responses.get_mut(&fixture.ids[2]).expect("the node responded").ahead_ms = -90_000;
     assert_eq!(
         fixture.faults(),
         [
@@ -158,10 +160,10 @@ fn mtu_mismatch_is_reported() {
     let mut fixture = Fixture::new();
     let h2 = fixture.ids[1].clone();
     for n in [1, 3] {
-        let DataPathReport::Probed { from, .. } = &mut fixture.report(n).data_path else { panic!("it listened") };
+        let DataPathReport::Probed { from, .. } = &mut fixture.report(n).data_path else { panic!("not probed") };
         from.insert(h2.clone(), 1400);
     }
-    let DataPathReport::Probed { mtu, from, .. } = &mut fixture.report(2).data_path else { panic!("it listened") };
+    let DataPathReport::Probed { mtu, from, .. } = &mut fixture.report(2).data_path else { panic!("not probed") };
     *mtu = 1400;
     from.values_mut().for_each(|length| *length = 1400);
     let line = "packets of 1500 bytes from h1 and h3 do not arrive intact at h2, but packets of 1400 bytes do: use the same MTU on all links between them, or create networks with --opt com.docker.network.driver.mtu=1350";
@@ -181,10 +183,10 @@ fn failed_probes_report_their_cause() {
             "h3 does not respond (upgrade it): check that its daemon is running and can reach a manager at 10.0.0.1:2377/tcp",
             "h2 cannot use swarm networks: no nft",
         ],
-        "their peers are not reported as faulty"
+        "the peers of a failed node are not reported as faulty"
     );
     let mut fixture = Fixture::new();
-    let DataPathReport::Probed { error: trouble, .. } = &mut fixture.report(3).data_path else { panic!("it listened") };
+    let DataPathReport::Probed { error: trouble, .. } = &mut fixture.report(3).data_path else { panic!("not probed") };
     *trouble = Some("cannot make a tunnel: file exists".into());
     let line = "failed to configure networks in the kernel of h3: cannot make a tunnel: file exists";
     assert_eq!(fixture.faults(), [line]);

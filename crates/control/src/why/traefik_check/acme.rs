@@ -1,11 +1,12 @@
 //! Compares Traefik's certificate resolvers with the swarm's ACME settings.
+//!
+//! This is part of `route check`, which reports what would change if the built-in proxy replaced Traefik.
 
 use super::Severity::{Broken, Note};
 use super::{Comparison, Finding, shell_word, swarm_update};
 use crate::tls::acme_settings::{EAB_SECRET_LABEL, PROVIDER_LABEL};
 
-/// The known ACME servers, each as its host and the name that `--acme-server` accepts for it. The first is Traefik's
-/// default.
+/// The known ACME servers, as (host, name for `--acme-server`). The first is Traefik's default.
 const SERVERS: [(&str, &str); 4] = [
     ("acme-v02.api.letsencrypt.org", "letsencrypt"),
     ("acme-staging-v02.api.letsencrypt.org", "letsencrypt-staging"),
@@ -26,8 +27,8 @@ struct Resolver {
     has_eab: bool,
 }
 
-/// Returns the findings instead of reporting them, so that the caller can list them after the finding that tells the
-/// user to import the existing certificates.
+/// Returns the ACME findings without adding them to `comparison`. The caller adds them later, because users should
+/// import their existing certificates before they enable ACME.
 pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
     let names = comparison.options.names("certificatesresolvers");
     let mut all: Vec<Resolver> = names.iter().filter_map(|name| Resolver::read(comparison, name)).collect();
@@ -40,7 +41,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
         let command = swarm_update("acme-eab-secret", "SECRET");
         let fix = format!("store LEGO_EAB_KID and LEGO_EAB_HMAC in a secret, then run `{command}`");
         let subject = format!("{}.eab", main.section);
-        findings.push(Finding::new(Broken, &subject, "the swarm has no external account binding", fix));
+        findings.push(Finding::new(Broken, &subject, "the swarm has no ACME external account binding", fix));
     }
     if let Some(provider) = main.dns_provider.as_deref().filter(|_| lacks(PROVIDER_LABEL)) {
         let command = |provider| format!("`{} --acme-dns-secret SECRET`", swarm_update("acme-dns-provider", provider));
@@ -54,7 +55,11 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
     if spec.policy.acme.is_none() {
         let email = main.email.as_deref().map(|email| format!(" --acme-email {}", shell_word(email)));
         let command = swarm_update("acme-server", main.server.unwrap_or("URL")) + &email.unwrap_or_default();
-        let fix = if main.server.is_some() { command } else { format!("run `{command}` with the URL in caserver") };
+        let fix = if main.server.is_some() {
+            command
+        } else {
+            format!("run `{command}` with the URL from Traefik's caserver option")
+        };
         findings.push(Finding::new(Broken, &main.section, "the swarm would not order or renew certificates", fix));
     }
     for other in others {

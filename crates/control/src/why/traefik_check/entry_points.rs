@@ -1,4 +1,6 @@
-//! Compares Traefik's entry points with the two ports of the proxy.
+//! Compares Traefik's entry points with the HTTP and HTTPS ports of the proxy.
+//!
+//! This is part of `route check`, which reports what would change if the built-in proxy replaced Traefik.
 
 use super::Severity::{Broken, Exposed, Note};
 use super::{Comparison, swarm_update};
@@ -53,7 +55,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>, traefik: Option<&Service>
     others.iter().for_each(|entry| compare_unserved(comparison, entry, has_default));
 }
 
-/// Returns the port on which the proxy serves the routers of an entry point.
+/// Returns the port (`http` or `https`) on which the proxy serves the routers of an entry point.
 fn served_as(settings: &RouteSettings, name: &str) -> Option<&'static str> {
     let options = [("rule", "Host(`example.org`)"), ("entrypoints", name)];
     let mut labels =
@@ -112,14 +114,16 @@ fn compare_trust(comparison: &mut Comparison<'_>, served: &[EntryPoint], section
     if !missing.is_empty() {
         let all: Vec<String> = own.iter().chain(&missing).map(ToString::to_string).collect();
         let message = match section {
-            "proxyprotocol" => "the proxy rejects PROXY headers (after the fix, these peers must always send one)",
-            _ => "the proxy ignores the client address and scheme that these peers report",
+            "proxyprotocol" => {
+                "the proxy rejects PROXY protocol headers from these peers; after the fix, it requires them"
+            }
+            _ => "the proxy ignores the X-Forwarded-* headers from these peers",
         };
         let fix = swarm_update(flag, &all.join(","));
         comparison.report(Broken, &format!("entrypoints.*.{section}.trustedips"), message, fix);
     } else if trusts_all && own.is_empty() {
-        let message = "the proxy accepts client addresses only from the load balancers that you list";
-        let fix = format!("if you have one, run `{}`", swarm_update(flag, "ADDRESSES"));
+        let message = "Traefik trusts any peer to report the client's address; the proxy trusts only listed peers";
+        let fix = format!("if you use a load balancer, run `{}`", swarm_update(flag, "ADDRESSES"));
         // The PROXY protocol is the more severe case: if a load balancer sends a PROXY header that the proxy does not
         // expect, every request is invalid.
         let severity = if section == "proxyprotocol" { Broken } else { Note };
@@ -129,7 +133,7 @@ fn compare_trust(comparison: &mut Comparison<'_>, served: &[EntryPoint], section
 
 fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
     if entry.is_restricted {
-        let message = "Traefik accepts connections on specific addresses, and the proxy on all addresses of its nodes";
+        let message = "Traefik listens only on specific addresses, but the proxy listens on all addresses of its nodes";
         comparison.report(Exposed, &entry.key("address"), message, "block the other addresses in the nodes' firewall");
     }
     if entry.role == Some("http") {
@@ -161,13 +165,13 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
 fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_served_default: bool) {
     let (name, section) = (&entry.name, format!("entrypoints.{}", entry.name));
     if comparison.options.take_bool(&entry.key("asdefault")) == Some(true) && !has_served_default {
-        let message = "the proxy serves routers without entry points on ports 80 and 443";
+        let message = "routers that name no entry point would be served on ports 80 and 443, not on this entry point";
         let fix = format!("set entrypoints={name} on each of those routers, then remove this option");
         comparison.report(Exposed, &entry.key("asdefault"), message, fix);
     }
     comparison.options.take_section(&section);
     if let Some(role) = served_as(&comparison.settings, name) {
-        let message = format!("the proxy would serve the routers of this separate entry point on its {role} port");
+        let message = format!("this entry point's name makes the proxy serve its routers on the main {role} port");
         comparison.report(Exposed, &section, message, "rename the entry point, in Traefik and in its routers");
     } else {
         let port = entry.published.first().map_or("PORT".to_owned(), ToString::to_string);

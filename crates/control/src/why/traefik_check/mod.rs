@@ -1,8 +1,8 @@
 //! `route check`: compares a Traefik service with the built-in proxy.
 //!
-//! Traefik's static configuration determines the swarm settings that the proxy needs. The labels are then evaluated as
-//! if those settings were applied and Traefik were removed, so that each cause is reported once. Findings quote values
-//! only from options that hold no credentials.
+//! Traefik's static configuration determines the swarm settings that the proxy needs. The check then evaluates the
+//! services' labels as if those settings were applied and Traefik were removed. A missing setting is therefore reported
+//! once, not for every route that it affects. Findings quote values only from options that hold no credentials.
 
 mod acme;
 mod entry_points;
@@ -25,8 +25,8 @@ use store::Snapshot;
 
 /// The maximum number of names in one finding.
 const NAMED_MAX: usize = 5;
-/// The options that concern only Traefik's own process. The plugin options are included because each route that uses a
-/// plugin is reported separately.
+/// The options that the check ignores because they concern only Traefik's own process. Plugin options are ignored too,
+/// because each route that uses a plugin is reported separately.
 const IRRELEVANT: [&str; 8] = [
     "log",
     "global.checknewversion",
@@ -72,7 +72,7 @@ pub struct Finding {
 /// The result of [`check`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckReport {
-    /// The number of routes without Traefik.
+    /// The number of routes that the proxy would have after Traefik is removed.
     pub routes: usize,
     /// The differences, in the order in which to fix them.
     pub findings: Vec<Finding>,
@@ -140,7 +140,7 @@ pub fn check(
     comparison.compare_other_options();
     let (routes, activation) =
         services::compare(&mut comparison, traefik, &CertificateIndex::new(snapshot, parse), now);
-    // The swarm starts to order certificates and to serve routes only after everything else is in place.
+    // Users apply the fixes in order. Enabling ACME and activating the routes must come after the other fixes.
     comparison.findings.extend(acme.into_iter().chain(activation));
     comparison.findings.sort_by_key(|finding| finding.severity == Severity::Note);
     Ok(CheckReport { routes, findings: comparison.findings })
@@ -202,7 +202,7 @@ impl Comparison<'_> {
         for key in unknown {
             let fix = match key.ends_with("timeout") {
                 true => "routes have no timeout by default; set one with `swarmlite service update --route-timeout`",
-                false => "make sure that your services do not depend on it",
+                false => "make sure that your services do not depend on this option",
             };
             self.report(Severity::Note, &key, "the proxy has no such option", fix);
         }

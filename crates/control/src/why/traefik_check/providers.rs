@@ -1,4 +1,6 @@
 //! Compares Traefik's providers, which decide where it finds routes and middlewares.
+//!
+//! This is part of `route check`, which reports what would change if the built-in proxy replaced Traefik.
 
 use super::Severity::{Broken, Exposed, Note};
 use super::static_config::{config_text, is_within};
@@ -42,7 +44,7 @@ fn compare_labels(comparison: &mut Comparison<'_>) {
         options.take_section(section);
     }
     if is_version_1 {
-        let message = "the options of Traefik 1 were not checked, and its entry points may restrict access";
+        let message = "Traefik v1 options were not checked, so the proxy may lack access restrictions that they set";
         comparison.report(Exposed, section, message, "review the entry points and constraints yourself");
     }
     if comparison.cluster.spec.policy.routes.ignores_traefik {
@@ -55,7 +57,7 @@ fn compare_labels(comparison: &mut Comparison<'_>) {
     comparison.settings.is_opt_in |= is_opt_in;
     if has_default_rule {
         let fix = "run `swarmlite service update --route-add HOST SERVICE` for each service that relies on it";
-        comparison.report(Note, &key("defaultrule"), "the proxy has no default rule", fix);
+        comparison.report(Note, &key("defaultrule"), "the proxy does not support defaultRule", fix);
     }
 }
 

@@ -1,4 +1,6 @@
 //! Evaluates the labels of all services as the proxy would after Traefik is removed.
+//!
+//! This is part of `route check`, which reports what would change if the built-in proxy replaced Traefik.
 
 use super::Severity::{Broken, Exposed, Note};
 use super::{Comparison, Finding, NAMED_MAX, shell_word, swarm_update};
@@ -82,8 +84,8 @@ fn compare_service(
     let has_routers = parsed.routes.iter().any(|route| !route.is_native) || !parsed.tcp_routes.is_empty();
     let is_selected = comparison.constraints.as_deref().and_then(|text| satisfies(text, &service.spec.labels));
     if has_routers && is_selected == Some(false) {
-        let message =
-            "Traefik's constraints exclude it, but the proxy would serve it (the fix hides it from every Traefik)";
+        let message = "Traefik's constraints exclude it, but the proxy would serve it (the fix also hides it from any other \
+             Traefik instance)";
         let fix = format!("swarmlite service update --label-add traefik.enable=false {name}");
         comparison.report(Exposed, &subject, message, fix);
         return None;
@@ -103,19 +105,20 @@ fn compare_service(
         let has_entry_points = || service.spec.labels.keys().any(|label| label.eq_ignore_ascii_case(&key));
         let has_tls_twin = || parsed.routes.iter().any(|other| other.entry_points.https && other.rule == route.rule);
         if comparison.has_default_tls && is_plain && !has_entry_points() && !has_tls_twin() {
-            let message = format!("Traefik serves route {} over HTTPS, but the proxy only on port 80", route.name);
+            let message =
+                format!("Traefik serves route {} over HTTPS, but the proxy would serve it only over HTTP", route.name);
             let label = shell_word(&format!("traefik.http.routers.{}.tls=true", route.name));
             let severity = if comparison.redirects_http { Exposed } else { Broken };
             let fix = format!("swarmlite service update --label-add {label} {name}");
             comparison.report(severity, &subject, message, fix);
         } else if comparison.redirects_http && is_plain && lacks_tls {
             let message =
-                format!("Traefik redirects all of port 80, but the proxy would serve route {} there", route.name);
+                format!("Traefik redirects all HTTP traffic, but the proxy would serve route {} over HTTP", route.name);
             comparison.report(Exposed, &subject, message, "remove the router, or move it to the HTTPS entry point");
         }
     }
     if has_routers && !has_own_network(service) {
-        let message = "the proxy cannot reach a service on the network host or none";
+        let message = "the proxy cannot reach a service that uses the `host` or `none` network";
         comparison.report(Broken, &subject, message, "attach the service to an overlay network instead");
         return None;
     }
@@ -129,7 +132,9 @@ fn label_fix(error: &LabelError, service: &Service, traefik: Option<&Service>) -
     let prefix = format!("traefik.http.middlewares.{}.", quoted.to_ascii_lowercase());
     let defines = |owner: &&Service| owner.spec.labels.keys().any(|key| key.to_ascii_lowercase().starts_with(&prefix));
     match traefik.filter(defines) {
-        Some(owner) => format!("copy the labels {prefix}* from service {} to a service that stays", owner.spec.name),
+        Some(owner) => {
+            format!("copy the labels {prefix}* from service {} to a service that you will keep", owner.spec.name)
+        }
         None if service.spec.labels.contains_key(&error.label) => {
             format!(
                 "change the label in the stack file, or with `swarmlite service update --label-add` on {}",
@@ -140,19 +145,25 @@ fn label_fix(error: &LabelError, service: &Service, traefik: Option<&Service>) -
     }
 }
 
-/// Reports the routers in Traefik's own labels and in container labels, and other services that hold the web ports.
+/// Reports routers that the proxy will not see, because they are in the Traefik service's labels or in container
+/// labels. Also reports other services that publish port 80 or 443.
 fn compare_unread_labels(comparison: &mut Comparison<'_>, traefik: Option<&Service>) {
     let has_rule = |labels: &Labels| labels.keys().any(|key| key.starts_with("traefik.") && key.ends_with(".rule"));
     for service in comparison.snapshot.services() {
         if traefik.is_some_and(|traefik| traefik.id == service.id) {
             if has_rule(&service.spec.labels) {
                 let fix = "move any router that you still need to another service";
-                comparison.report(Note, &subject(service), "the routers in Traefik's own labels go away with it", fix);
+                comparison.report(
+                    Note,
+                    &subject(service),
+                    "removing Traefik also removes the routers in its labels",
+                    fix,
+                );
             }
             continue;
         }
         if !has_rule(&service.spec.labels) && service.spec.task.container().is_some_and(|c| has_rule(&c.labels)) {
-            let message = "its routers are container labels, which the proxy does not read";
+            let message = "its routers are defined in container labels, which the proxy does not read";
             comparison.report(Broken, &subject(service), message, "copy them from `labels` to `deploy.labels`");
         }
         for port in routing::WEB_PORTS.into_iter().filter(|port| routing::publishes(service, *port)) {
@@ -180,7 +191,8 @@ fn compare_certificates(comparison: &mut Comparison<'_>, uncovered: &[String]) {
     comparison.report(severity, "certificates", message, fix);
 }
 
-/// Evaluates a constraints expression that consists of `Label`, `!`, `&&` and `||`. Returns `None` for any other.
+/// Evaluates a constraints expression that consists of `Label`, `!`, `&&` and `||`. Returns `None` for any other
+/// syntax.
 fn satisfies(expression: &str, labels: &Labels) -> Option<bool> {
     let term = |text: &str| match text.split(['`', '"']).map(str::trim).collect::<Vec<_>>()[..] {
         [call @ ("Label(" | "!Label("), key, ",", value, ")"] => {

@@ -8,10 +8,11 @@ use store::Snapshot;
 
 /// The maximum number of options. Real configurations have fewer than 100.
 const MAX_OPTIONS: usize = 1000;
-/// The directories in which the official image looks for its file, in order.
+/// The directories in which the official Traefik image looks for its configuration file, in order.
 const DIRECTORIES: [&str; 3] = ["/etc/traefik", "", "/root/.config"];
 const SUBJECT: &str = "static configuration";
-const PASS_FILE: &str = "copy the file here, and run `swarmlite route check --static-config FILE`";
+const PASS_FILE: &str =
+    "copy Traefik's configuration file to this host, and run `swarmlite route check --static-config FILE`";
 
 /// Traefik's options, keyed by their lowercase dotted names. A list is stored as one comma-separated value. This type
 /// does not implement `Debug`, because the values may be credentials.
@@ -159,7 +160,8 @@ impl StaticConfig {
         list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     }
 
-    /// Removes an option and all options below it. Returns true if they enable a feature.
+    /// Removes an option and all options below it. Returns true if any of them existed, unless `section` itself was set
+    /// to false.
     pub(super) fn take_section(&mut self, section: &str) -> bool {
         let before = self.0.len();
         let is_disabled = self.take_bool(section) == Some(false);

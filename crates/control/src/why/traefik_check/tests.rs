@@ -1,4 +1,4 @@
-//! Tests of `route check` and `route ls`, which evaluate the same swarms.
+//! Tests of `route check` and `route ls`. The tests of both commands share their fixtures.
 
 use super::{Finding, Severity, check, find_traefik};
 use crate::tls::certificate_use::CertificateScope;
@@ -106,7 +106,7 @@ fn each_difference_has_its_severity_and_fix() {
         ("--log.level=INFO", shared, Broken, "traefik.http.middlewares.shared.* from service proxy"),
         ("--log.level=INFO", "http.routers.b.rule=PathPrefix(`/b`)", Broken, "--route-any-host on"),
         ("--entrypoints.web.http.tls.domains[0].sans=a.org,*.a.org", ROUTER, Note, "--acme-wildcards '*.a.org'"),
-        ("--hostresolver.cnameflattening", ROUTER, Note, "do not depend on it"),
+        ("--hostresolver.cnameflattening", ROUTER, Note, "do not depend on this option"),
     ] {
         let proxy = traefik(&["--entrypoints.web.address=:80", flag], &[]);
         let found = findings(vec![proxy, labeled("web", &[ROUTER, label])], None);
