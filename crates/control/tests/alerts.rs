@@ -44,7 +44,7 @@ fn messages(world: &mut World, seconds: u64) -> Vec<String> {
 
 // Promise: alert-grouping
 #[test]
-fn outage_is_one_message_and_its_end_another() {
+fn outage_and_recovery_each_send_one_message() {
     let mut world = world(1);
     let node = world.node_ids().remove(0);
     world.create_service("web", 2, image("v1"));

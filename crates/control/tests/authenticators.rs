@@ -179,7 +179,7 @@ fn unusable_route_settings_are_rejected() {
 }
 
 #[test]
-fn new_config_data_applies_unless_it_closes_a_route() {
+fn new_config_data_applies_unless_it_breaks_a_route() {
     let mut world = world_with_format(3);
     deploy(&mut world, "web", "a", |spec| {
         spec.labels.insert("traefik.http.routers.site.rule".into(), "Host(`a.org`)".into());

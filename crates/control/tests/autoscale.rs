@@ -122,7 +122,7 @@ fn scales_up_quickly_and_down_slowly() {
 }
 
 #[test]
-fn highest_metric_wins_and_missing_one_holds() {
+fn highest_metric_wins_and_missing_metric_blocks_scale_down() {
     let task = Arc::new(with_reservation(image("web:1"), 0, 100 << 20));
     let mut web = Fixture::new(ServiceSpec { task, ..spec("max=9,cpu=50,memory=40,down-after=10s") });
     assert_eq!(web.run(2, Some(0.1), None), [1, 3]);

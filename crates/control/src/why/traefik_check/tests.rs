@@ -209,7 +209,7 @@ fn list_reports_a_service_that_publishes_the_port_of_a_route() {
 }
 
 #[test]
-fn udp_router_is_listed_apart_from_its_http_namesake() {
+fn udp_and_http_routers_with_same_name_are_listed_separately() {
     let web = labeled("web", &["http.routers.a.rule=Host(`a.org`)", "udp.routers.a.entrypoints=dns"]);
     let all = route_list::list(&swarm(testing::cluster(), vec![web]), parse, NOW);
     let is_udp: Vec<bool> = all.iter().map(|route| route.problems.concat().contains("UDP")).collect();
