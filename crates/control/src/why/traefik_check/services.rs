@@ -84,8 +84,8 @@ fn compare_service(
     let has_routers = parsed.routes.iter().any(|route| !route.is_native) || !parsed.tcp_routes.is_empty();
     let is_selected = comparison.constraints.as_deref().and_then(|text| satisfies(text, &service.spec.labels));
     if has_routers && is_selected == Some(false) {
-        let message = "Traefik's constraints exclude it, but the proxy would serve it (the fix also hides it from any other \
-             Traefik instance)";
+        let message = "Traefik's constraints exclude it, but the proxy would serve it (the fix also hides it from \
+             any other Traefik instance)";
         let fix = format!("swarmlite service update --label-add traefik.enable=false {name}");
         comparison.report(Exposed, &subject, message, fix);
         return None;
