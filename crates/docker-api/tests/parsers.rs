@@ -136,11 +136,13 @@ proptest! {
         let text = json.to_string();
         if let Ok(spec) = serde_json::from_str::<ServiceSpec>(&text) {
             prop_assert!(unsupported_in_service_spec(&spec).is_none_or(|u| !u.field.is_empty()));
-            let again: ServiceSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable")).expect("a serialized spec parses");
+            let again: ServiceSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable"))
+                .expect("a serialized spec parses");
             prop_assert_eq!(again, spec);
         }
         if let Ok(spec) = serde_json::from_str::<SwarmSpec>(&text) {
-            let again: SwarmSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable")).expect("a serialized spec parses");
+            let again: SwarmSpec = serde_json::from_value(serde_json::to_value(&spec).expect("writable"))
+                .expect("a serialized spec parses");
             prop_assert_eq!(again, spec);
         }
     }

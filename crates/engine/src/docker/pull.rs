@@ -158,7 +158,7 @@ impl DockerEngine {
             }
             RawResponse::Complete(status, body) => Err(raw::response_error(status, &body)),
             RawResponse::Upgraded(..) => {
-                Err(EngineError::Failed("failed to inspect an image: unexpected HTTP 101 from the Docker Engine".into()))
+                Err(EngineError::Failed("failed to inspect an image: unexpected HTTP 101 from Docker".into()))
             }
         }
     }
