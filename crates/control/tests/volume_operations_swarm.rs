@@ -1,5 +1,6 @@
-//! A swarm for the tests of volume operations: the real drivers on paused time, with simulated nodes. A volume's data
-//! is a counter that a running task increments, so a lost write is visible.
+//! Test fixture for volume moves, backups and restores. It runs the leader's real control loops (the drivers) against
+//! simulated nodes, on tokio's paused clock. A volume's data is a counter that a running task increments, so a lost
+//! write is visible.
 #![allow(unreachable_pub)]
 
 use async_trait::async_trait;
@@ -36,17 +37,17 @@ pub struct State {
     /// The number of writes to each volume on any node.
     pub writes: BTreeMap<VolumeName, u64>,
     pub backups: Vec<(VolumeName, BackupInfo, u64)>,
-    /// The names of the requests so far.
+    /// The kind of each request received so far, in order. See `kind_of`.
     pub calls: Vec<&'static str>,
-    /// The failure of each kind of request that fails.
+    /// Injected failures, by request kind.
     pub failing: BTreeMap<&'static str, VolumeFailure>,
-    /// The additional time that each slow kind of request takes.
+    /// Injected delays, by request kind.
     pub delays: BTreeMap<&'static str, Duration>,
     /// The size that nodes report for each volume.
     pub usage: VolumeUsage,
-    /// The disk space that the last request for a staging volume required.
+    /// The disk space that the last `Stage` request asked for. `Stage` creates a temporary volume for incoming data.
     pub required_bytes: u64,
-    /// The inodes that the same request required.
+    /// The number of inodes that the last `Stage` request asked for.
     pub required_files: u64,
     /// The size that new backups report.
     pub backup_bytes: Option<u64>,
@@ -94,7 +95,7 @@ impl Swarm {
         swarm
     }
 
-    /// Stops the drivers wherever they are, and starts new ones.
+    /// Simulates a leader change: aborts the running drivers and starts new ones.
     pub fn change_leader(&mut self) {
         self.leader.stop();
         self.leader = self.tasks.child();
@@ -208,7 +209,7 @@ impl Swarm {
         self.snapshot().volume(&name(volume)).unwrap().clone()
     }
 
-    /// Asserts that the service runs on the node, which has the current copy with every write.
+    /// Asserts that the service runs on `node`, that the volume's record points to `node`, and that no write was lost.
     pub fn assert_intact(&self, service: &str, volume: &str, node: &NodeId) {
         assert_eq!(self.running_on(service).as_ref(), Some(node));
         assert_eq!(self.volume(volume).copy_of(&service.parse().unwrap()).unwrap().node, *node);
@@ -259,7 +260,7 @@ impl Hosts {
     async fn begin(&self, kind: &'static str) -> Result<(), VolumeFailure> {
         self.state.lock().unwrap().calls.push(kind);
         let delay = self.state.lock().unwrap().delays.get(kind).copied().unwrap_or_default();
-        // A receiver ends after its sender.
+        // `Receive` takes longer than `Send`, so that the sent data is available when `Receive` completes.
         sleep(delay + Duration::from_millis(if kind == "receive" { 600 } else { 500 })).await;
         self.state.lock().unwrap().failing.get(kind).cloned().map_or(Ok(()), Err)
     }

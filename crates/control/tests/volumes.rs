@@ -1,4 +1,5 @@
-//! Tests that tasks stay with their named local volumes. `World` also checks this on every commit (invariant S37).
+//! Tests that a task with a named local volume is scheduled on the node that has the volume's data. `World`, the
+//! simulated cluster, also checks this rule on every commit and reports a violation as `S37`.
 use crate::common::*;
 use model::{BugSwitch, *};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use swarmlite_control::change::{self, Rejection};
 use swarmlite_control::dry_run::{DryRunOptions, simulate, what_if};
 use swarmlite_control::{Budget, InjectedBugs, reconcile_with_bugs, volumes, why};
 
-/// Creates a cluster with a cluster object and the nodes `a`, `b` and `c`.
+/// Creates a simulated cluster with default settings and the nodes `a`, `b` and `c`.
 fn world() -> World {
     let mut world = World::with_nodes(0);
     world.change_cluster(|_| {});

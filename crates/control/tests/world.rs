@@ -1,5 +1,6 @@
-//! Property tests with random actions of users, nodes, tasks, leaders and clocks. The invariants must hold at every
-//! commit, and the cluster must converge once the faults stop.
+//! Property tests of the orchestrator. Each applies a random sequence of user actions and faults (`Op`) to a simulated
+//! cluster (`World`). The cluster's invariants must hold at every commit, and the cluster must converge once the faults
+//! stop.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -91,7 +92,7 @@ enum Op {
         back: bool,
     },
     ChangeLeader,
-    /// Saves the plan that the leader would propose now.
+    /// Saves the current plan, which is the transaction that the leader would propose now.
     SavePlan,
     /// Commits the saved plan late.
     ApplyStalePlan,
@@ -297,7 +298,8 @@ impl Run {
             Op::ClockJump { back: false } => world.pass(SECOND * 3600),
             Op::ClockJump { back: true } => {
                 world.now = Timestamp(world.now.0 - 3_600_000_000_000);
-                // After a backward jump the timers are invalid, and the driver does a full pass.
+                // A backward jump invalidates the leader's timers, so the real leader reconciles every service again. A
+                // leader change has the same effect here.
                 world.change_leader();
             }
             Op::ChangeLeader => world.change_leader(),
@@ -306,9 +308,10 @@ impl Run {
         }
     }
 
-    /// Commits the saved plan, which must conflict or be harmless. It is skipped if any service reserves resources or
-    /// ports, because two plans for *different* services could then overcommit a node. In production, the Raft log
-    /// prevents that by rejecting a deposed leader's proposals.
+    /// Tries to commit the saved plan. Either the store must reject the plan, or the invariants must still hold. Does
+    /// nothing if any service reserves resources or ports: a stale plan for one service and a newer plan for another
+    /// could then overcommit a node. In production, the Raft log prevents that by rejecting a deposed leader's
+    /// proposals.
     fn apply_stale_plan(&mut self, world: &mut World) {
         let Some(transaction) = self.stale_plan.take() else { return };
         let reserves =
@@ -344,7 +347,7 @@ proptest! {
         world.settle();
     }
 
-    /// A small budget splits every plan without changing the outcome.
+    /// The budget limits the size of a transaction. The cluster must also converge if each plan needs several commits.
     // Promise: L4
     #[test]
     fn cluster_converges_with_small_budget(nodes in 1..4_usize, ops in prop::collection::vec(op(), 1..40)) {
@@ -359,7 +362,7 @@ proptest! {
     }
 }
 
-/// Regression test: a run whose history was pruned in several transactions was treated as still active.
+/// Regression test: a finished run of a scheduled job was treated as active after only some of its tasks were pruned.
 // Promise: sim-history
 #[test]
 fn partly_pruned_run_does_not_restart() {
@@ -379,8 +382,8 @@ fn partly_pruned_run_does_not_restart() {
     assert!(iterations.len() >= 5, "{iterations:?}");
 }
 
-/// Regression test: one plan swapped the nodes of two slots, but only the first slot's change fit in the transaction.
-/// The node that received this slot then exceeded the replica limit.
+/// Regression test: a plan moved one replica from node A to node B, and another from B to A. Only the first move fit in
+/// the transaction, so B exceeded the limit of replicas per node.
 // Promise: S18
 #[test]
 fn truncated_plan_respects_max_replicas() {
@@ -408,8 +411,9 @@ fn budget_cases() -> impl Iterator<Item = (usize, usize, u64)> {
     (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |concurrent| (nodes, changes, concurrent))))
 }
 
-/// Regression test: a task on a down node was replaced, and later reported success. Its slot then counted as complete,
-/// so another slot was started although the replacement task was still running.
+/// Regression test: a job's task was replaced because its node was down. The original task later reported success,
+/// which completed its slot. The job then started the next slot while the replacement was still running, and exceeded
+/// `max_concurrent`.
 #[test]
 fn late_success_does_not_exceed_job_concurrency() {
     let mut world = World::with_nodes(2);

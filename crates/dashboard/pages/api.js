@@ -5,7 +5,7 @@ const STORAGE_KEY = "swarmlite";
 /** A poll without a response fails after this time, so that it is retried. */
 const POLL_TIMEOUT_MS = 60_000;
 
-/** @typedef {{Word: string, Name: string, Viewer: boolean}} Session */
+/** @typedef {{Word: string, Name: string, Viewer: boolean}} Session `Word` is the session token */
 
 /**
  * The current session, or `null` before sign-in.
@@ -56,7 +56,8 @@ function sessionFromOtherTab() {
 }
 
 /**
- * Signs in with a link or login token. Without a token, uses an existing session or the client certificate.
+ * Signs in with a login token or the token from a sign-in link. Without a token, uses an existing session or the client
+ * certificate.
  * @param {string} token
  */
 export async function signIn(token) {

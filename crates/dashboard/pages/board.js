@@ -130,7 +130,7 @@ function drawProblems(notice, lines, backupProblems) {
   const visible = all.slice(0, MAX_PROBLEMS);
   if (more > 0) visible.push({ name: `and ${more} more`, page: "#/services", missing: 0, text: "" });
   if (backupProblems) visible.push({ name: "Backups", page: "#/volumes", missing: 0, text: backupProblems });
-  // Skip the alerts that repeat a line above.
+  // Skip `service-degraded` alerts for services that `problems` already reported.
   const pages = new Set(all.map(({ page }) => page));
   const alerts = firingAlerts().filter((alert) => alert.Kind !== "service-degraded" || !pages.has(alertPage(alert)));
   for (const alert of alerts.slice(0, MAX_PROBLEMS)) visible.push({ name: alert.Subject || "Alert", page: alertPage(alert), missing: 0, text: alert.Message });

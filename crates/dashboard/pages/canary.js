@@ -1,5 +1,6 @@
 // @ts-check
-// A service's canary deployment: both versions side by side, and the buttons that end it.
+// The canary section of a service's page. It compares the stable and canary versions, and has buttons to promote or
+// roll back the canary.
 
 import * as api from "./api.js";
 import { element, patch, row, table } from "./dom.js";
@@ -30,12 +31,13 @@ const releaseRow = (name, release, percent) => row(
 /**
  * Creates a section that is visible during a canary deployment, and refreshes until `stop` is called.
  * @param {string} id the service's ID
- * @param {(tasks: string[]) => void} onTasks receives the IDs of the canaries
+ * @param {(tasks: string[]) => void} onTasks receives the IDs of the canary tasks
  */
 export function canarySection(id, onTasks) {
   const [comparison, body] = table("Versions", "Version", "Image", "Tasks", "Traffic", "Requests", "Errors", "p50", "p95");
   const [state, message] = [element("span"), element("div")];
-  // Both requests carry the displayed version, so that they cannot end a deployment that the user has not seen.
+  // The promote and rollback requests include the version of the displayed report. This keeps them from acting on a
+  // newer deployment that the user has not seen.
   let version = 0;
   const promote = () => previewChange("Promote the canary", { method: "POST", path: `/swarmlite/services/${id}/promote?version=${version}` });
   const rollBack = () => {

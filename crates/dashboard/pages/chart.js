@@ -12,7 +12,7 @@ import { formatShortTime, withoutDigest } from "./words.js";
  * @property {string} title
  * @property {Series[]} series
  * @property {(value: number) => string} format
- * @property {number} minTop the lowest top of the axis, so that noise does not fill the chart
+ * @property {number} minTop the y-axis extends to at least this value, so that noise does not fill the chart
  * @property {boolean} [isBinary] whether the axis ends at a power of two
  */
 

@@ -42,7 +42,7 @@ export function deployStack(stackName = "") {
       const response = await api.call("POST", `/swarmlite/stacks/${stack}/deploy`, body);
       /** @type {{Plan: unknown, Output: string, Notes: string[], Error: string}} */
       const outcome = await response.json();
-      // A failed deployment also has status 200, because its output says what was already done.
+      // The API returns status 200 even if the deployment fails. `Output` then lists the steps that were completed.
       if (outcome.Error) throw new api.ApiError(response.status, `${isPlan ? "" : outcome.Output}${outcome.Error}`);
       return outcome;
     };

@@ -31,7 +31,7 @@ export function detailPage(main, tasks, ...sections) {
      * @param {import("./dom.js").Child[]} status
      * @param {string} signature the state that the buttons depend on; they are replaced only when it changes, so that no
      * click is lost
-     * @param {() => import("./dom.js").Child[]} actions renders the buttons, which viewers do not get
+     * @param {() => import("./dom.js").Child[]} actions renders the buttons; not called for read-only users
      */
     head(title, status, signature, actions) {
       document.title = `${title} · Swarmlite`;

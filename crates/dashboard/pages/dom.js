@@ -117,7 +117,7 @@ export function list(parent, items, key, signature, render, emptyText) {
     }
     current.set(id, { signature: itemSignature, node });
     if (next && next.nextElementSibling === node) {
-      // This element has moved further down the list.
+      // `next` now belongs further down the list. A later iteration inserts it again.
       next.remove();
       next = node;
     }

@@ -38,8 +38,8 @@ export function events(main) {
   fill(main, element("div.top", {}, element("h1", {}, "Events"), searchField), eventTable);
   let last = 0;
   api.reconnectLoop(controller.signal, async (signal) => {
-    // After a reconnect, the server resends all events that have the last timestamp seen. Skip them by comparing with
-    // the timestamp from before this connection, not with `last`, because several new events can share a timestamp.
+    // After a reconnect, the server resends the events whose timestamp equals `since`. The loop skips these duplicates
+    // by comparing with `before`. Comparing with `last` would also skip new events that share a timestamp.
     const before = last;
     const since = before ? (before / 1e9).toFixed(9) : 1;
     for await (const event of api.jsonLines(`/events?since=${since}&${api.filterQuery({ scope: ["swarm"] })}`, signal)) {

@@ -1,5 +1,5 @@
 // @ts-check
-// The charts of the swarm, a node or a service, with a choice of the time range.
+// The History section: usage and traffic charts for the swarm, a node or a service, with a time range selector.
 
 import * as api from "./api.js";
 import { chart, describeDeployment } from "./chart.js";

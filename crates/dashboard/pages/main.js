@@ -39,7 +39,7 @@ const PAGES = [
   ["output", "", output],
 ];
 /**
- * The navigation entry to highlight for pages that have none.
+ * Maps each page without its own navigation entry to the entry that is highlighted instead.
  * @type {Record<string, string>}
  */
 const PARENT_PAGES = { service: "services", stack: "services", node: "nodes", output: "services" };

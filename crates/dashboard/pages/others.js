@@ -1,5 +1,6 @@
 // @ts-check
-// The pages for networks, secrets and configs. They show which services use each one, but never its contents.
+// The pages for networks, secrets and configs. They show which services use each object. The contents of secrets and
+// configs are never shown.
 
 import * as api from "./api.js";
 import { element, fill, list, row, table } from "./dom.js";
@@ -7,7 +8,8 @@ import * as swarm from "./swarm.js";
 import { compareNames, formatTime } from "./words.js";
 
 /**
- * Calls `draw` now, and again whenever an object of one of these kinds changes. Returns a function that stops it.
+ * Calls `draw` now, and again whenever an object of one of these kinds changes. Returns a function that stops the
+ * redrawing.
  * @param {string[]} kinds
  * @param {Element} body the element that shows the error if `draw` fails
  * @param {() => Promise<void>} draw

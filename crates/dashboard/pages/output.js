@@ -110,15 +110,15 @@ function logs(main, name, view, id) {
   /** @param {AbortSignal} signal */
   const follow = async (signal) => {
     const before = new Map(last);
-    // Lines older than the first one shown were cut off by the initial tail, and must not be appended now. With fewer
-    // than TAIL lines, nothing was cut off.
+    // The first request loads only the last TAIL lines. A reconnect can return older lines, which would appear out of
+    // order, so lines up to `start` are skipped. If fewer than TAIL lines are shown, no older lines exist.
     const start = view.childElementCount < TAIL ? "" : first;
     const newest = [...before.values()].sort().pop();
     const range = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - OVERLAP_SECONDS}&tail=${MAX_LINES}` : `tail=${TAIL}`;
     const path = `/services/${id}/logs?follow=1&stdout=1&stderr=1&timestamps=1&details=1&${range}`;
     for await (const [stream, line] of logLines(await api.call("GET", path, undefined, signal))) {
       const text = line.replace(/\r?\n?$/, "");
-      // TIME DETAILS TEXT
+      // Each line has the form `TIMESTAMP DETAILS TEXT`. Stream 3 carries the daemon's own errors.
       const parts = /^(\d\S+Z) (\S*) ?([^]*)$/.exec(text);
       if (stream === 3 || !parts) {
         if (text) appendLine(view, element("span.own", {}, text));

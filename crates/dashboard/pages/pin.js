@@ -7,8 +7,8 @@ import { withoutDigest } from "./words.js";
 /** The timeout for a registry lookup. After it, the change is planned without a new digest. */
 const REGISTRY_TIMEOUT_MS = 5000;
 /**
- * Matches a registry's "access denied" message. The engine may report the denial as its own error (status 500), in
- * which this text follows a URL.
+ * Matches a registry's "access denied" message. Docker Engine may wrap the message in an error with status 500. The
+ * message then follows a URL.
  */
 const ACCESS_DENIED = /(?:^|[:\n])\s*(?:unauthorized|denied|no basic auth credentials)/;
 
@@ -19,7 +19,8 @@ const ACCESS_DENIED = /(?:^|[:\n])\s*(?:unauthorized|denied|no basic auth creden
 const isAccessDenied = (error) => error instanceof ApiError && ([401, 403].includes(error.status) || ACCESS_DENIED.test(error.message));
 
 /**
- * Looks up an image in its registry. On failure, returns only `isDenied`, which is false if there was no response.
+ * Looks up an image in its registry. On failure, returns `{ isDenied }`, which is true only if the registry denied
+ * access.
  * @param {string} name
  * @returns {Promise<any>}
  */

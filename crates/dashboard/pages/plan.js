@@ -120,8 +120,8 @@ export async function confirmPlan(title, prepare, callbacks = {}) {
 }
 
 /**
- * Reports a failed change in a new dialog. The original dialog cannot be shown again if it was removed with its page,
- * because the browser still treats it as open.
+ * Reports a failed change in a new dialog. The original dialog cannot be reused: after navigation removes a dialog, the
+ * browser still treats it as open and will not show it again.
  * @param {string} title
  * @param {Error} error
  * @param {() => void} [back]
@@ -201,7 +201,8 @@ function step(step) {
  * @param {any} plan
  */
 function renderPlacement(plan) {
-  // The plan of a stack has no final placement. Do not show that as the removal of all its tasks.
+  // `Landing` lists each node's tasks after the change, but is empty in the plan for a stack. Omit the diagram in that
+  // case, because it would show every task as removed.
   if (!plan.Landing.length && plan.Services.some((/** @type {any} */ service) => service.WantedAfter > 0)) return false;
   const affected = new Set(plan.Services.map((/** @type {any} */ service) => service.Service));
   /** @type {Map<string, {name: string, before: Map<string, number>, after: Map<string, number>}>} */

@@ -39,7 +39,7 @@ export function routes(main) {
     const found = all.filter((route) => `${route.Name} ${route.Rule} ${route.ServiceName}`.toLowerCase().includes(query));
     /** @param {Route} route */
     const traffic = (route) => stats.services.get(route.ServiceID)?.Routes.find(({ Name }) => Name === route.Name)?.Traffic;
-    // The time until a certificate expires changes even if the route does not.
+    // Redraw each row every minute, to update the time until its certificates expire.
     const minute = Math.floor(Date.now() / 60_000);
     list(body, found.entries(), ([at]) => String(at), ([, route]) => JSON.stringify([route, traffic(route), minute]), ([, route]) =>
       row(

@@ -63,8 +63,8 @@ export function service(main, id) {
     timer = window.setTimeout(async () => {
       [timer, lastFetch] = [0, Date.now()];
       try {
-        // Use stale reads. Without quorum, ordinary reads would wait for a leader and occupy all of the browser's
-        // connections.
+        // `stale=1` reads the manager's local state. Without quorum, ordinary reads would wait for a leader and occupy
+        // all of the browser's connections.
         const [found, tasks, reasons] = await Promise.all([
           api.get(`/services/${id}?stale=1`),
           api.get(`/tasks?stale=1&${api.filterQuery({ service: [id] })}`),

@@ -26,9 +26,10 @@ export const NO_STATS = { nodes: new Map(), services: new Map() };
 export const RESOURCES = [{ label: "CPU", key: "NanoCPUs", format: formatCores }, { label: "Memory", key: "MemoryBytes", format: formatBytes }];
 
 /**
- * Reports the current usage, or `NO_STATS` if the request fails. Returns a function that stops the reports.
+ * Polls the current usage and passes it to `onStats`. Passes `NO_STATS` if a request fails. Returns a function that
+ * stops the polling.
  * @param {(stats: Stats) => void} onStats
- * @param {string} [service] the ID of the only service to report, with its tasks
+ * @param {string} [service] a service ID; limits the result to that service, and includes its tasks
  */
 export function watchStats(onStats, service) {
   /** @param {any[]} all */
@@ -59,7 +60,7 @@ export function meter(used, reserved, total, format) {
 export const usageCells = (usage) => RESOURCES.map(({ key, format }) => element("span.number", {}, usage ? format(usage[key]) : "–"));
 
 /**
- * Returns the share of responses with a 5xx status, unless there was no request.
+ * Returns the share of responses with a 5xx status, or `undefined` if there were no requests.
  * @param {Traffic | undefined} traffic
  */
 export const errorShare = (traffic) => (traffic?.RequestRate ? traffic.ErrorRate / traffic.RequestRate : undefined);

@@ -20,7 +20,7 @@ export const tasks = new Map();
 export const status = {
   /** The leader's node ID. */
   leader: "",
-  /** @type {number | null} */
+  /** @type {number | null} how many more managers can fail without loss of quorum; `null` if quorum is lost */
   managersMayFail: /** @type {number | null} */ (0),
   /** @type {string[]} */
   unreachable: [],
@@ -78,7 +78,7 @@ export function serviceStatus(service, serviceTasks) {
   const running = active.filter((task) => taskState(task) === "running").length;
   // A global service has one task per eligible node.
   const desired = service.Replicas ?? new Set(active.map((task) => task.Node)).size;
-  // Canaries, and replacements that start first, run in addition to the desired tasks.
+  // More tasks than desired can run during a canary deployment or a `start-first` update.
   const extra = running > desired ? `, ${running - desired} extra` : "";
   const label = desired ? `${Math.min(running, desired)} of ${desired} running${extra}` : service.Replicas === 0 ? "scaled to 0" : "no eligible nodes";
   if (desired && service.RouteFault) return { running, desired, label: `${label}, route failing`, tone: "bad" };

@@ -1,5 +1,6 @@
 // @ts-check
-// The volumes page: where each volume's data is, the state of its backups, and the progress of its operation.
+// The volumes page: where each volume's data is, the state of its backups, and the progress of any move, backup or
+// restore.
 
 import * as api from "./api.js";
 import { element, fill, list, row, table } from "./dom.js";
@@ -31,8 +32,8 @@ const MAX_NAMED_VOLUMES = 3;
 const poll = (query, intervalMs, onVolumes, onError) => api.poll(`/swarmlite/volumes${query}`, intervalMs, onVolumes, onError);
 
 /**
- * Reports a summary of the failed and overdue backups, which is empty if there are none. Returns a function that stops
- * the reports.
+ * Polls for failed and overdue backups, and passes a summary to `onSummary`. The summary is empty if there are none.
+ * Returns a function that stops the polling.
  * @param {(summary: string) => void} onSummary
  */
 export function watchBackupProblems(onSummary) {

@@ -1,8 +1,8 @@
-//! Authentication and cross-origin protection.
+//! Authentication and cross-origin protection for the web dashboard.
 //!
 //! A browser attaches cookies and client certificates to requests from any site. Every request must therefore carry a
-//! bearer token that the page adds itself. Another site does not know the token, and the browser does not let it set
-//! the `Authorization` header.
+//! bearer token that the dashboard's JavaScript adds. Another site does not know the token, and the browser does not
+//! let it set the `Authorization` header.
 
 use crate::DashboardBackend;
 use bytes::Bytes;
@@ -23,8 +23,8 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
     text(ORIGIN).is_some_and(|origin| !is_same_origin(origin))
 }
 
-/// Returns the request's bearer token, which may be empty. The header must be present even then: another site cannot
-/// set it, so it proves that the request came from the dashboard's page.
+/// Returns the request's bearer token. The token is empty if the user authenticates with a client certificate. The
+/// `Authorization` header is still required in that case, as proof that the request did not come from another site.
 pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer").map(str::trim)
 }

@@ -1,4 +1,4 @@
-//! Forwards the page's requests to the swarm's API.
+//! Forwards API requests from the dashboard's web page to the swarm's API.
 
 use crate::auth::{Body, bearer_token, error_response};
 use crate::{API_PREFIX, DashboardBackend};
@@ -13,7 +13,7 @@ use seams::Tasks;
 /// The request headers that are forwarded. All others concern only the browser.
 const FORWARDED_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, TRANSFER_ENCODING];
 
-/// Forwards a request with the rights of its token.
+/// Forwards a request on behalf of the user that its bearer token identifies.
 pub(crate) async fn forward(
     request: Request<Incoming>,
     backend: &dyn DashboardBackend,
@@ -75,7 +75,7 @@ where
     let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| daemon_unreachable(&error))?;
     tasks.spawn_graceful("dashboard's connection to the API", async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a connection to the API ended");
+            tracing::debug!(%error, "the dashboard's connection to the daemon's API failed");
         }
     });
     Ok(sender)

@@ -41,9 +41,8 @@ pub trait DashboardBackend: Send + Sync + 'static {
     /// authenticates with a client certificate.
     fn sign_in(&self, token: &str) -> Option<DashboardSession>;
 
-    /// Connects to the swarm's API with the rights of a [`DashboardSession`]'s token. Returns `None` if the token is
-    /// invalid or has expired, which makes the page discard it. If the token's validity cannot be determined, return an
-    /// error instead.
+    /// Connects to the swarm's API as the user whose [`DashboardSession`] has this token. Returns `None` if the token
+    /// is invalid or has expired; the web UI then signs the user out. Returns an error if the token cannot be checked.
     async fn connect(&self, token: &str) -> io::Result<Option<BoxStream>>;
 }
 

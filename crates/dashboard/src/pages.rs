@@ -39,7 +39,7 @@ const FILES: &[(&str, &str, &[u8])] = &[
 ];
 
 /// The headers of every response. The content security policy allows only the dashboard's own scripts, styles and
-/// images, so user input in names, labels and logs stays plain text.
+/// images. This blocks script injection through names, labels and logs.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         CONTENT_SECURITY_POLICY,

@@ -1,4 +1,5 @@
-//! Relays the input and output of an exec session over a WebSocket (RFC 6455).
+//! Relays the input and output of an exec session (a command in a container) to the dashboard over a WebSocket (RFC
+//! 6455).
 
 use crate::DashboardBackend;
 use crate::auth::{Body, error_response};
@@ -19,8 +20,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
-/// The WebSocket subprotocol. A browser cannot set headers on a WebSocket request, so the token follows this name in
-/// the protocol list.
+/// The WebSocket subprotocol. A browser cannot set headers on a WebSocket request, so the dashboard sends its session
+/// token as a second subprotocol: `swarmlite, TOKEN`.
 const PROTOCOL: &str = "swarmlite";
 /// The maximum message size: one typed or pasted line.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;

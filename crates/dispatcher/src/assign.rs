@@ -1,4 +1,7 @@
 //! Tracks one agent's assignments and computes the changes to send it. This module does no I/O.
+//!
+//! An agent runs the tasks of one node. Its assignments are those tasks and their payloads (the contents of secrets
+//! and configs). An agent's [`Position`] is the Raft term and log index at which its assignments were last updated.
 
 use crate::encoder::{Encoder, encode};
 use crate::needs::{self, Assignment, AssignmentId, NodeAssignments, needs_resend, required_assignments};
@@ -17,7 +20,7 @@ pub(crate) struct Assignments {
     node: NodeId,
     /// `None` if the agent needs the complete set.
     agent_state: Option<AgentState>,
-    /// The agent's network versions; `None` if it receives no network state.
+    /// The version of each network's state that the agent has; `None` if the agent did not request network state.
     networks: Option<BTreeMap<NetworkId, NetworkVersion>>,
     injected_bugs: DispatcherBugs,
 }
@@ -25,17 +28,17 @@ pub(crate) struct Assignments {
 /// An agent's assignments at a position (a Raft term and a log index).
 #[derive(Debug)]
 enum AgentState {
-    /// The state that a resuming agent reported. Its tasks are implied by the position, and the set holds the IDs of
-    /// its other assignments.
+    /// The position and payload IDs that the agent reported when it reconnected. The agent does not list its tasks,
+    /// because it has every task change up to that position.
     Reported(Position, BTreeSet<AssignmentId>),
-    /// As last sent on this stream.
+    /// The position and assignments that were last sent on this stream.
     Sent(Position, NodeAssignments),
 }
 
 /// Changes that are waiting to be sent.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// `None` for a complete set.
+    /// The position that these changes apply to, or `None` if the batch replaces all of the agent's assignments.
     follows: Option<Position>,
     position: Position,
     put: Vec<Assignment>,
@@ -62,7 +65,7 @@ struct MessageBuilder {
 // === impl Assignments ===
 
 impl Assignments {
-    /// Starts from the agent's reported state: its tasks as of `have`, and the payloads and networks in `request`.
+    /// Starts tracking an agent. `have` is its position, and `request` lists the payloads and networks that it has.
     /// Invalid IDs are ignored.
     pub(crate) fn new(
         node: NodeId,
@@ -89,7 +92,8 @@ impl Assignments {
     }
 
     /// Computes the changes that the agent lacks, or `None` if there is nothing to send. `snapshot` and `networks` must
-    /// be at least as new as `position`, and `removals` are those after [`Assignments::since`].
+    /// be at least as new as `position`. `removals` lists the tasks that were removed from the node after
+    /// [`Assignments::since`].
     pub(crate) fn diff(
         &mut self,
         snapshot: &Snapshot,
@@ -112,7 +116,7 @@ impl Assignments {
         let (follows, put, remove) = match (&self.agent_state, removals) {
             (Some(agent_state), Removals::Known(removed)) => {
                 let put: Vec<Assignment> = needs.values().filter(|a| agent_state.lacks(a)).cloned().collect();
-                // Agents do not list their tasks, so the removed ones come from the notifier's history.
+                // Agents do not list their tasks, so removed tasks are known only from `removals`.
                 let tasks = removed.into_iter().map(AssignmentId::Task);
                 let others = agent_state.ids().into_iter().filter(|id| !matches!(id, AssignmentId::Task(_))).cloned();
                 let remove: Vec<AssignmentId> = tasks.chain(others).filter(|id| !needs.contains_key(id)).collect();
@@ -199,8 +203,8 @@ impl Batch {
         self.follows.is_none()
     }
 
-    /// Encodes the batch, in several messages if it is large: payloads, tasks, networks, and finally removals. An agent
-    /// that is disconnected partway applies none of them.
+    /// Encodes the batch in this order: payloads, tasks, networks, removals. A large batch is split into several
+    /// messages, which the agent applies only after it has received them all.
     fn messages(&self, encoder: &Encoder) -> Vec<AssignmentsMessage> {
         let kind = if self.is_complete() { Kind::Complete } else { Kind::Incremental };
         let mut builder = MessageBuilder::new(AssignmentsMessage {

@@ -1,5 +1,5 @@
-//! Handles agents' requests for standalone containers on swarm networks: allocates their addresses, and records which
-//! container uses each address.
+//! Manages attachments, which connect standalone containers to swarm networks. On request from a node's agent, the
+//! manager allocates IP addresses and records which container uses each address.
 
 use control::change::attachment::{allocate, sync_reported};
 use model::{AddressRequest, AttachmentId, NodeId, ReportedAttachment, Timestamp};
@@ -8,7 +8,7 @@ use seams::{Clock, Rand, RandExt as _};
 use store::{ProposeError, ReadError, StoreClient};
 use tonic::Status;
 
-/// Maximum attempts per request, because concurrent changes cause conflicts.
+/// Maximum attempts per request. A transaction is retried if it conflicts with a concurrent change.
 const MAX_ATTEMPTS: usize = 16;
 /// Limits on one node's attachments, and on the aliases of one attachment.
 const MAX_ATTACHMENTS: usize = 10_000;
@@ -16,8 +16,8 @@ const MAX_ALIASES: usize = 64;
 /// Maximum length of a container's DNS name.
 const MAX_NAME_BYTES: usize = 253;
 
-/// Handles attachment requests. The receiving manager validates them and proposes the result, as it does for user
-/// requests.
+/// Handles attachment requests. The manager that receives a request validates it and proposes a transaction to the
+/// replicated store, as it does for a user's API request.
 pub(crate) struct AttachmentHandler<'a> {
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) rand: &'a dyn Rand,
@@ -32,10 +32,12 @@ impl AttachmentHandler<'_> {
         node: &NodeId,
         request: &GiveAddressRequest,
     ) -> Result<GiveAddressResponse, Status> {
-        let address_request =
-            parse_address_request(request).ok_or_else(|| Status::invalid_argument("invalid network ID or address"))?;
+        let address_request = parse_address_request(request).ok_or_else(|| {
+            Status::invalid_argument("cannot allocate an IP address for the container: invalid network ID or address")
+        })?;
         for attempt in 0..MAX_ATTEMPTS {
-            // The local state may be stale, so a rejection is checked again with the current state.
+            // The first attempt uses this manager's local state, which may be stale. If allocation fails, retry with
+            // up-to-date state before rejecting the request.
             let state = if attempt == 0 { self.store.local() } else { self.current().await? };
             let (transaction, address) = match allocate(&state, node, &address_request, self.new_id(), self.now()) {
                 Err(_) if attempt == 0 => continue,
@@ -92,7 +94,7 @@ impl AttachmentHandler<'_> {
 }
 
 fn too_many_conflicts() -> Status {
-    Status::aborted("too many conflicting changes; try again")
+    Status::aborted("cannot save the container's network attachment: too many conflicting changes; try again")
 }
 
 fn parse_address_request(request: &GiveAddressRequest) -> Option<AddressRequest> {

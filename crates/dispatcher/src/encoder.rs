@@ -1,4 +1,5 @@
-//! Encodes assignments as MessagePack, and caches each encoded secret or config payload so that agents can share it.
+//! Encodes assignments as MessagePack. An assignment is an item that a manager sends to a node: a task, or a payload
+//! (the contents of a secret or config). Payloads are cached, so that messages to different nodes share one buffer.
 
 use crate::needs::{Assignment, AssignmentId};
 use bytes::Bytes;
@@ -28,7 +29,7 @@ impl Encoder {
         if let Some(bytes) = shared.get(&id) {
             return bytes.clone();
         }
-        // Evict entries that no message references, or the cache would hold a second copy of all payloads.
+        // Evict entries that no message uses any more. Otherwise, the cache would hold a second copy of all payloads.
         shared.retain(|_, bytes| !bytes.is_unique());
         let bytes = encode();
         shared.insert(id, bytes.clone());

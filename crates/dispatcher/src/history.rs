@@ -1,8 +1,10 @@
-//! A bounded history of recent changes by log index, from which an agent can resume.
+//! A bounded history of recent changes to a set of objects, ordered by Raft log index. When a node's agent reconnects,
+//! the manager uses the history to send only the changes that the agent missed.
 //!
-//! Its size is proportional to the number of objects, for two reasons. If an agent missed several changes per object,
-//! the complete state is cheaper to send. And with a fixed limit, a small swarm's history would keep growing for
-//! months, to the size that a large swarm needs.
+//! The size limit is proportional to the number of objects, for two reasons:
+//!
+//! - A longer history would not help. Sending the complete state is cheaper than sending many changes per object.
+//! - A fixed limit would have to suit a large swarm. A small swarm's memory use would then grow for months.
 
 use std::collections::VecDeque;
 
@@ -29,7 +31,7 @@ impl<T> Default for ChangeHistory<T> {
 }
 
 impl<T> ChangeHistory<T> {
-    /// Records a change at log index `at`, after which there are `objects` objects.
+    /// Records a change at log index `at`. `objects` is the number of objects after the change.
     pub(crate) fn record(&mut self, at: u64, change: T, objects: usize) {
         self.changes.push_back((at, change));
         let limit = objects.saturating_mul(CHANGES_PER_OBJECT).clamp(MIN_CHANGES, MAX_CHANGES);

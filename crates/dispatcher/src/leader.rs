@@ -1,10 +1,11 @@
-//! The leader's side of the dispatcher: it accepts the managers' reports, commits task statuses, and runs failure
-//! detection.
+//! The leader's side of the dispatcher. Each node's agent sends heartbeats and task statuses to one manager, which
+//! forwards them to the leader in reports. The leader commits the statuses, and marks nodes down when their heartbeats
+//! stop.
 
 use crate::liveness::{LivenessInputs, MassFailureGuard, SessionRecords, evaluate_liveness, heartbeat_period};
 use crate::pace;
 use crate::status::{self, ReportedStatus};
-use crate::{DispatcherBugs, GRACE_PERIODS, MAX_DESCRIPTION_BYTES, ReportError};
+use crate::{DispatcherBugs, GRACE_PERIODS, MASS_FAILURE_PERIODS, MAX_DESCRIPTION_BYTES, ReportError};
 use model::{Node, NodeDescription, NodeId, Timestamp};
 use parking_lot::Mutex;
 use rpc::proto::cluster::{Accepted, ReportRequest, SessionReport};
@@ -19,14 +20,14 @@ use tokio::time::Instant;
 
 /// Capacity of the queue of reports that wait to be committed.
 const QUEUE_CAPACITY: usize = 1_024;
-/// Maximum number of statuses per transaction. An encoded task is about 1 KiB, and a transaction that is too large is
-/// split in half.
+/// Maximum number of statuses per transaction. An encoded task is about 1 KiB. A transaction that is too large is split
+/// in half.
 const MAX_STATUSES_PER_COMMIT: usize = 1_000;
 /// Maximum number of retries after a conflicting change to the same tasks.
 const MAX_CONFLICTS: usize = 20;
 /// Delay after a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// If a liveness check starts more than this much later than scheduled, the process is assumed to have stalled.
+/// A liveness check that is delayed by more than this duration indicates that the process stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 /// The longest interval between liveness checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,11 +99,11 @@ impl LeaderReports {
 
     /// Acts as the leader until the returned future is dropped. Run it for exactly as long as this manager leads.
     ///
-    /// `suspects` are the nodes that gossip's failure detector suspects, and `unresponsive` are those whose fast
-    /// heartbeats have stopped.
+    /// `suspects` are the nodes that gossip's failure detector suspects. `unresponsive` are the nodes that have stopped
+    /// sending fast heartbeats, which are part of gossip and separate from the agents' heartbeats.
     ///
-    /// `store` must accept proposals only in this leadership term: a deposed leader receives no more heartbeats and
-    /// would conclude that all nodes are down, so its proposals must not be forwarded to the new leader.
+    /// `store` must accept proposals only in this leadership term, and must not forward them to a new leader. A deposed
+    /// leader receives no more heartbeats, so it would propose to mark all nodes down.
     pub async fn lead(
         &self,
         store: Arc<dyn StoreClient>,
@@ -125,7 +126,7 @@ impl LeaderReports {
         let (mut rejected, mut needs_description) = (0, Vec::new());
         let mut sessions = leader_state.sessions.lock();
         for report in reports {
-            // Track only members, so that the store's size bounds the memory use.
+            // Reject nodes that are not in the swarm, so that `sessions` cannot grow without bound.
             let Some(node) = report.node_id.parse().ok().filter(|id| snapshot.node(id).is_some()) else {
                 rejected += 1;
                 continue;
@@ -188,8 +189,8 @@ impl LeaderReports {
             let (mut transaction, mut part_rejected) =
                 status::status_transaction(&store.local(), part, self.wall_clock());
             if part_rejected > 0 {
-                // A deposed leader may not know the newest tasks. The agent discards a rejected status, so confirm the
-                // rejection with a linearizable read.
+                // Confirm the rejections with a linearizable read, because an agent never resends a rejected status. If
+                // this manager has lost leadership, its local state may lack the newest tasks.
                 let current = store.current().await;
                 let current = current.map_err(|e| ReportError::Unavailable { reason: e.to_string() })?;
                 (transaction, part_rejected) = status::status_transaction(&current, part, self.wall_clock());
@@ -202,7 +203,7 @@ impl LeaderReports {
                     todo.push(part);
                 }
                 Err(ProposeError::TooLarge(_)) if part.len() > 1 => {
-                    // Push the later half first, so that the statuses of one task stay in order.
+                    // `todo` is a stack. Commit the earlier half first, to keep each task's statuses in order.
                     let (early, late) = part.split_at(part.len() / 2);
                     todo.push(late);
                     todo.push(early);
@@ -244,12 +245,12 @@ impl LeaderReports {
                 event = changes.next() => if matches!(event, store::Event::Closed) { return },
                 () = tokio::time::sleep_until(wake_at) => {}
             }
-            // This manager was stalled, so the delay must not count as missed heartbeats.
+            // A stalled manager receives no heartbeats. Do not count that time against the nodes.
             let overslept = Instant::now().saturating_duration_since(wake_at);
             if overslept > STALL_THRESHOLD {
                 tracing::warn!(
                     ?overslept,
-                    "this manager was stalled; extending the nodes' heartbeat deadlines by the same time"
+                    "this manager was stalled; extending the nodes' heartbeat deadlines by the duration of the stall"
                 );
                 leader_since += overslept;
                 leader_state.sessions.lock().extend_deadlines(&leader_state.store.local(), overslept);
@@ -282,10 +283,10 @@ impl LeaderReports {
         };
         if !self.was_overloaded.swap(decision.is_overloaded, Ordering::Relaxed) && decision.is_overloaded {
             tracing::warn!(
-                "the heartbeats of many nodes arrive late: the extended timeout applies before a node is marked down; check the managers' CPU load and network"
+                "the heartbeats of many nodes arrive late: a node is now marked down only after {MASS_FAILURE_PERIODS} missed heartbeats; check the managers' CPU load and network"
             );
         }
-        // Unresponsive nodes are normal until a new leader has had time to hear from all nodes, so do not warn yet.
+        // Nodes appear unresponsive to a new leader until their first heartbeats arrive. Do not warn during that time.
         let period = heartbeat_period(&snapshot);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
         if self.publish_guard(decision.mass_failure_guard, is_new_leader) && decision.mass_failure_guard.is_none() {
@@ -309,7 +310,7 @@ impl LeaderReports {
             }
             Err(ProposeError::Conflict(_)) => Instant::now(),
             Err(error) => {
-                tracing::debug!(%error, "failed to write node states");
+                tracing::debug!(%error, "failed to commit node status changes to the Raft log; retrying");
                 Instant::now() + RETRY_DELAY
             }
         }
@@ -327,7 +328,7 @@ impl LeaderReports {
                 tracing::warn!(
                     silent = unresponsive,
                     ready,
-                    "more than half of the nodes became unresponsive at the same time: no node is marked down until they return or the extended timeout expires; check this manager's network"
+                    "more than half of the nodes became unresponsive at the same time: until they return, a node is marked down only after {MASS_FAILURE_PERIODS} missed heartbeats; check this manager's network"
                 )
             }
             None if self.has_warned.swap(false, Ordering::Relaxed) => {

@@ -1,13 +1,17 @@
-//! The manager's side of the agent protocol.
+//! The manager's side of the agent protocol. An agent is the component that runs tasks on each node.
 //!
-//! This crate handles sessions and heartbeats, the assignment streams that agents follow, the delivery of task statuses
-//! to the leader, the leader's failure detection ([`evaluate_liveness`]), and the relay of users' log and exec requests
-//! to agents.
+//! This crate:
+//!
+//! - tracks agents' sessions and heartbeats;
+//! - streams assignments (tasks, secrets and configs) to agents;
+//! - reports heartbeats and task statuses to the leader;
+//! - detects failed nodes on the leader ([`evaluate_liveness`]);
+//! - relays users' log and exec requests to agents.
 //!
 //! It must never decide what should run, send one node's tasks or secrets to another node, or trust a caller's claimed
-//! identity: the node ID comes from the caller's certificate. A follower serves everything from its own applied state,
-//! so the leader's load does not grow with the number of nodes, and a leader change does not interrupt agents'
-//! sessions.
+//! identity: the node ID comes from the caller's certificate. A Raft follower serves its agents from its own copy of
+//! the state. As a result, the leader's load does not grow with the number of nodes, and a leader change does not
+//! interrupt agents' sessions.
 //!
 //! Every manager runs a [`Dispatcher`] and one [`Relay`] each for [`TaskLogs`] and [`ExecCalls`], all as tonic
 //! services. The leader also runs [`LeaderReports::lead`], and handles `Cluster.Report` with [`LeaderReports::report`].
@@ -62,14 +66,14 @@ pub enum ReportError {
         /// The leader's address, or empty if unknown.
         leader_addr: String,
     },
-    /// The leader does not recognize the sender as a manager. It was demoted, and may not know that yet.
-    #[error("the leader rejects reports from this node: {reason}")]
+    /// The leader does not recognize the sender as a manager. The sender was demoted, and may not know that yet.
+    #[error("the leader rejects the heartbeats and task statuses that this node forwards: {reason}")]
     Denied {
         /// The leader's message.
         reason: String,
     },
     /// No leader was reachable, or it could not commit.
-    #[error("the leader cannot accept reports now: {reason}")]
+    #[error("the leader cannot accept node heartbeats and task statuses now: {reason}")]
     Unavailable {
         /// The cause of the failure.
         reason: String,
@@ -94,22 +98,22 @@ pub struct DispatcherBugs {
 
 /// A session expires after this many heartbeat periods without a heartbeat (SwarmKit's grace multiplier).
 pub const GRACE_PERIODS: u32 = 3;
-/// A node is marked down after this many missed periods even if gossip still sees it. It is also how long a new leader
-/// waits for a node's first heartbeat before marking down a node that gossip suspects (SwarmKit doubles the grace
-/// period after a leader change).
+/// A node is marked down after this many periods without a heartbeat, even if the gossip protocol considers it alive. A
+/// node that gossip suspects normally gets only [`GRACE_PERIODS`]. After a leader change, it gets this longer timeout
+/// for its first heartbeat (SwarmKit also doubles the grace period then).
 pub const LONG_GRACE_PERIODS: u32 = 6;
-/// A manager that has not reached the leader for this many periods sends its agents to other managers. That is early
-/// enough for them to reconnect within [`LONG_GRACE_PERIODS`], and late enough for a normal election.
+/// A manager that has not reached the leader for this many periods redirects its agents to other managers. This is
+/// longer than a normal election, but still lets the agents reconnect within [`LONG_GRACE_PERIODS`].
 pub const CUT_OFF_PERIODS: u32 = 3;
 /// While more than half of the nodes are unresponsive, or many heartbeats arrive late, no node is marked down
 /// before this many periods.
 pub const MASS_FAILURE_PERIODS: u32 = 30;
-/// How long a new node may take to open its first session before it is marked down. In a large swarm, this time grows
-/// like the default heartbeat period.
+/// How long a new node may take to open its first session before it is marked down. In a large swarm, this timeout
+/// grows with the number of nodes, by the same factor as the default heartbeat period.
 pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in 8
-/// s. The limit is higher here because, during a failover, an agent makes 7 attempts in that time (its backoff doubles
-/// from 100 ms) and must not be locked out.
+/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows only
+/// 3, which would lock agents out during a failover. With a backoff that doubles from 100 ms, an agent makes 7 attempts
+/// per window.
 pub const MAX_REGISTRATIONS: usize = 8;
 /// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
@@ -123,13 +127,14 @@ pub const MAX_PENDING_STATUSES: usize = 10_000;
 /// How long a status report waits for a leader before the agent has to retry. Shorter than the agent's RPC timeout
 /// (5 s).
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a manager whose state is older than an agent's assignments waits to catch up, before it sends the agent to
-/// another manager.
+/// How long a lagging manager may take to catch up with the state that an agent has already received. After this
+/// timeout, the agent is redirected to another manager.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size limit for a node description.
 pub const MAX_DESCRIPTION_BYTES: usize = 64 << 10;
 /// Target size of the assignments in one message. A quarter of the gRPC limit leaves space for one large task or the
 /// largest config.
 pub const ASSIGNMENT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 4;
-/// Maximum number of payloads that an agent may report having, which is as many as its tasks can use.
+/// Maximum number of secret and config versions that an agent may list as already received. The limit is high enough
+/// for all of one node's tasks.
 pub const MAX_PAYLOAD_IDS: usize = 65_536;

@@ -1,4 +1,14 @@
 //! Failure detection: a pure function that decides which nodes are ready and which are down.
+//!
+//! The leader calls [`evaluate_liveness`], which combines three signals:
+//!
+//! - Heartbeats. Each node's agent has a session with one manager and sends one heartbeat per period. That manager
+//!   reports the heartbeats to the leader.
+//! - Gossip. Nodes monitor each other, and *suspect* a node that stops responding.
+//! - Fast gossip heartbeats. These are separate from the session's heartbeats, and help to detect a crash early.
+//!
+//! A suspected node is marked down after the short timeout, or grace period ([`GRACE_PERIODS`]). Other nodes normally
+//! get the long timeout ([`LONG_GRACE_PERIODS`]).
 
 use crate::{DispatcherBugs, FIRST_SESSION_TIMEOUT, GRACE_PERIODS, LONG_GRACE_PERIODS, MASS_FAILURE_PERIODS};
 use model::{Node, NodeDescription, NodeId, NodeState, Role, Timestamp, persisted};
@@ -17,21 +27,21 @@ const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 /// In a large swarm, the default heartbeat period is multiplied by `nodes / NODES_PER_PERIOD`, rounded down. This
 /// limits the managers' load.
 const NODES_PER_PERIOD: usize = 1000;
-/// The managers or their network are considered overloaded if at least this many nodes recently had a late heartbeat.
-/// The late nodes must also make up at least one in every [`NODES_PER_LATE_NODE`] nodes. These thresholds keep a few
-/// slow hosts from delaying the failover of other nodes.
+/// The number of nodes with recent late heartbeats that indicates overload of the managers or their network. The
+/// threshold is `nodes / NODES_PER_LATE_NODE` if that is larger. Overload extends every node's timeout, so a few slow
+/// hosts must not be enough to trigger it.
 const MIN_LATE_NODES: usize = 10;
 const NODES_PER_LATE_NODE: usize = 200;
-/// The number of gossiping nodes that must fail together to confirm an outage. During a confirmed outage, the nodes
-/// that do not take part in gossip get the same short timeout as the nodes that gossip suspects.
+/// The number of gossiping nodes that must fail together to confirm an outage. During a confirmed outage, the short
+/// timeout also applies to nodes that do not take part in gossip.
 const MIN_OUTAGE_SAMPLE: usize = 5;
 
 /// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
 /// its address once, or a few times if reports of its old session arrive late.
 const CLONE_ADDRESS_CHANGES: u32 = 6;
-/// The longest interval between address changes that counts as quick. Two hosts with one certificate alternate faster
-/// than this. If they connect to the same manager, they end each other's sessions every few seconds. If they connect to
-/// different managers, both sessions are reported to the leader.
+/// The longest interval between address changes that counts as quick. When two hosts share a certificate, the node's
+/// address changes more often than this. If the hosts connect to the same manager, they end each other's sessions every
+/// few seconds. If they connect to different managers, both sessions are reported to the leader.
 const CLONE_CHANGE_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between warnings about a cloned node.
 const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
@@ -42,9 +52,10 @@ const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// The limit exists because each gossip message lists every node that its sender knows. A message has space for twice
 /// this number of nodes, because a restarted node is listed twice for a while.
 pub const MAX_GOSSIP_NODES: usize = 400;
-/// The number of trailing ID characters that determine a node's rank, and the number of possible ranks. In a large
-/// swarm, the nodes with the lowest ranks take part in gossip. IDs are random, in base 36.
+/// The length of the suffix of a node's random ID that is read as a base-36 number, the node's rank. In a large swarm,
+/// the nodes with the lowest ranks take part in gossip.
 const RANK_CHARS: usize = 8;
+/// The number of possible ranks.
 const RANKS: u64 = 36_u64.pow(RANK_CHARS as u32);
 
 /// The sessions reported to the current leader. This is kept only in memory, because a new leader receives fresh
@@ -111,12 +122,12 @@ pub struct LivenessDecision {
     pub wake_at: Option<Instant>,
     /// Set while the mass-failure guard is active.
     pub mass_failure_guard: Option<MassFailureGuard>,
-    /// Whether so many heartbeats arrive late that the longest timeout applies.
+    /// Whether so many heartbeats arrive late that the timeout is extended to [`MASS_FAILURE_PERIODS`].
     pub is_overloaded: bool,
 }
 
-/// The state of the mass-failure guard. So many nodes are unresponsive that the leader itself is probably partitioned,
-/// so no node is marked down for now.
+/// The state of the mass-failure guard, which delays marking nodes down while more than half of the ready nodes are
+/// unresponsive. The likely cause is then a network partition that isolates the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MassFailureGuard {
     /// The number of ready nodes that are unresponsive.
@@ -134,8 +145,9 @@ struct SwarmConditions {
     /// A manager has recently stopped responding. It forwards no heartbeats, and its agents move to another manager
     /// only when their connections time out.
     is_manager_missing: bool,
-    /// Gossip suspects all of its participants whose sessions have just expired. They are a random sample of the swarm,
-    /// so the other nodes with expired sessions have failed too.
+    /// Several gossiping nodes have just exceeded the grace period, and gossip suspects every one of them. Gossiping
+    /// nodes are a random sample of the swarm. Nodes outside gossip that exceed the grace period are therefore assumed
+    /// to have failed too.
     is_outage_confirmed: bool,
 }
 
@@ -177,8 +189,8 @@ impl SessionRecords {
             description_digest: 0,
             address_changes: AddressChanges::default(),
         });
-        // Ignore an abort that follows a graceful close. When a daemon exits after its goodbye, an older session that
-        // it still has on another manager can be reported as aborted.
+        // Ignore an abort that follows a graceful close. The agent may still have had an older session on another
+        // manager, which reports that session as aborted when the daemon exits.
         if last >= session.last_heartbeat && !(report.aborted && session.closed) {
             let period = Duration::from_millis(report.grace_ms) / GRACE_PERIODS;
             let gap = now.saturating_duration_since(session.last_heartbeat);
@@ -288,7 +300,7 @@ impl SwarmConditions {
 /// Nodes outside gossip are tracked by their sessions alone. Gossip never suspects them, so the longer timeout applies
 /// unless they fail together with gossiping nodes.
 ///
-/// The choice is stateless, and changes for few nodes when others join or leave.
+/// The selection needs no stored state. When a node joins or leaves, the result stays the same for most other nodes.
 pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
     let nodes = snapshot.nodes().len();
     if nodes <= MAX_GOSSIP_NODES
@@ -318,34 +330,36 @@ fn size_factor(snapshot: &Snapshot) -> u32 {
     (snapshot.nodes().len() / NODES_PER_PERIOD).max(1) as u32
 }
 
-/// Returns how long a worker whose daemon has died may take to reconnect. It covers a restart by the service manager.
+/// Returns how long a worker whose daemon has died may take to reconnect. This is enough for systemd to restart it.
 fn restart_timeout(period: Duration) -> Duration {
     period * 7 / 4
 }
 
 /// Returns whether the node's daemon can restart within [`restart_timeout`]. A manager cannot, because it takes longer
-/// to start. Neither can the release with store format 2, whose systemd unit waits a second before restarting. Older
-/// releases need no check: they send no fast gossip heartbeats, so they are never detected as crashed.
+/// to start. A worker is also too slow if it runs the release identified by `FORMAT_WITH_NETWORKS`: that release's
+/// systemd unit waits a second before restarting. Older releases need no check: they send no fast gossip heartbeats, so
+/// they are never detected as crashed.
 fn restarts_quickly(node: &Node) -> bool {
     let format = node.description.as_ref().map(|description| description.reads_format);
     node.manager.is_none() && format != Some(persisted::FORMAT_WITH_NETWORKS)
 }
 
-/// Returns whether the node's daemon has died. Two signs are required: the session was aborted, and the node's fast
-/// gossip heartbeats have stopped. The first rules out a pause or a partition, which closes no connection. The second
-/// rules out an agent that is only switching managers, but it is meaningful only if the node still takes part in
-/// gossip.
+/// Returns whether the node's daemon has died. Both of these conditions must hold:
+///
+/// - The session was aborted. This rules out a pause or a partition, because neither closes the connection.
+/// - The node takes part in gossip, and its fast heartbeats have stopped. This rules out an agent that is only
+///   switching managers.
 fn has_crashed(snapshot: &Snapshot, node: &NodeId, inputs: LivenessInputs<'_>) -> bool {
     inputs.unresponsive.contains(node)
         && inputs.sessions.get(node).is_some_and(|s| s.aborted)
         && gossips(snapshot, node)
 }
 
-/// Returns the time without a heartbeat after which a node counts toward a failure of several nodes.
+/// Returns the time without a heartbeat after which a node is overdue. Overdue nodes count toward a mass failure.
 ///
-/// Nodes that fail together reach their timeouts up to one heartbeat period apart, so each would appear to fail alone.
-/// This time is therefore 1.25 periods shorter than the grace period. A healthy node's next report still arrives within
-/// this time.
+/// Nodes that fail together reach their timeouts up to one heartbeat period apart. All of them must be overdue before
+/// the first one times out, so this time is 1.25 periods shorter than the grace period. It is still longer than the
+/// interval between a healthy node's reports.
 fn overdue_after(period: Duration) -> Duration {
     period * GRACE_PERIODS - period * 5 / 4
 }
@@ -410,8 +424,8 @@ fn evaluate_node(
     }
     if !has_heartbeat && node.status.state == NodeState::Unknown {
         let (created, wall) = (node.meta.created_at, inputs.wall);
-        // A clock that was ahead may have recorded a creation time in the future. Treat a time far in the future like
-        // one far in the past.
+        // A clock that was ahead may have recorded a creation time in the future. Use the absolute difference as the
+        // age, so that such a node still times out.
         let age = wall.since(created).max(created.since(wall));
         let remaining = (FIRST_SESSION_TIMEOUT * size_factor(snapshot)).saturating_sub(age.min(silence));
         return if remaining.is_zero() {
@@ -457,8 +471,8 @@ fn is_description_stored(node: &Node, inputs: LivenessInputs<'_>) -> bool {
 
 /// Returns the description to store for the node, or `None` if the session has not reported one.
 ///
-/// A session that started before the engine responded has no engine information. The stored values are then kept, or
-/// the node would appear to have no CPUs and lose its tasks.
+/// A session that started before Docker Engine responded has no engine information. In that case, the stored values are
+/// kept. Without them, the node would appear to have no CPUs and lose its tasks.
 fn merged_description<'a>(node: &Node, session: &'a SessionRecord) -> Option<Cow<'a, NodeDescription>> {
     let reported = session.description.as_ref()?;
     let has_engine = |of: &NodeDescription| !of.engine.version.is_empty();
@@ -485,7 +499,7 @@ fn apply_decision(
     let (state, message) = match node_decision {
         NodeDecision::Wait(at) => return at,
         NodeDecision::Ready => (NodeState::Ready, ""),
-        NodeDecision::Disconnected => (NodeState::Disconnected, "the node has stopped; its tasks keep running"),
+        NodeDecision::Disconnected => (NodeState::Disconnected, "the node's daemon stopped; its tasks keep running"),
         NodeDecision::Down { reason, .. } => (NodeState::Down, reason),
     };
     let mut node = Node::clone(node);
@@ -512,7 +526,7 @@ fn apply_decision(
 /// Returns the mass-failure guard if more than half of the ready nodes are unresponsive.
 ///
 /// The guard counts a node well before its timeout: once its heartbeat is overdue or its daemon has crashed. Otherwise,
-/// nodes that fail together would be marked down one at a time, and never form a majority.
+/// nodes that fail together would be marked down one at a time, and the count would never exceed half.
 ///
 /// A new leader immediately counts every node that it has not heard from as unresponsive. The first reports take up to
 /// a period to arrive, and until then the leader cannot tell which nodes have failed.

@@ -1,15 +1,17 @@
-//! Defines what each node must receive. This module does no I/O.
+//! Defines what the managers must send to each node's agent: assignments (tasks, secrets and configs) and network
+//! records. This module does no I/O.
 //!
 //! To add a kind of data, add an [`Assignment`] variant and extend three places: [`required_assignments`] (which nodes
 //! need it), [`affected_nodes`] (which nodes a change affects) and the `assign` module (which message fields carry it).
-//! Tracking, sending and revoking it then follow automatically.
+//! The new data is then tracked, sent and revoked automatically.
 //!
 //! **The content behind an ID never changes**, so agents can report by ID what they have, and many nodes can be sent
-//! the same bytes. Data that changes has its version in its ID, as payloads do. Only tasks change under the same ID,
-//! and an agent's position determines which versions it has.
+//! the same bytes. For example, each version of a secret has its own ID. Tasks are the only exception. To tell which
+//! version of a task an agent has, the manager uses the Raft log index of the agent's last update.
 //!
-//! Network membership is not an assignment, because there may be 100,000 members on 1,000 nodes. This module defines
-//! the record of each member and which node needs which network, and `networks` tracks the changes.
+//! A network record describes one member of a network, such as a service or a task. Records are too numerous to track
+//! per agent as assignments are: 1,000 nodes may need 100,000 of them. This module builds the records and decides which
+//! networks each node needs. The `networks` module tracks the changes.
 
 use control::routing::is_users_file;
 use model::{
@@ -42,7 +44,8 @@ pub(crate) enum AssignmentId {
 /// All assignments of a node.
 pub(crate) type NodeAssignments = BTreeMap<AssignmentId, Assignment>;
 
-/// Returns the node's tasks, and the payloads of those that are running or may still run.
+/// Returns the node's tasks, and the payloads of the tasks that are running or may still run. A node that serves HTTP
+/// routes also gets the TLS certificates and the users files (password lists for basic authentication).
 pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAssignments {
     let tasks = || snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
     // A task that is stopping no longer needs its payloads.
@@ -96,8 +99,8 @@ pub(crate) fn affected_nodes(delta: &Delta) -> impl Iterator<Item = &NodeId> {
     })
 }
 
-/// Returns whether a change may affect all nodes' assignments: a certificate, a users file, or the selection of nodes
-/// that serve routes.
+/// Returns whether a change may affect all nodes' assignments. This is true of changes to a TLS certificate, a basic
+/// authentication users file, or the selection of nodes that serve routes.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     let is_certificate = |object: &Option<Object>| matches!(object, Some(Object::Secret(s)) if s.spec.is_certificate());
     match (&delta.before, &delta.after) {
@@ -162,13 +165,14 @@ const SHORT_ID_LEN: usize = 12;
 /// Builds a task's endpoint record, or `None` if the task is not on the network.
 ///
 /// The record exists from the task's assignment until the task ends or its node is down. Removing the record at that
-/// point keeps clients from waiting for the task. The endpoint is ready while the task is running, which implies
-/// healthy, and stops being ready with the commit that shuts the task down.
+/// point keeps clients from waiting for a task that cannot respond. The endpoint becomes ready when the task is
+/// `Running`, which requires a passed health check if the task has one. It stops being ready as soon as the task's
+/// shutdown is requested.
 pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
     let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID_LEN));
-    // Include the names that the container uses for itself, because members of a clustered application find each other
-    // by them.
+    // Include the container's short ID and hostname, because members of a clustered application find each other by
+    // them.
     let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
     let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
     let is_starting = task.status.state == TaskState::Starting && task.should_run();
@@ -194,8 +198,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
 /// Builds a standalone container's endpoint record, or `None` if it is not on the network.
 pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let (id, attachment) = (at.id.as_str(), &at.attachment);
-    // The record requires a service ID, so a prefix of the container's ID stands in for it. That works because all
-    // swarm IDs have the same format and a container ID is longer.
+    // The record requires a service ID, but a standalone container has no service. Use the container's ID instead,
+    // truncated to the length of the attachment ID. Service IDs have that same length and format.
     let container_id = at.container.as_ref().and_then(|container| container.id.get(..id.len())?.parse().ok());
     Some(EndpointRecord {
         network: network.id.clone(),

@@ -1,9 +1,10 @@
-//! The membership of each network, computed and encoded once for all nodes. The cost of a change depends on what
-//! changed, not on the size of the network.
+//! Tracks the members of each swarm network (services, tasks and nodes), and computes the updates for each node's
+//! agent. A member is described by a record, which is encoded once and shared by all agents. The cost of a change
+//! depends on what changed, not on the size of the network.
 //!
-//! A manager keeps each network's recent changes by log index, so that an agent can resume, and a digest of its current
-//! records. An agent that presents this digest is up to date, regardless of when or from which manager it got its
-//! state.
+//! A manager keeps each network's recent changes by Raft log index, so that a reconnecting agent receives only what it
+//! missed. The manager also keeps a digest of each network's current records. An agent that presents this digest is up
+//! to date, regardless of when or from which manager it got its state.
 
 use crate::DispatcherBugs;
 use crate::encoder::encode;
@@ -31,7 +32,8 @@ pub(crate) struct NetworkMembership {
 /// The records of one network.
 #[derive(Debug, Default)]
 struct NetworkMembers {
-    /// The records of the network itself, its services, tasks and nodes, and its keys (under the cluster's ID).
+    /// One record for the network itself, and one for each member. The record with the network's encryption keys is
+    /// stored under the cluster's ID.
     records: BTreeMap<ObjectId, MemberRecord>,
     /// An order-independent digest of all records.
     digest: u64,
@@ -41,7 +43,7 @@ struct NetworkMembers {
     /// Up to this log index, the history may lack changes that other managers sent to their agents. If an agent got its
     /// version from another manager and that version predates this index, it needs all records.
     incomplete_up_to: u64,
-    /// The nodes to notify of changes, each with the number of this network's records that belong to that node.
+    /// The number of records per node. These nodes are notified when the network changes.
     nodes: BTreeMap<NodeId, usize>,
 }
 
@@ -60,7 +62,7 @@ pub(crate) struct NetworkVersion {
     pub(crate) index: u64,
     /// The digest of all its records.
     pub(crate) digest: u64,
-    /// Whether this manager sent that version, so that its history covers everything the agent has.
+    /// Whether this manager sent the version. If so, the agent has no record that this manager has never seen.
     pub(crate) is_from_this_manager: bool,
 }
 
@@ -85,9 +87,10 @@ impl NetworkMembership {
 
     /// Applies a commit and returns the nodes to notify. `snapshot` must be at least as new as the commit.
     pub(crate) fn commit(&mut self, commit: &Commit, snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        // Records are built from the snapshot. If the snapshot is newer than the commit (`is_late`), an object may have
-        // been added and removed between the two, and other managers may have sent the object to their agents. In that
-        // case, the object is added to the change history even if its record on this manager is unchanged.
+        // Records are built from the snapshot, which can be newer than the commit (`is_late`). An object that the
+        // commit adds may already be gone from the snapshot, so this manager never builds its record. But another
+        // manager may have sent that record to an agent, which needs the removal if it reconnects here. A late commit
+        // therefore adds its objects to the change history even if their records are unchanged.
         let at = snapshot.index();
         let is_late = at > commit.index;
         let (mut changed, mut affects_all) = (BTreeSet::new(), false);
@@ -183,8 +186,8 @@ impl NetworkMembership {
             let encrypted = snapshot.networks().filter(|network| network.spec.is_encrypted());
             found.extend(encrypted.map(|network| (network.id.clone(), delta.id())));
         }
-        // An endpoint record includes its node's address, and a hostname that may be a template using node values. A
-        // change to either affects all endpoints on the node.
+        // A container's record depends on its node's address, and on the node properties that hostname templates can
+        // use. If these change, rebuild the records of all containers on the node.
         let record_inputs = |node: &Node| (reachable_data_path(node), TemplateContext::from(node));
         if let (Some(Object::Node(before)), Some(Object::Node(after))) = (&delta.before, &delta.after)
             && record_inputs(before) != record_inputs(after)

@@ -1,7 +1,9 @@
-//! Reads the store's changes once, on behalf of all session and assignment streams of a manager.
+//! Distributes store changes to a manager's streams. Each connected node's agent has two streams: one for session
+//! updates, and one for its assignments (tasks, secrets and configs).
 //!
-//! It wakes the streams of the nodes that a change affects. It also records task removals and network membership, so
-//! that a stream can resume from an agent's position.
+//! [`ChangeNotifier`] reads each change once, and wakes the streams of the affected nodes. It also records task
+//! removals and network membership, so that a reconnecting agent can resume from its position (the Raft log index of
+//! its last update).
 
 use crate::DispatcherBugs;
 use crate::history::ChangeHistory;
@@ -82,9 +84,9 @@ impl ChangeNotifier {
                     return;
                 }
             }
-            // A commit appears in the snapshot slightly before it appears in the change stream. A call to
-            // `store.changes()` waits until that commit is published to the stream. The subscription below is created
-            // only for this wait: afterward, `changes` has received every commit up to `index`.
+            // Process every commit up to `index` before publishing that index. The newest commit can be in the snapshot
+            // but not yet in `changes`. `store.changes()` blocks until that commit has been delivered, so it serves as
+            // a barrier here. The subscription that it returns is not needed.
             let index = self.store.local().index();
             drop(self.store.changes());
             while let Some(event) = changes.try_next() {
@@ -102,8 +104,8 @@ impl ChangeNotifier {
         self.processed_index.subscribe()
     }
 
-    /// Asks the notifier to advance the processed index to the store's index. Log entries that changed nothing produce
-    /// no event, so they do not advance it.
+    /// Asks the notifier to advance the processed index to the store's index. The processed index can lag because a log
+    /// entry that changes nothing produces no event.
     pub(crate) fn request_catch_up(&self) {
         self.wakeup.notify_one();
     }
@@ -183,7 +185,8 @@ impl ChangeNotifier {
 
 impl Subscribers {
     fn subscribe(&mut self, node: &NodeId) -> watch::Receiver<()> {
-        // Evict only when the map has doubled, because thousands of agents arrive at once when a manager fails.
+        // Scan for closed streams only when the map has doubled in size. A scan on every call would be too slow when
+        // another manager fails and thousands of its agents reconnect here.
         if self.by_node.len() > 2 * self.len_after_eviction {
             self.by_node.retain(|_, sender| sender.receiver_count() > 0);
             self.len_after_eviction = self.by_node.len();

@@ -1,3 +1,6 @@
+//! Tests of the network updates that a manager computes for agents. Each update (`NetworkDelta`) lists the records
+//! that changed. A record describes one member of the network, and a container's record is called an endpoint.
+
 use super::*;
 use model::testing::{self, id};
 use model::{
@@ -44,7 +47,7 @@ impl Fixture {
         self.networks.delta_for(network, known, self.index())
     }
 
-    /// Returns the version of an agent that has just received this delta.
+    /// Returns the network version that an agent has after it receives this delta.
     fn known(&self, delta: &NetworkDelta) -> NetworkVersion {
         NetworkVersion { index: self.index(), digest: delta.digest, is_from_this_manager: true }
     }
@@ -90,7 +93,7 @@ fn change_is_encoded_once_and_sent_to_members() {
     let nodes = (1..=200).map(|n| put(node(n)));
     let tasks = (1..=200).map(|n| put(task(n, n, TaskState::Running)));
     fixture.commit([put(network())].into_iter().chain(nodes).chain(tasks));
-    let first = fixture.delta(&front, None).expect("the agent has nothing");
+    let first = fixture.delta(&front, None).expect("a new agent gets the complete state");
     assert_eq!((first.complete, first.put.len()), (true, 201), "the network, and a container on each node");
     let mut known = fixture.known(&first);
     assert_eq!(fixture.delta(&front, Some(&mut known)), None);
@@ -100,7 +103,7 @@ fn change_is_encoded_once_and_sent_to_members() {
     let delta = fixture.delta(&front, Some(&mut known)).expect("there is a delta");
     assert_eq!((delta.complete, ids(&delta)), (false, vec![id::<TaskId>(7).as_str()]));
     let others = fixture.delta(&front, Some(&mut known.clone())).unwrap();
-    assert_eq!(delta.put[0].1.as_ptr(), others.put[0].1.as_ptr(), "the same bytes for all");
+    assert_eq!(delta.put[0].1.as_ptr(), others.put[0].1.as_ptr(), "all agents share one encoded buffer");
 
     // A change that alters no record notifies no node.
     let mut pulled = task(8, 8, TaskState::Running);
@@ -134,7 +137,7 @@ fn endpoint_is_ready_while_running_and_desired() {
         let delta = fixture.delta(&front, None).unwrap();
         let found = (delta.put.len() == 2).then(|| endpoint(&delta, 5));
         let found = found.map(|endpoint| (endpoint.is_ready, endpoint.is_yet_to_start));
-        assert_eq!(found, expected, "{state}, should be {desired}");
+        assert_eq!(found, expected, "state {state}, desired state {desired}");
     }
 }
 
@@ -240,14 +243,14 @@ fn agent_resumes_with_any_manager() {
     fixture.commit([Change::Remove(id::<TaskId>(5).into())]);
     let delta = fixture.delta(&front, Some(&mut remote_version.clone())).unwrap();
     assert_eq!((delta.complete, delta.put.len(), &delta.removed[..]), (false, 0, &[id::<TaskId>(5).into()][..]));
-    // A manager that has restarted since then does not know the removals.
+    // A manager that restarted after the removal has no history of it, and sends the complete state.
     let delta = fixture.restarted().delta_for(&front, Some(&mut remote_version.clone()), fixture.index()).unwrap();
     assert_eq!((delta.complete, delta.put.len()), (true, 2));
     // A manager that is behind sends nothing until it catches up.
     let mut ahead = NetworkVersion { index: fixture.index() + 1, digest: 1, is_from_this_manager: false };
     assert_eq!(fixture.delta(&front, Some(&mut ahead)), None);
 
-    // More changes than the history of such a small network holds.
+    // Overflow the change history. The agent must then get the complete state.
     let mut known = fixture.known(&fixture.delta(&front, None).unwrap());
     for n in 0..=300 {
         let state = if n % 2 == 0 { TaskState::Starting } else { TaskState::Running };
@@ -296,7 +299,7 @@ fn resync_recovers_missed_commits() {
     let delta = fixture.delta(&front, Some(&mut known)).unwrap();
     assert_eq!((delta.complete, ids(&delta), delta.removed.len()), (false, vec![id::<TaskId>(7).as_str()], 1));
     assert!(fixture.delta(&front, Some(&mut elsewhere)).unwrap().complete);
-    assert_eq!(delta.digest, fixture.restarted().delta_for(&front, None, 2).unwrap().digest, "the same everywhere");
+    assert_eq!(delta.digest, fixture.restarted().delta_for(&front, None, 2).unwrap().digest, "digests must match");
 }
 
 #[test]
