@@ -1,14 +1,15 @@
-//! Throttles work that iterates over all nodes: session reports, failure detection and status commits. With thousands
-//! of nodes, triggers arrive constantly, so these loops would otherwise never be idle.
+//! Throttles work that iterates over all nodes: session reports, failure detection and status commits. Each of these
+//! loops starts a new pass when an event arrives. With thousands of nodes, events arrive constantly, so an unthrottled
+//! loop would never be idle.
 
 use std::time::Duration;
 
-/// The delay per node, about ten times the cost of processing one.
+/// The delay per node, about ten times as long as it takes to process a node.
 const DELAY_PER_NODE: Duration = Duration::from_micros(20);
-/// Smaller swarms are not throttled, because a pass finishes before the next trigger.
+/// Smaller swarms are not throttled, because a pass finishes before the next event arrives.
 const MIN_THROTTLED_NODES: usize = 100;
 
-/// Sleeps after a pass over this many nodes.
+/// Sleeps in proportion to `nodes`, the number of nodes that the last pass processed.
 pub(crate) async fn throttle(nodes: usize) {
     if nodes >= MIN_THROTTLED_NODES {
         tokio::time::sleep(DELAY_PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX))).await;

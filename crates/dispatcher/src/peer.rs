@@ -3,7 +3,7 @@
 use model::NodeId;
 use tonic::{Request, Status};
 
-/// The calling node, according to its certificate, and its source address (empty if the transport has none).
+/// The node ID in the caller's certificate, and the caller's IP address. The address is empty if it is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) node: NodeId,

@@ -1,8 +1,8 @@
 //! Relays a request from any manager to a node's agent, and the responses back.
 //!
-//! Agents only make outgoing connections. An agent keeps a listen stream open to its manager, which announces each
-//! request on it. The request then waits until the agent responds with a new call. If the agent listens to another
-//! manager, that manager relays the request.
+//! Agents only make outgoing connections. Each agent therefore keeps a `Listen` stream open to one manager. The manager
+//! announces each request on that stream, and the agent opens a separate gRPC call to send the response. A request that
+//! arrives at a different manager is forwarded to the agent's manager first.
 //!
 //! A [`RelayProtocol`] defines the messages: task logs (`logs`) or exec calls (`exec`). To add a simple request with
 //! one response, reuse the exec protocol: add variants to `Call` and `AgentMessage` in `proto/exec.proto`. The relay
@@ -38,7 +38,7 @@ const MESSAGE_BUFFER: usize = 8;
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between attempts to find the agent.
 const FIND_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long another manager may take to report whether the agent listens there.
+/// How long another manager may take to report whether it holds the agent's listen stream.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an agent may take to respond after acknowledging a request. It has to query its engine first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -58,7 +58,7 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     /// The argument of another manager's `Relay` call.
     type Relayed: Send + 'static;
 
-    /// Maximum number of in-flight requests on one manager, including those that other managers relay to its agents.
+    /// Maximum number of in-flight requests to the agents of one manager. Requests relayed by other managers count too.
     const MAX_IN_FLIGHT: usize;
     /// The error for a request over that limit.
     const TOO_MANY: RelayError;
@@ -71,9 +71,9 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     fn open(request: Self::Request) -> Self::Notification;
     /// Builds the notification that cancels a request, or `None` if the agent detects the cancellation without one.
     fn close(id: &str) -> Option<Self::Notification>;
-    /// Builds the argument of a `Relay` call to another manager, and an optional first input message. Several managers
-    /// may claim to be connected to the agent, so the input message is held back and sent only to the first manager
-    /// that responds.
+    /// Builds the argument of a `Relay` call to another manager, and an optional first input message. The `Relay` call
+    /// goes to all other managers, and several may accept it. Only the first to accept receives the input message,
+    /// which prevents a command from running twice.
     fn relayed(
         node: &NodeId,
         request: Self::Request,
@@ -94,8 +94,8 @@ pub enum ResponseProgress {
     Finished,
 }
 
-/// A client for the other managers. It relays requests to agents whose session is with one of those managers. The node
-/// implements this trait.
+/// A client for the other managers. It relays requests to agents whose session is with one of those managers. The
+/// `node` crate implements this trait.
 #[async_trait]
 pub trait OtherManagers<P: RelayProtocol>: Send + Sync + 'static {
     /// Returns the addresses of the other managers.
@@ -115,7 +115,7 @@ pub enum RelayError {
     TooManyReaders,
     /// Too many exec calls.
     #[error(
-        "this manager is already relaying {} commands; try again later, or use another manager",
+        "this manager is already relaying {} container commands, such as exec; try again later, or use another manager",
         ExecCalls::MAX_IN_FLIGHT
     )]
     TooManyCalls,
@@ -182,8 +182,9 @@ impl From<RelayError> for Status {
 // === impl RelayState ===
 
 impl<P: RelayProtocol> RelayState<P> {
-    /// Sends a notification to the node's agent. Returns `false` if it does not listen here or its buffer is full. A
-    /// slow agent stays registered, because its stream is still open and it would not reconnect.
+    /// Sends a notification to the node's agent. Returns `false` if the agent does not listen on this manager, or if
+    /// its buffer is full. A full buffer does not unregister the agent, because an agent does not register again while
+    /// its stream is open.
     fn notify(&self, node: &NodeId, message: P::Notification) -> bool {
         self.listeners.get(node).is_some_and(|listener| listener.try_send(Ok(message)).is_ok())
     }
@@ -244,13 +245,14 @@ impl<P: RelayProtocol> Relay<P> {
         Relay { dispatcher, others, rand, tasks: tasks.child(), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Sends a request to a node's agent, on whichever manager it has its session. Generates the request's ID.
+    /// Sends a request to a node's agent, through the manager that holds the agent's session. Generates the request's
+    /// ID.
     async fn send_request(
         &self,
         node: &NodeId,
         request: impl Fn(String) -> P::Request,
     ) -> Result<RelayedRequest<P>, RelayError> {
-        // The agent may be between two sessions.
+        // Retry for a while, because the agent may be reconnecting.
         let deadline = Instant::now() + FIND_TIMEOUT;
         loop {
             let id = self.rand.id25();
@@ -287,7 +289,7 @@ impl<P: RelayProtocol> Relay<P> {
         Ok(RelayedRequest { input, output: guard.output(from_agent) })
     }
 
-    /// Queries all other managers concurrently, and sends the request through one that has the agent.
+    /// Queries all other managers concurrently, and sends the request through one that is connected to the agent.
     async fn send_via_other_managers(
         &self,
         node: &NodeId,
@@ -348,8 +350,8 @@ impl<P: RelayProtocol> Relay<P> {
     fn claim(&self, id: &str, node: &NodeId) -> Result<PendingRequest<P>, Status> {
         match self.state.lock().pending.entry(id.to_owned()) {
             Entry::Occupied(pending) if pending.get().node == *node => Ok(pending.remove()),
-            Entry::Occupied(_) => Err(Status::permission_denied("this request is for another node")),
-            Entry::Vacant(_) => Err(Status::not_found("no such request: it was canceled or has already been answered")),
+            Entry::Occupied(_) => Err(Status::permission_denied("this logs or exec request is for another node")),
+            Entry::Vacant(_) => Err(Status::not_found("the logs or exec request was canceled or already answered")),
         }
     }
 
@@ -385,6 +387,6 @@ impl<P: RelayProtocol> Relay<P> {
 async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await;
     first
-        .map_err(|_| Status::deadline_exceeded("timed out waiting for the first message"))??
-        .ok_or_else(|| Status::invalid_argument("the stream ended before its first message"))
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for a logs or exec stream's first message"))??
+        .ok_or_else(|| Status::invalid_argument("the logs or exec stream ended before its first message"))
 }

@@ -1,5 +1,5 @@
-//! Sends task statuses and session reports from a manager to the leader. Each kind is batched while the previous report
-//! is in flight.
+//! Sends task statuses and session reports from a manager to the leader. A separate loop sends each of the two. Updates
+//! that arrive while a report is in flight are batched into the next report.
 
 use crate::pace;
 use crate::sessions::Sessions;
@@ -127,12 +127,13 @@ async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Insta
     }
 }
 
-/// Reports this manager's sessions to the leader: immediately when one opens, closes or changes, and four times per
-/// period for heartbeats. A new leader receives everything again.
+/// Reports this manager's agent sessions to the leader. A session that opens, closes or changes is reported
+/// immediately. Heartbeats are reported four times per heartbeat period. After a leader change, all sessions are
+/// reported again.
 ///
 /// If the leader is unreachable for [`CUT_OFF_PERIODS`] periods, all sessions are closed so that the agents move to
-/// other managers, and empty reports probe for the leader's return. If the leader rejects this manager, the sessions
-/// are closed immediately.
+/// other managers. This manager then sends empty reports to detect when the leader is reachable again. If the leader
+/// rejects this manager, the sessions are closed immediately.
 pub(crate) async fn send_sessions(
     leader: Arc<dyn LeaderClient>,
     sessions: Arc<Mutex<Sessions>>,
@@ -143,8 +144,8 @@ pub(crate) async fn send_sessions(
     let mut term_open = true;
     let mut last_contact = Instant::now();
     let mut denied = false;
-    // Whether the last report failed. If it did not, a long time without contact means that this manager was stalled,
-    // not that the leader is unreachable.
+    // Whether the last report failed. Elapsed time alone does not prove that the leader is unreachable, because this
+    // process may have been stalled.
     let mut has_failed = false;
     loop {
         let due = Instant::now() + period() / 4;

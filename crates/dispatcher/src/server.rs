@@ -1,4 +1,5 @@
-//! The gRPC service that agents call.
+//! The gRPC service that agents call on a manager. An agent opens a session and keeps it alive with heartbeats. Within
+//! the session, the agent receives its assigned tasks and reports their statuses.
 
 use crate::assign::Assignments;
 use crate::attachments::AttachmentHandler;
@@ -65,7 +66,7 @@ pub struct DispatcherParts {
     pub rand: Arc<dyn Rand>,
     /// Provides the timestamps of transactions.
     pub clock: Arc<dyn Clock>,
-    /// Injected bugs.
+    /// Deliberate bugs that tests can enable.
     pub injected_bugs: DispatcherBugs,
 }
 
@@ -125,7 +126,7 @@ impl Dispatcher {
     }
 }
 
-/// Returns the address at which others reach a node.
+/// Returns the address at which other nodes reach a node.
 ///
 /// A manager's address comes from the store. For a worker it is the connection's source address, which the worker
 /// cannot forge. The advertised address is used only if the source is a loopback address, which other nodes cannot
@@ -145,7 +146,7 @@ fn not_a_member(node: &NodeId) -> Status {
 }
 
 pub(crate) fn session_invalid() -> Status {
-    Status::failed_precondition("session invalid: open a new one")
+    Status::failed_precondition("session invalid: the node must reconnect to a manager")
 }
 
 #[tonic::async_trait]
@@ -236,7 +237,7 @@ impl Service for Dispatcher {
         // The node deletes images based on this response, so it must not come from stale state.
         let snapshot = tokio::time::timeout(READ_TIMEOUT, self.shared.store.current())
             .await
-            .map_err(|_| Status::unavailable("cannot check which images are needed: the leader does not respond"))?
+            .map_err(|_| Status::unavailable("cannot check which images to prune: the leader is not responding"))?
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let Some(grace) = snapshot.cluster().and_then(|cluster| cluster.spec.image_grace_period()) else {
             return Ok(Response::new(CheckImagesResponse::default()));
@@ -251,8 +252,8 @@ impl Service for Dispatcher {
 // === impl Shared ===
 
 impl Shared {
-    /// Checks that a node is a member. This manager may not have applied a recent join yet, so only a linearizable read
-    /// can reject the node.
+    /// Checks that a node is a member of the swarm. The local state may lack a node that has just joined, so the node's
+    /// absence is confirmed with a linearizable read.
     pub(crate) async fn check_member(&self, node: &NodeId) -> Result<(), Status> {
         if self.store.local().node(node).is_some() {
             return Ok(());
@@ -262,7 +263,7 @@ impl Shared {
             Ok(Ok(_)) => Err(not_a_member(node)),
             Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
             Err(_elapsed) => {
-                Err(Status::unavailable("cannot verify that this node is a member: the leader does not respond"))
+                Err(Status::unavailable("cannot verify the node's swarm membership: the leader is not responding"))
             }
         }
     }
@@ -287,10 +288,10 @@ impl Shared {
         sender: &Sender<SessionMessage>,
     ) -> Result<(), Status> {
         let first = tokio::time::timeout(DESCRIPTION_TIMEOUT, requests.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the node description"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the node to register"))??;
         let SessionRequest { body, addr: advertised } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
-            return Err(Status::invalid_argument("the first session message must contain the node description"));
+            return Err(Status::invalid_argument("protocol error: the node connected without sending its description"));
         };
         let description = decode_description(&bytes)?;
         let id = self.rand.id25();
@@ -344,13 +345,16 @@ impl Shared {
             }
             let last = self.sessions.lock().last_heartbeat(node, id).ok_or_else(session_invalid)?;
             let deadline = extended_until.max(last + period * GRACE_PERIODS);
-            // Report a closed connection as an abort only if no heartbeat is overdue. Otherwise, the connection may
-            // have been closed by this manager's keepalive instead of by the agent.
+            // `Abort` means that the agent's side closed the connection. It is reported only while heartbeats are on
+            // time. Once a heartbeat is overdue, this manager's keepalive may have closed the connection instead.
             let abort = || (last.elapsed() <= period * 5 / 4).then_some(Disconnect::Abort);
             tokio::select! {
                 biased;
-                () = ended.cancelled() => return Err(Status::aborted("the node opened another session, or this manager cannot reach the leader")),
-                // Read before checking for a closed stream, so that a pending goodbye is not mistaken for a crash.
+                () = ended.cancelled() => return Err(Status::aborted(
+                    "the manager closed the session: either the node reconnected, or the leader is unreachable",
+                )),
+                // Read before checking for a closed stream, because an unread `Goodbye` message would make a clean
+                // shutdown look like a crash.
                 request = requests.message() => match request {
                     Ok(Some(request)) => if self.handle_request(node, id, request)? {
                         *disconnect = Some(Disconnect::Goodbye);
@@ -372,7 +376,8 @@ impl Shared {
                 () = tokio::time::sleep_until(deadline) => {
                     if deadline.elapsed() > period / 4 && deadline != extended_until {
                         // The timer fired late because this manager is stalled or overloaded, so the heartbeat may
-                        // still be unread. Ending the session would add a TLS handshake to the load.
+                        // still be unread. Extend the deadline once, because a reconnecting agent would add a TLS
+                        // handshake to the load.
                         extended_until = Instant::now() + period * GRACE_PERIODS;
                     } else if self.sessions.lock().last_heartbeat(node, id) == Some(last) {
                         return Err(Status::aborted("heartbeat failure"));
@@ -382,7 +387,7 @@ impl Shared {
         }
     }
 
-    /// Handles one message from the agent. Returns `true` for a goodbye.
+    /// Handles one message from the agent. Returns `true` for `Goodbye`, which ends the session.
     fn handle_request(&self, node: &NodeId, id: &str, request: SessionRequest) -> Result<bool, Status> {
         let now = Instant::now();
         match request.body {
@@ -465,7 +470,8 @@ impl Shared {
             let bytes: usize = message.put.iter().chain(&message.grant).map(Bytes::len).sum();
             if bytes > model::limits::RPC_MESSAGE_BYTES_MAX {
                 return Some(Err(Status::resource_exhausted(format!(
-                    "the tasks of node {node} total {bytes} bytes, which exceeds the message size limit; remove some of them"
+                    "cannot send node {node} its tasks: their specs, secrets and configs total {bytes} bytes, which \
+                     exceeds the message size limit; run fewer tasks on the node"
                 ))));
             }
             if sender.send(Ok(message)).await.is_err() {
@@ -475,8 +481,8 @@ impl Shared {
         Some(Ok(Instant::now()))
     }
 
-    /// Waits until this manager has applied the agent's position. Fails if that takes too long, so that the agent tries
-    /// another manager.
+    /// Waits until this manager has applied the Raft log up to `have`, the position that the agent has already seen.
+    /// Fails if that takes too long, so that the agent tries another manager.
     async fn catch_up(&self, have: &Position) -> Result<(), Status> {
         let mut processed = self.notifier.processed_index();
         let mut term = self.term.clone();
@@ -497,7 +503,8 @@ impl Shared {
             return Ok(());
         }
         Err(Status::unavailable(format!(
-            "this manager is behind: it has applied the log up to index {}, but the agent is at {}; try another manager",
+            "this manager is behind: it has applied the Raft log up to index {}, but the connecting node has already \
+             seen index {}; try another manager",
             *self.notifier.processed_index().borrow(),
             have.index
         )))
@@ -544,13 +551,13 @@ mod tests {
         }
         store.apply(1, &tx).unwrap();
         for (case, node, source, advertised, expected) in [
-            ("a manager behind a router, by its own session", 1, "127.0.0.1", "10.0.0.5", "203.0.113.9"),
+            ("a manager behind NAT that connects to itself", 1, "127.0.0.1", "10.0.0.5", "203.0.113.9"),
             ("a worker", 2, "10.0.0.2", "", "10.0.0.2"),
-            ("a worker that advertises another's address", 2, "10.0.0.2", "10.0.0.3", "10.0.0.2"),
+            ("a worker that advertises another node's address", 2, "10.0.0.2", "10.0.0.3", "10.0.0.2"),
             ("a worker on the manager's host", 2, "127.0.0.1", "127.0.0.2", "127.0.0.2"),
-            ("the same by IPv6", 2, "::1", "fd00::2", "fd00::2"),
+            ("a worker on the manager's host, over IPv6", 2, "::1", "fd00::2", "fd00::2"),
             ("a worker with no usable advertised address", 2, "127.0.0.1", "0.0.0.0", "127.0.0.1"),
-            ("one that is not known here yet", 3, "127.0.0.1", "10.0.0.4", "10.0.0.4"),
+            ("a node that is not in the local store yet", 3, "127.0.0.1", "10.0.0.4", "10.0.0.4"),
         ] {
             assert_eq!(node_address(&store.snapshot(), &id(node), source.into(), advertised), expected, "{case}");
         }

@@ -1,7 +1,7 @@
-//! Builds the cluster information that a node receives in its session, and decides which changes affect it. This module
-//! does no I/O.
+//! Builds the cluster information that a node receives in its session, and decides which store changes affect that
+//! information. This module does no I/O.
 //!
-//! Thousands of sessions call these functions, so none of them iterates over all nodes.
+//! Thousands of sessions call these functions, so the functions must not iterate over all nodes.
 
 use crate::liveness::{gossips, heartbeat_period};
 use crate::needs;
@@ -62,7 +62,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
         desired_role: String::new(),
         gossip_keys: keys.unwrap_or_default(),
         root_certificate_pem: cluster.map(|c| c.trusted_roots_pem()).unwrap_or_default(),
-        // An external CA chooses the validity period itself, so send 0, which makes the node accept any period.
+        // An external CA chooses the validity period itself. The value 0 makes the node accept any period.
         node_cert_expiry_s: cluster.filter(|c| !c.uses_external_ca()).map_or(0, |c| c.spec.node_cert_expiry.as_secs()),
         certificate_after: 0,
         cluster_version: cluster.map_or(0, |c| c.meta.version),
@@ -141,18 +141,18 @@ mod tests {
         certificate.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "a.org".into());
         let steps: [(&str, Change, &[u64]); 15] = [
             ("a node joins", node(1, |_| {}), &[1, 2]),
-            ("another one", node(2, |_| {}), &[1, 2]),
+            ("a second node joins", node(2, |_| {}), &[1, 2]),
             ("the cluster changes", Change::Put(cluster.into()), &[1, 2]),
             ("a node is down", node(2, |n| n.status.state = NodeState::Down), &[2]),
-            ("it is drained", node(2, |n| n.spec.availability = Availability::Drain), &[2]),
-            ("it is a manager", node(2, |n| n.manager = manages("10.0.0.2:2377")), &[1, 2]),
-            ("it moves", node(2, |n| n.manager = manages("10.0.0.3:2377")), &[1, 2]),
+            ("the node is drained", node(2, |n| n.spec.availability = Availability::Drain), &[2]),
+            ("the node becomes a manager", node(2, |n| n.manager = manages("10.0.0.2:2377")), &[1, 2]),
+            ("the manager's address changes", node(2, |n| n.manager = manages("10.0.0.3:2377")), &[1, 2]),
             ("a service without routes", service(|_| {}), &[]),
-            ("its task", Change::Put(testing::task().into()), &[]),
-            ("it is an authenticator", service(|s| s.progress.is_authenticator = true), &[1, 2]),
-            ("it gets a route", service(|s| s.spec.routes = routed("a.org")), &[1, 2]),
-            ("and another one", service(|s| s.spec.routes = routed("b.org")), &[1, 2]),
-            ("a certificate", Change::Put(certificate.into()), &[1, 2]),
+            ("a task is created", Change::Put(testing::task().into()), &[]),
+            ("the service becomes an authenticator", service(|s| s.progress.is_authenticator = true), &[1, 2]),
+            ("the service gets a route", service(|s| s.spec.routes = routed("a.org")), &[1, 2]),
+            ("the route changes", service(|s| s.spec.routes = routed("b.org")), &[1, 2]),
+            ("a certificate is created", Change::Put(certificate.into()), &[1, 2]),
             ("the service is removed", Change::Remove(testing::service("web").id.into()), &[1, 2]),
             ("the manager is removed", Change::Remove(id::<NodeId>(2).into()), &[1, 2]),
         ];

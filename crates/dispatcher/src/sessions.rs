@@ -1,4 +1,5 @@
-//! Tracks one manager's sessions, their heartbeats, and what remains to be reported to the leader.
+//! Tracks the sessions that agents have with this manager. Also records which heartbeats, node descriptions and
+//! disconnects have not yet been reported to the leader.
 
 use crate::{MAX_REGISTRATIONS, REGISTRATION_WINDOW};
 use model::{NodeDescription, NodeId};
@@ -9,8 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Target size of the descriptions in one report. A new leader needs all of them, which in a large swarm would exceed
-/// the gRPC limit. The rest follow in the next reports.
+/// Target size of the node descriptions in one report. A new leader needs every description, and in a large swarm they
+/// exceed the gRPC message size limit. Descriptions that do not fit are sent in later reports.
 const REPORT_DESCRIPTION_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 4;
 
 /// The sessions by node. A node has at most one, and a new session ends the old one.
@@ -45,7 +46,7 @@ struct Session {
 pub(crate) enum Disconnect {
     /// The agent is stopping gracefully.
     Goodbye,
-    /// The stream or its connection was closed without a goodbye.
+    /// The stream or its connection was closed without a `Goodbye` message.
     Abort,
 }
 
@@ -56,7 +57,7 @@ pub(crate) enum OpenSessionError {
     #[error("node {0} exceeded rate limit count of registrations")]
     RateLimited(NodeId),
     /// This manager cannot reach the leader, so it could not forward the session's heartbeats.
-    #[error("this manager cannot reach the leader; try another one")]
+    #[error("this manager cannot reach the leader; try another manager")]
     CutOff,
 }
 
@@ -82,7 +83,8 @@ impl Sessions {
         if self.cut_off {
             return Err(OpenSessionError::CutOff);
         }
-        // Evict only when the map has doubled, because thousands of agents arrive at once when a manager fails.
+        // Eviction scans the whole map, so it runs only when the map has doubled. A scan per call would be too slow
+        // when another manager fails and thousands of its agents connect to this one.
         if self.registrations.len() > 2 * self.len_after_eviction {
             self.registrations.retain(|_, times| times.back().is_some_and(|t| now - *t < REGISTRATION_WINDOW));
             self.len_after_eviction = self.registrations.len();
@@ -130,7 +132,7 @@ impl Sessions {
         true
     }
 
-    /// Ends a session. A `disconnect` is reported to the leader.
+    /// Ends a session. If `disconnect` is set, it is queued for the next report to the leader.
     pub(crate) fn close(&mut self, node: &NodeId, id: &str, disconnect: Option<Disconnect>, now: Instant) {
         if self.current(node, id).is_none() {
             return;
@@ -158,7 +160,8 @@ impl Sessions {
         self.by_node.len()
     }
 
-    /// Returns whether a session opened, closed or changed, which the leader should learn immediately.
+    /// Returns whether a session opened, closed or changed since the last acknowledged report. Such changes should be
+    /// reported immediately.
     pub(crate) fn has_urgent_changes(&self) -> bool {
         !self.disconnects.is_empty()
             || self.by_node.values().any(|s| s.reported_heartbeat.is_none() || !s.description_reported)
@@ -191,7 +194,7 @@ impl Sessions {
             .collect();
         reports.extend(self.disconnects.iter().map(|(node, (disconnect, at, addr))| match disconnect {
             Disconnect::Goodbye => report(node, addr, *at, true, Vec::new()),
-            // Omit the address, because the node may already have a newer session from another one.
+            // Omit the address, because the node may already have a newer session from a different address.
             Disconnect::Abort => SessionReport { aborted: true, ..report(node, "", *at, false, Vec::new()) },
         }));
         SessionReportBatch { reports, at: Some(now) }
@@ -218,8 +221,9 @@ impl Sessions {
         }
     }
 
-    /// Ends all sessions and rejects new ones until [`Sessions::reconnected`], because the leader is unreachable. An
-    /// agent whose heartbeats are not forwarded would be marked down while its tasks are running.
+    /// Ends all sessions and rejects new ones until [`Sessions::reconnected`]. Call this when the leader is
+    /// unreachable, so that the agents move to other managers. If they stayed, the leader would miss their heartbeats
+    /// and mark healthy nodes as down.
     pub(crate) fn cut_off(&mut self) {
         self.cut_off = true;
         for (_, session) in std::mem::take(&mut self.by_node) {

@@ -23,7 +23,7 @@ pub(crate) enum InvalidStatus {
     Id(String),
     #[error("failed to decode the status of task {task}: {reason}")]
     Unreadable { task: TaskId, reason: String },
-    #[error("an agent cannot move task {task} to the state \"{state}\"")]
+    #[error("invalid status for task {task}: a node is not allowed to report the state \"{state}\"")]
     State { task: TaskId, state: TaskState },
     #[error("task {task} is not assigned to node {node}")]
     Foreign { task: TaskId, node: NodeId },
@@ -32,8 +32,8 @@ pub(crate) enum InvalidStatus {
 // === impl ReportedStatus ===
 
 impl ReportedStatus {
-    /// Decodes and validates an agent's report. A task that this manager does not know yet is left for the leader to
-    /// check.
+    /// Decodes and validates an agent's report. If this manager does not know the task yet, only the leader checks that
+    /// the task belongs to `node`.
     pub(crate) fn from_agent(
         update: &TaskStatusUpdate,
         node: &NodeId,
@@ -82,9 +82,9 @@ fn decode(bytes: &[u8], task: &TaskId) -> Result<TaskStatus, InvalidStatus> {
     model::persisted::decode(bytes).map_err(|e| InvalidStatus::Unreadable { task: task.clone(), reason: e.to_string() })
 }
 
-/// Returns whether this is a valid container ID. Clients pass reported IDs to a manager's engine, which also accepts
-/// container names. Allowing only hexadecimal IDs keeps a malicious node from naming one of the manager's own
-/// containers.
+/// Returns whether this is a valid container ID. Clients pass reported IDs to a manager's Docker Engine, which accepts
+/// a container name in place of an ID. Without this check, a malicious node could report the name of a container on the
+/// manager, and clients would act on that container.
 fn is_engine_id(id: &str) -> bool {
     id.len() <= limits::CONTAINER_ID_BYTES_MAX && id.bytes().all(|b| b.is_ascii_hexdigit())
 }
@@ -102,11 +102,12 @@ fn sanitize(text: &mut String) {
     }
 }
 
-/// Builds the transaction that writes statuses, and counts those rejected because the task is unknown or belongs to
-/// another node.
+/// Builds the transaction that writes statuses. Also returns the number of rejected statuses. A status is rejected if
+/// its task is unknown or belongs to another node.
 ///
 /// Each status is applied to the current task, which preserves a concurrent change of its desired state. A status that
-/// would move a task backward is ignored, because an agent resends a report whose response was lost.
+/// would move a task backward is ignored. Such outdated statuses are normal, because an agent resends a report if the
+/// response is lost.
 pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus], at: Timestamp) -> (Transaction, u32) {
     let mut tasks: BTreeMap<&TaskId, Task> = BTreeMap::new();
     let mut rejected = 0;

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-/// Opens a session for a node that has a data path.
+/// Opens a session for a node that has a data path address, which overlay networks require.
 async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     let data_path = Some([10, 0, 0, n].into());
     let description = NodeDescription { data_path, ..NodeDescription::default() };
@@ -27,7 +27,7 @@ async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     (client, session)
 }
 
-/// Returns a two-node swarm with one attachable network and one for tasks only.
+/// Returns a two-node swarm with the attachable network `open` and the non-attachable network `closed`.
 async fn swarm() -> (Manager, [(Client, Session); 2]) {
     let manager = Manager::start().await;
     let nodes = [open(&manager, 1).await, open(&manager, 2).await];
@@ -36,7 +36,7 @@ async fn swarm() -> (Manager, [(Client, Session); 2]) {
     open.spec.attachable = true;
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes = vec![Change::Put(open.into()), Change::Put(testing::network("closed").into())];
-    manager.store.propose(tx).await.expect("no checks");
+    manager.store.propose(tx).await.expect("the transaction commits");
     (manager, nodes)
 }
 
@@ -71,7 +71,7 @@ fn report(session: &Session, address: &str, names: &[&str]) -> ReportPlacesReque
 async fn standalone_container_is_announced_until_removed() {
     let (manager, [(mut first_node, session), (mut second_node, other)]) = swarm().await;
     let (address, _) = allocate(&mut first_node, &session, "open", "").await;
-    let address = address.strip_suffix("/24").expect("its prefix length").to_owned();
+    let address = address.strip_suffix("/24").expect("the address ends in /24").to_owned();
 
     let networks = Some(KnownNetworks::default());
     let request = AssignmentsRequest { session_id: other.id.clone(), networks, ..Default::default() };
@@ -112,7 +112,7 @@ async fn node_can_report_only_its_own_containers() {
 
     let long = "x".repeat(254);
     for (case, request, code) in [
-        ("another's session", report(&session, "10.0.1.8", &["a"]), Code::FailedPrecondition),
+        ("another node's session", report(&session, "10.0.1.8", &["a"]), Code::FailedPrecondition),
         ("a name that is too long", report(&other, "10.0.1.8", &["a", &long]), Code::InvalidArgument),
         ("a name with a newline", report(&other, "10.0.1.8", &["a\nb"]), Code::InvalidArgument),
     ] {

@@ -1,4 +1,4 @@
-//! Tests of malformed messages from an agent.
+//! Tests of malformed messages from an agent. The number in a test's name refers to the project's list of attacks.
 
 use crate::common::{Manager, as_node, description, id, task};
 use model::{TaskId, TaskState};
@@ -8,7 +8,8 @@ use rpc::proto::dispatcher::session_request::Body;
 use rpc::proto::dispatcher::{SessionRequest, TaskStatusUpdate, UpdateTaskStatusRequest};
 use tonic::{Code, Status};
 
-/// Returns input nested deeper than any stack allows: a map with an unknown field that holds nested arrays.
+/// Returns MessagePack that would overflow a recursive decoder's stack: a map whose only field holds 30,000 nested
+/// arrays.
 fn bomb() -> Vec<u8> {
     let mut bytes = b"\x81\xa5bogus".to_vec();
     bytes.extend(std::iter::repeat_n(0x91, 30_000));
@@ -53,11 +54,11 @@ async fn attack_15_malformed_status_changes_no_task() {
     let manager = Manager::start().await;
     manager.put([task(10, 1, TaskState::Assigned)]).await;
     let (requests, receiver) = tokio::sync::mpsc::channel(4);
-    requests.send(description("host")).await.expect("it is open");
+    requests.send(description("host")).await.expect("the channel is open");
     let mut client = manager.client(1);
     let mut messages =
         client.session(tokio_stream::wrappers::ReceiverStream::new(receiver)).await.expect("a session").into_inner();
-    let session_id = messages.message().await.expect("a message").expect("the first one").session_id;
+    let session_id = messages.message().await.expect("a message").expect("an open stream").session_id;
     for (case, status) in hostile() {
         let update = TaskStatusUpdate { task_id: id::<TaskId>(10).to_string(), status };
         let request = UpdateTaskStatusRequest { session_id: session_id.clone(), updates: vec![update] };

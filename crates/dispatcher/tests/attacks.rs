@@ -22,7 +22,7 @@ impl OtherManagers<TaskLogs> for NoOtherManagers {
         Vec::new()
     }
     async fn relay(&self, _: &str, _: Subscription) -> Result<BoxStream<'static, Result<LogBatch, Status>>, Status> {
-        Err(Status::unavailable("there is none"))
+        Err(Status::unavailable("there is no other manager"))
     }
 }
 
@@ -42,11 +42,11 @@ async fn attack_07_stolen_session_grants_nothing() {
             status: rmp_serde::to_vec_named(&failed).expect("encodes"),
         }],
     };
-    // Node 1 reports node 2's task in its own session, and then each node's task in node 2's session.
+    // Node 1 sends every request. Task 20 and the `stolen` session belong to node 2.
     for (case, request) in [
-        ("another's task", status_request(&own, 20)),
-        ("another's task in another's session", status_request(&stolen, 20)),
-        ("its own task in another's session", status_request(&stolen, 10)),
+        ("node 2's task in node 1's session", status_request(&own, 20)),
+        ("node 2's task in node 2's session", status_request(&stolen, 20)),
+        ("node 1's task in node 2's session", status_request(&stolen, 10)),
     ] {
         let rejected = one.update_task_status(request).await.expect_err("refused").code();
         assert!(matches!(rejected, Code::PermissionDenied | Code::FailedPrecondition), "{case}: {rejected:?}");
@@ -73,14 +73,14 @@ async fn attack_07_node_cannot_serve_others_logs() {
     let mut one = LogsClient::new(LogsServer::with_interceptor(relay.clone(), as_node(1)));
     let mut two = LogsClient::new(LogsServer::with_interceptor(relay.clone(), as_node(2)));
     let rejected =
-        one.listen(ListenRequest { session_id: stolen.id.clone() }).await.expect_err("not its session").code();
+        one.listen(ListenRequest { session_id: stolen.id.clone() }).await.expect_err("node 2's session").code();
     assert!(matches!(rejected, Code::PermissionDenied | Code::FailedPrecondition), "{rejected:?}");
     // A client waits for node 2's logs. Node 1 knows the subscription ID and publishes its own lines.
-    let mut listener = two.listen(ListenRequest { session_id: stolen.id }).await.expect("its own").into_inner();
+    let mut listener = two.listen(ListenRequest { session_id: stolen.id }).await.expect("a valid session").into_inner();
     let _reader = relay.subscribe(id(20), id(2), LogOptions { stdout: true, tail: -1, ..Default::default() });
     let opened = listener.message().await.expect("no error").expect("a message").body.expect("a body");
     let rpc::proto::logs::subscription_message::Body::Open(subscription) = opened else { panic!("{opened:?}") };
     let forged = PublishRequest { subscription_id: subscription.id, batch: Some(LogBatch::default()) };
-    let rejected = one.publish(tokio_stream::iter([forged])).await.expect_err("not its subscription").code();
+    let rejected = one.publish(tokio_stream::iter([forged])).await.expect_err("node 2's subscription").code();
     assert!(matches!(rejected, Code::PermissionDenied | Code::NotFound), "{rejected:?}");
 }

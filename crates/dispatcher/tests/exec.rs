@@ -36,7 +36,7 @@ impl OtherManagers<ExecCalls> for Others {
         addr: &str,
         messages: ReceiverStream<ManagerMessage>,
     ) -> Result<BoxStream<'static, Result<AgentMessage, Status>>, Status> {
-        let (_, relay) = self.0.iter().find(|(a, _)| a == addr).expect("one of ours");
+        let (_, relay) = self.0.iter().find(|(a, _)| a == addr).expect("a known manager address");
         Ok(client(relay, 9).relay(messages).await?.into_inner().boxed())
     }
 }
@@ -66,7 +66,7 @@ fn input(bytes: &[u8]) -> ManagerMessage {
 
 async fn listen(relay: &Relay<ExecCalls>, n: u64, session: &Session) -> Streaming<Call> {
     let request = ListenRequest { session_id: session.id.clone() };
-    client(relay, n).listen(request).await.expect("the session is good").into_inner()
+    client(relay, n).listen(request).await.expect("the session is valid").into_inner()
 }
 
 /// Responds to a call as an agent. Returns the sender for its responses and the stream of its input.
@@ -131,7 +131,7 @@ async fn call_reaches_the_agent_and_gets_a_response() {
     let relay = new_relay(&manager, Others::default());
     echo(&manager, &relay, 1, listen(&relay, 1, &session).await);
     for _ in 0..2 {
-        let exec = relay.call(&id(1), inspect_call()).await.expect("it is here");
+        let exec = relay.call(&id(1), inspect_call()).await.expect("the agent is listening");
         assert_eq!(send_input(exec).await, ["started", "A", "B", "end"]);
     }
 }
@@ -144,7 +144,7 @@ async fn relayed_call_is_delivered_once() {
     let theirs = new_relay(&far, Others::default());
     let calls = listen(&theirs, 2, &session).await;
     let unresponsive = new_relay(&near, Others::default());
-    // The agent's manager is listed under two addresses, so two `Relay` calls claim to have the agent.
+    // The agent's manager is listed under two addresses, so two `Relay` calls succeed.
     let others =
         Others(vec![("a:1".into(), unresponsive), ("b:1".into(), theirs.clone()), ("c:1".into(), theirs.clone())]);
     let ours = new_relay(&near, others);
@@ -155,12 +155,12 @@ async fn relayed_call_is_delivered_once() {
         let mut calls = calls;
         while let Ok(Some(call)) = calls.message().await {
             counting.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-            call_tx.send(call).await.expect("the test waits");
+            call_tx.send(call).await.expect("the receiver is open");
         }
     });
     let mut all = all;
-    let mut exec = ours.call(&id(2), inspect_call()).await.expect("it is there");
-    let call = all.recv().await.expect("it came");
+    let mut exec = ours.call(&id(2), inspect_call()).await.expect("the agent is listening");
+    let call = all.recv().await.expect("the agent receives the call");
     let (to_manager, mut from_manager) = respond(&theirs, 2, &call.id).await.expect("the call is for this node");
     exec.input.send(input(b"x")).await.expect("the agent is listening");
     let got = from_manager.message().await.unwrap().unwrap();
@@ -180,11 +180,11 @@ async fn caller_disconnect_ends_local_and_relayed_calls() {
     let mut calls = listen(&theirs, 2, &session).await;
     let ours = new_relay(&near, Others(vec![("b:1".into(), theirs.clone())]));
     for caller in [&theirs, &ours] {
-        let mut exec = caller.call(&id(2), inspect_call()).await.expect("it is there");
+        let mut exec = caller.call(&id(2), inspect_call()).await.expect("the agent is listening");
         let call = calls.message().await.unwrap().unwrap();
         let (to_manager, mut from_manager) = respond(&theirs, 2, &call.id).await.expect("the call is for this node");
         to_manager.send(agent_message(Body::Started(Started {}))).await.expect("the caller is connected");
-        assert!(exec.output.next().await.expect("it began").is_ok());
+        assert!(exec.output.next().await.expect("the call has started").is_ok());
         drop(exec);
         assert!(from_manager.message().await.is_ok_and(|m| m.is_none()), "the agent sees the caller disconnect");
         to_manager.closed().await;
@@ -291,7 +291,7 @@ async fn slow_agent_is_reachable_after_catching_up() {
         calls.message().await.unwrap().unwrap();
     }
     unread.clear();
-    let mut exec = relay.call(&id(1), inspect_call()).await.expect("it reads again");
+    let mut exec = relay.call(&id(1), inspect_call()).await.expect("the agent has caught up");
     let call = calls.message().await.unwrap().unwrap();
     let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("the call is for this node");
     to_manager.send(agent_message(Body::End(End {}))).await.expect("the caller is connected");

@@ -1,4 +1,5 @@
-//! Tests that a node receives exactly the secrets and configs that its tasks need.
+//! Tests that a node receives exactly the secrets and configs that its tasks need. A payload is the data of one version
+//! of a secret or config. The manager grants (sends) and revokes payloads on the node's assignment stream.
 
 use crate::common::{Client, Manager, Session, id, task};
 use model::{
@@ -20,7 +21,7 @@ async fn follow(
 ) -> Streaming<AssignmentsMessage> {
     let granted = granted.iter().map(|id| rmp_serde::to_vec_named(id).unwrap()).collect();
     let request = AssignmentsRequest { session_id: session.id.clone(), have, granted, networks: None };
-    client.assignments(request).await.expect("the session is good").into_inner()
+    client.assignments(request).await.expect("the session is valid").into_inner()
 }
 
 /// Receives all messages of the next update.
@@ -28,7 +29,7 @@ async fn next(stream: &mut Streaming<AssignmentsMessage>) -> Vec<AssignmentsMess
     let mut parts = Vec::new();
     loop {
         let message = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
-        parts.push(message.expect("a message comes").expect("no error").expect("no end"));
+        parts.push(message.expect("a message comes").expect("no error").expect("an open stream"));
         if !parts[parts.len() - 1].more {
             return parts;
         }
@@ -123,7 +124,7 @@ async fn node_gets_only_payloads_of_its_active_tasks() {
     let third = next(&mut stream).await;
     assert_eq!((third[0].put.len(), granted(&third), revoked(&third)), (1, vec![secret(50, 2)], vec![]));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // A payload is revoked when its last task is shut down.
+    // A payload is revoked when the last task that uses it is shut down.
     let mut stop = with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)]);
     stop.desired = TaskState::Shutdown;
     manager.put([stop]).await;

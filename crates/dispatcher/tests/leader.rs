@@ -50,8 +50,8 @@ fn running(task: u64) -> ReportRequest {
 }
 
 /// A deposed leader receives no heartbeats, so it considers all nodes down. A task status that it accepted may also be
-/// older than one that the new leader has committed. Both writes are based on its stale in-memory state, so neither may
-/// be committed.
+/// older than one that the new leader has committed. The deposed leader must therefore commit neither node states nor
+/// task statuses.
 // Promise: S31
 #[tokio::test(start_paused = true)]
 async fn deposed_leader_writes_no_states_or_statuses() {
@@ -60,7 +60,7 @@ async fn deposed_leader_writes_no_states_or_statuses() {
     tx.create(cluster());
     tx.create(node(1, NodeState::Ready));
     tx.create(task(9, 1, TaskState::Starting));
-    store.propose(tx).await.expect("an empty store accepts it");
+    store.propose(tx).await.expect("the initial state commits");
     let reports = LeaderReports::new(Arc::new(TestClock), DispatcherBugs::default());
     let (_suspects, suspected) = watch::channel([id(1)].into());
     let before = store.local().index();
@@ -72,7 +72,7 @@ async fn deposed_leader_writes_no_states_or_statuses() {
     };
     let outcome = tokio::select! {
         biased;
-        () = reports.lead(Arc::new(DeposedStore(store.clone())), suspected.clone(), suspected.clone()) => panic!("it leads until it is dropped"),
+        () = reports.lead(Arc::new(DeposedStore(store.clone())), suspected.clone(), suspected.clone()) => panic!("`lead` returned"),
         outcome = outcome => outcome,
     };
     assert!(matches!(&outcome, Err(ReportError::Unavailable { reason }) if reason.contains("term 3")), "{outcome:?}");
@@ -80,9 +80,9 @@ async fn deposed_leader_writes_no_states_or_statuses() {
 
     let outcome = tokio::select! {
         biased;
-        () = reports.lead(store.clone(), suspected.clone(), suspected) => panic!("it leads until it is dropped"),
+        () = reports.lead(store.clone(), suspected.clone(), suspected) => panic!("`lead` returned"),
         outcome = reports.report(running(9)) => outcome,
     };
-    assert_eq!(outcome.expect("it leads").refused, 0);
-    assert_eq!(store.local().task(&id(9)).expect("it is there").status.state, TaskState::Running);
+    assert_eq!(outcome.expect("a current leader accepts the report").refused, 0);
+    assert_eq!(store.local().task(&id(9)).expect("the task exists").status.state, TaskState::Running);
 }

@@ -1,4 +1,8 @@
-//! Table-driven tests of failure detection.
+//! Tests of failure detection, in which the leader decides which nodes to mark as down.
+//!
+//! The leader combines two signals: the heartbeats of each node's session, and the set of nodes that the gossip
+//! protocol suspects of having failed. The mass-failure guard delays the decision while most nodes are unresponsive.
+//! An agent that stops gracefully ends its session with a goodbye message.
 
 use crate::common::{cluster, id, node};
 use model::{BugSwitch, EngineDescription, Node, NodeDescription, NodeId, NodeState, NodeTls, Role, Timestamp};
@@ -31,7 +35,7 @@ fn snapshot(cases: &[Case], created_at: Timestamp) -> Snapshot {
     for (n, case) in cases.iter().enumerate() {
         tx.create(node(n as u64 + 1, case.state));
     }
-    store.apply(1, &tx).expect("an empty store accepts it");
+    store.apply(1, &tx).expect("the initial state commits");
     store.snapshot()
 }
 
@@ -134,14 +138,14 @@ async fn single_node_state_transitions() {
         ("goodbye is not yet down", case(Disconnected, Some(4000), true, true), 10, None, Some(s(2))),
         ("goodbye without return", case(Disconnected, Some(6000), true, true), 10, Some(Down), None),
         ("back after goodbye", case(Disconnected, Some(0), false, false), 10, Some(Ready), None),
-        ("new leader, not heard", case(Ready, None, false, false), 3, None, Some(s(9))),
-        ("new leader, lapsed", case(Ready, Some(7000), false, true), 2, None, Some(s(1))),
+        ("new leader, no heartbeat yet", case(Ready, None, false, false), 3, None, Some(s(9))),
+        ("new leader, session expired", case(Ready, Some(7000), false, true), 2, None, Some(s(1))),
         ("new leader, suspected", case(Ready, None, false, true), 1, None, Some(s(2))),
         ("new leader, suspected, later", case(Ready, None, false, true), 4, None, Some(s(2))),
         ("new leader, suspected for long", case(Ready, None, false, true), 6, Some(Down), None),
-        ("new leader, never heard", case(Ready, None, false, false), 12, Some(Down), None),
+        ("new leader, no heartbeat for 12 s", case(Ready, None, false, false), 12, Some(Down), None),
         ("never had a session", case(Unknown, None, false, false), 20, None, Some(s(10))),
-        ("never had one for long", case(Unknown, None, false, false), 30, Some(Down), None),
+        ("no session for 30 s", case(Unknown, None, false, false), 30, Some(Down), None),
     ];
     for (name, case, led_for, expected, wake) in table {
         let (written, guard, wake_at) = evaluate(&[GOOD, GOOD, case], s(led_for), DispatcherBugs::default());
@@ -190,18 +194,18 @@ async fn node_without_session_goes_down_despite_skew() {
 async fn guard_holds_while_majority_is_unresponsive() {
     let led = Duration::from_secs(60);
     let gone = |silent| case(NodeState::Ready, Some(silent), false, true);
-    // Three of five fail. When the first node's session expires, the other two sessions are close to expiring.
+    // Three of five nodes fail. When the first node's session expires, the other two sessions are close to expiring.
     let (written, guard, _) =
         evaluate(&[GOOD, GOOD, gone(3000), gone(2400), gone(2001)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
-    // Two of five do not activate the guard.
+    // Two failures among five nodes do not activate the guard.
     let (written, guard, _) = evaluate(&[GOOD, GOOD, GOOD, gone(3000), gone(2400)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![(4, NodeState::Down)], None));
     // The guard stays inactive if exactly half of the nodes fail. Otherwise, it would delay marking the worker of a
     // two-node swarm as down.
     let (written, guard, _) = evaluate(&[GOOD, gone(3000)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![(2, NodeState::Down)], None));
-    // Nodes that never return are marked down eventually, and a check is scheduled for that.
+    // Nodes that never return are marked down despite the guard, after 30 s. The next check is scheduled for that time.
     let (written, guard, wake) = evaluate(&[GOOD, gone(29_000), gone(29_000)], led, DispatcherBugs::default());
     assert_eq!((written, guard.is_some(), wake), (vec![], true, Some(Duration::from_secs(1))));
     let (written, ..) = evaluate(&[GOOD, gone(30_000), gone(30_000)], led, DispatcherBugs::default());
@@ -292,12 +296,12 @@ async fn late_report_does_not_overwrite_session_info() {
 #[tokio::test(start_paused = true)]
 async fn session_without_engine_keeps_known_engine_info() {
     let engine = EngineDescription { version: "29.0".into(), ..Default::default() };
-    let known = node(1, NodeState::Ready).description.map(|d| NodeDescription { engine, ..d }).expect("it has one");
+    let known = node(1, NodeState::Ready).description.map(|d| NodeDescription { engine, ..d }).expect("described");
     let store = Store::new();
     let mut tx = Transaction::new(Timestamp(0));
     tx.create(cluster());
     tx.create(Node { description: Some(known.clone()), ..node(1, NodeState::Ready) });
-    store.apply(1, &tx).expect("an empty store accepts it");
+    store.apply(1, &tx).expect("the initial state commits");
     let now = Instant::now() + Duration::from_secs(60);
     let mut sessions = SessionRecords::default();
     let suspects = BTreeSet::new();
@@ -385,16 +389,16 @@ fn large_swarm_gossips_with_managers_and_a_subset() {
             node.spec.role = if n < 7 { Role::Manager } else { Role::Worker };
             tx.create(node);
         }
-        store.apply(1, &tx).expect("an empty store accepts it");
+        store.apply(1, &tx).expect("the initial state commits");
         let state = store.snapshot();
         ids[..count].iter().filter(|id| gossips(&state, id)).cloned().collect::<BTreeSet<_>>()
     };
     assert_eq!(gossiping(MAX_GOSSIP_NODES).len(), MAX_GOSSIP_NODES);
     let (some, of_one_less) = (gossiping(10_000), gossiping(9_999));
-    // The standard deviation is about 20.
+    // The size of the subset is random, with a standard deviation of about 20.
     assert!(some.len().abs_diff(MAX_GOSSIP_NODES) < 150, "{}", some.len());
     assert!(ids[..7].iter().all(|manager| some.contains(manager)));
-    assert!(some.symmetric_difference(&of_one_less).count() < 10, "a newcomer changes little");
+    assert!(some.symmetric_difference(&of_one_less).count() < 10, "one more node barely changes the subset");
 }
 
 #[test]
@@ -422,7 +426,8 @@ impl Swarm {
         Swarm::with_format(size, model::persisted::FORMAT)
     }
 
-    /// Like [`Swarm::new`], with nodes of the release that reads this store format.
+    /// Like [`Swarm::new`], but every node reports `reads_format` as its store format. An older format simulates an
+    /// earlier release.
     fn with_format(size: usize, reads_format: u32) -> Swarm {
         let rank = |n: usize| if n.is_multiple_of(2) { "00000000" } else { "zzzzzzzz" };
         let ids: Vec<NodeId> = (0..size).map(|n| format!("{n:017}{}", rank(n)).parse().expect("a valid ID")).collect();
@@ -433,7 +438,7 @@ impl Swarm {
             let description = Some(NodeDescription { reads_format, ..NodeDescription::default() });
             tx.create(Node { id: id.clone(), manager, description, ..node(1, NodeState::Ready) });
         }
-        store.apply(1, &tx).expect("an empty store accepts it");
+        store.apply(1, &tx).expect("the initial state commits");
         let mut swarm =
             Swarm { snapshot: store.snapshot(), ids, sessions: SessionRecords::default(), started: Instant::now() };
         swarm.heartbeats(0..size, [0]);
@@ -449,8 +454,8 @@ impl Swarm {
         }
     }
 
-    /// Returns the number of nodes that are marked down at this second. Of the nodes in `lost`, those that take part in
-    /// gossip are treated as suspected.
+    /// Returns the number of nodes that are marked down at `second` seconds after the start. Of the nodes in `lost`,
+    /// those that take part in gossip are treated as suspected.
     fn marked_down(&self, second: u64, lost: Range<usize>) -> usize {
         let suspects = self.ids[lost].iter().filter(|id| gossips(&self.snapshot, id)).cloned().collect();
         let inputs = LivenessInputs {
@@ -467,12 +472,14 @@ impl Swarm {
     }
 }
 
+/// Only some nodes of a large swarm take part in gossip. When many sessions expire together, the gossip members among
+/// those nodes serve as a sample. If the whole sample is suspected, the other expired nodes are marked down too.
 #[tokio::test(start_paused = true)]
 async fn gossip_confirms_an_outage_for_nodes_outside_it() {
     for (name, expired, lost, expected) in [
-        ("the whole sample is suspected", 20, 20, 20),
-        ("part of the sample still gossips", 20, 18, 9),
-        ("the sample is too small", 8, 8, 4),
+        ("all expired gossip members are suspected", 20, 20, 20),
+        ("one expired gossip member is not suspected", 20, 18, 9),
+        ("too few gossip members have expired", 8, 8, 4),
     ] {
         let mut swarm = Swarm::new(500);
         swarm.heartbeats(0..500 - expired, 1..=3);
@@ -522,7 +529,7 @@ async fn outage_is_unconfirmed_while_a_manager_is_overdue() {
     let mut swarm = Swarm::new(500);
     swarm.heartbeats(0..1, [1]);
     swarm.heartbeats(1..480, 1..=3);
-    assert_eq!(swarm.marked_down(3, 480..500), 10, "the nodes outside gossip may be agents of that manager");
+    assert_eq!(swarm.marked_down(3, 480..500), 10, "non-gossiping nodes may only have lost their manager");
 }
 
 #[tokio::test(start_paused = true)]

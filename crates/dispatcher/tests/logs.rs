@@ -32,7 +32,7 @@ impl OtherManagers<TaskLogs> for Others {
         addr: &str,
         subscription: Subscription,
     ) -> Result<BoxStream<'static, Result<LogBatch, Status>>, Status> {
-        let (_, relay) = self.0.iter().find(|(a, _)| a == addr).expect("one of ours");
+        let (_, relay) = self.0.iter().find(|(a, _)| a == addr).expect("a known manager address");
         let mut client = LogsClient::new(LogsServer::with_interceptor(relay.clone(), as_node(9)));
         Ok(client.relay(subscription).await?.into_inner().boxed())
     }
@@ -50,7 +50,7 @@ fn client(relay: &Relay<TaskLogs>, n: u64) -> Client {
 }
 
 async fn listen(client: &mut Client, session: &Session) -> Streaming<SubscriptionMessage> {
-    client.listen(ListenRequest { session_id: session.id.clone() }).await.expect("the session is good").into_inner()
+    client.listen(ListenRequest { session_id: session.id.clone() }).await.expect("the session is valid").into_inner()
 }
 
 async fn opened(listener: &mut Streaming<SubscriptionMessage>) -> Subscription {
@@ -78,7 +78,7 @@ fn publish(
     let (done, outcome) = tokio::sync::oneshot::channel();
     manager.tasks.spawn("publish", async move {
         let code = client.publish(ReceiverStream::new(receiver)).await.map_or_else(|s| s.code(), |_| Code::Ok);
-        done.send(code).expect("the test waits");
+        done.send(code).expect("the receiver is open");
     });
     (sender, outcome)
 }

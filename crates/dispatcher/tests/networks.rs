@@ -1,4 +1,5 @@
-//! End-to-end tests of network state, from a dispatcher to the data paths of agents with embedded engines.
+//! Tests that a dispatcher delivers overlay network state to agents. The agents are real, and each uses an in-process
+//! engine instead of Docker.
 
 use crate::common::{Manager, id, task};
 use agent::{Agent, AgentConfig, ManagerConnector, ManagerUnreachable};
@@ -38,7 +39,7 @@ impl ManagerConnector for TestConnector {
         let ours = Mutex::new(Some(ours));
         let connector = tower::service_fn(move |_| {
             let ours = ours.lock().take();
-            async move { ours.map(TokioIo::new).ok_or_else(|| io::Error::other("used up")) }
+            async move { ours.map(TokioIo::new).ok_or_else(|| io::Error::other("already connected")) }
         });
         let endpoint = Endpoint::from_static("http://manager.test");
         endpoint.connect_with_connector(connector).await.map_err(|e| ManagerUnreachable(e.to_string()))
@@ -67,7 +68,7 @@ impl TestNode {
         };
         let service = DispatcherServer::with_interceptor(manager.dispatcher.clone(), as_node);
         let server = Server::builder().add_service(service).serve_with_incoming(ReceiverStream::new(incoming));
-        manager.tasks.spawn("server", async move { server.await.expect("it serves") });
+        manager.tasks.spawn("server", async move { server.await.expect("the server runs") });
         let clock = Arc::new(TokioClock::start());
         let env = Env { clock: clock.clone(), disk: Arc::new(MemoryDisk::default()), ..seams::real::env() };
         let mut node = TestNode {
@@ -89,7 +90,7 @@ impl TestNode {
         let engine = Arc::new(self.engine.clone());
         let (config, env, connection) = (self.config.clone(), self.env.clone(), self.connection.clone());
         let agent = Agent::start(config, env, engine, connection, Arc::default(), &self.tasks).await;
-        self.agent = Some(agent.expect("its disk is good"));
+        self.agent = Some(agent.expect("the agent starts"));
     }
 
     async fn halt(&mut self) {
@@ -140,14 +141,14 @@ async fn network_state_survives_restart_without_manager() {
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes =
         vec![Change::Put(front().into()), Change::Put(on_front(5, 1).into()), Change::Put(on_front(6, 2).into())];
-    manager.store.propose(tx).await.expect("no checks");
+    manager.store.propose(tx).await.expect("the transaction commits");
 
     let both = [(id(5), true), (id(6), true)];
-    let state = first.wait_for_networks("both run", |w| ready(w) == both).await;
+    let state = first.wait_for_networks("both tasks run", |w| ready(w) == both).await;
     assert_eq!((state.networks.len(), state.port), (1, 4789), "the port is the cluster's");
     let data_paths: Vec<String> = state.endpoints.values().map(|e| e.data_path().to_string()).collect();
     assert_eq!(data_paths, ["10.0.0.1", "10.0.0.2"]);
-    second.wait_for_networks("both run", |w| ready(w) == both).await;
+    second.wait_for_networks("both tasks run", |w| ready(w) == both).await;
 
     // Restart without a manager, then reconnect.
     first.halt().await;
@@ -155,12 +156,12 @@ async fn network_state_survives_restart_without_manager() {
     first.boot().await;
     let mut networks = first.agent.as_ref().expect("it runs").networks();
     assert_eq!(*networks.borrow_and_update(), Some(state));
-    let running = manager.store.local().task(&id(6)).expect("it is there").clone();
+    let running = manager.store.local().task(&id(6)).expect("the task exists").clone();
     manager.put([Task { desired: TaskState::Shutdown, ..Task::clone(&running) }]).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!networks.has_changed().expect("the agent runs"));
     first.connection.is_open.store(true, Ordering::SeqCst);
-    first.wait_for_networks("the other has ended", |w| ready(w) == both[..1]).await;
+    first.wait_for_networks("task 6 has ended", |w| ready(w) == both[..1]).await;
 
     // The node's last task leaves the network.
     manager.remove(5).await;
@@ -176,15 +177,15 @@ async fn stopping_container_is_not_ready() {
     let (first, _second) = (TestNode::start(&manager, 1).await, TestNode::start(&manager, 2).await);
     manager.until(|s| s.node(&id(2)).is_some_and(|n| n.data_path().is_some())).await;
     let mut slow = on_front(6, 2);
-    // This container uses its whole grace period.
+    // A container of the `stubborn` image keeps running until its stop grace period ends.
     Arc::make_mut(&mut slow.spec).container_mut().expect("a container").image = "stubborn".into();
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes = vec![Change::Put(front().into()), Change::Put(on_front(5, 1).into()), Change::Put(slow.into())];
-    manager.store.propose(tx).await.expect("no checks");
-    first.wait_for_networks("both run", |w| ready(w) == [(id(5), true), (id(6), true)]).await;
-    let running = manager.store.local().task(&id(6)).expect("it is there").clone();
+    manager.store.propose(tx).await.expect("the transaction commits");
+    first.wait_for_networks("both tasks run", |w| ready(w) == [(id(5), true), (id(6), true)]).await;
+    let running = manager.store.local().task(&id(6)).expect("the task exists").clone();
     manager.put([Task { desired: TaskState::Shutdown, ..Task::clone(&running) }]).await;
     first.wait_for_networks("the endpoint is no longer ready", |w| ready(w) == [(id(5), true), (id(6), false)]).await;
-    assert_eq!(manager.store.local().task(&id(6)).expect("it is there").status.state, TaskState::Running);
-    first.wait_for_networks("it has ended", |w| ready(w) == [(id(5), true)]).await;
+    assert_eq!(manager.store.local().task(&id(6)).expect("the task exists").status.state, TaskState::Running);
+    first.wait_for_networks("task 6 has ended", |w| ready(w) == [(id(5), true)]).await;
 }

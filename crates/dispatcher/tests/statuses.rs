@@ -23,7 +23,7 @@ fn status(state: TaskState) -> TaskStatus {
 }
 
 fn observed(manager: &Manager, task: u64) -> TaskState {
-    manager.store.local().task(&id(task)).expect("it is there").status.state
+    manager.store.local().task(&id(task)).expect("the task exists").status.state
 }
 
 // Promise: agent-statuses

@@ -1,4 +1,6 @@
-//! Tests of sessions and assignment streams through the gRPC service.
+//! Tests of sessions and assignment streams through the gRPC service. A session carries a node's heartbeats to a
+//! manager, and an assignment stream carries the node's tasks to its agent. A `Position` is the Raft term and index
+//! that the agent has seen.
 
 use crate::common::{Client, Manager, Session, heartbeat, id, task};
 use model::{NodeState, Task, TaskId, TaskState};
@@ -12,12 +14,12 @@ use tonic::{Code, Streaming};
 
 async fn assignments(client: &mut Client, session: &Session, have: Option<Position>) -> Streaming<AssignmentsMessage> {
     let request = AssignmentsRequest { session_id: session.id.clone(), have, ..Default::default() };
-    client.assignments(request).await.expect("the session is good").into_inner()
+    client.assignments(request).await.expect("the session is valid").into_inner()
 }
 
 async fn next(stream: &mut Streaming<AssignmentsMessage>) -> AssignmentsMessage {
     let message = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
-    message.expect("a message comes").expect("no error").expect("no end")
+    message.expect("a message comes").expect("no error").expect("an open stream")
 }
 
 fn put(message: &AssignmentsMessage) -> Vec<u64> {
@@ -121,7 +123,7 @@ async fn stream_resumes_from_the_agents_position() {
         seen.1.extend(removed(&more));
     }
     assert_eq!(seen, (vec![12], vec![10]));
-    // Resuming without changes is confirmed by an empty message.
+    // If nothing has changed, the resumed stream starts with an empty message.
     drop(stream);
     let again = next(&mut assignments(&mut client, &session, have).await).await;
     assert_eq!((again.kind(), again.put.len(), again.remove.len()), (Kind::Incremental, 0, 0));
@@ -168,7 +170,7 @@ async fn stale_manager_waits_then_rejects_the_stream() {
     let status = stream.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("behind"), "{status}");
-    // The agent's position has a term that this manager does not know yet, so the stream waits until it does.
+    // The agent's position has a newer Raft term. The stream waits until this manager reaches that term.
     let mut stream = assignments(&mut client, &session, Some(Position { term: 7, index })).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     manager.term.send_replace(7);
@@ -319,7 +321,7 @@ async fn leaderless_manager_rejects_sessions() {
     let ended = loop {
         match session.messages.message().await {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("a session ends with a reason"),
+            Ok(None) => panic!("the session ended without an error status"),
             Err(status) => break status,
         }
     };
@@ -365,14 +367,14 @@ async fn guard_release_restarts_the_timeouts() {
     }
     sessions[2].keep_alive(&manager.tasks);
     manager.until(|s| s.nodes().all(|n| n.status.state == NodeState::Ready)).await;
-    // Two of three nodes become unresponsive together.
+    // Two of three nodes become unresponsive together. The mass-failure guard prevents them from being marked down.
     tokio::time::sleep(Duration::from_secs(2)).await;
     manager.suspects.send_replace([id(1), id(2)].into());
     let guard = manager.leader_client.reports.mass_failure_guard();
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(guard.borrow().is_some());
     assert_eq!([manager.state(1), manager.state(2)], [NodeState::Ready; 2]);
-    // One returns, and the other's timeout restarts.
+    // Node 1 reconnects, which releases the guard. Node 2's heartbeat timeout then starts again.
     let back = Session::open(&mut manager.client(1)).await.unwrap();
     back.keep_alive(&manager.tasks);
     manager.suspects.send_replace([id(2)].into());
@@ -409,7 +411,7 @@ async fn only_a_dead_daemon_is_marked_down_early() {
             session.keep_alive(&manager.tasks);
             kept.push(session);
         }
-        // A new leader marks no node down.
+        // Wait out the initial period in which a new leader does not mark nodes as down.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let session = Session::open(&mut manager.client(1)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -417,6 +419,7 @@ async fn only_a_dead_daemon_is_marked_down_early() {
             let goodbye = SessionRequest { body: Some(Body::Goodbye(Goodbye {})), ..Default::default() };
             session.requests.send(goodbye).await.unwrap();
         }
+        // Only a paused daemon keeps its connection open. For all other events, this drops the session.
         kept.extend((event == "pause").then_some(session));
         if event != "reconnect" {
             manager.unresponsive.send_replace([id(1)].into());

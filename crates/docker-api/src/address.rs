@@ -3,7 +3,8 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Checks whether a text is an IP address without a port or prefix length. An IPv6 address may name an interface, as in `fe80::1%eth0`.
+/// Checks whether `text` is an IP address without a port or prefix length. An IPv6 address may name an interface, as in
+/// `fe80::1%eth0`.
 pub fn is_ip_address(text: &str) -> bool {
     match text.split_once('%') {
         None => text.parse::<IpAddr>().is_ok(),

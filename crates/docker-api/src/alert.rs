@@ -7,7 +7,7 @@ bodies! {
     pub struct AlertList {
         /// The alerts, with the most urgent first.
         "Alerts" alerts: Vec<AlertSummary>;
-        /// The number of alerts that exceed the list's limit.
+        /// The number of alerts that were omitted because the list is limited in length.
         "Omitted" omitted: u64;
         /// The webhook, or `null` if the swarm has none.
         "Webhook" webhook: Option<WebhookStatus>;
@@ -17,7 +17,7 @@ bodies! {
     pub struct AlertSummary {
         /// The kind of problem, such as `node-down`.
         "Kind" kind: String;
-        /// The name of the affected object, or empty for the swarm.
+        /// The name of the affected object, or empty if the alert concerns the whole swarm.
         "Subject" subject: String;
         /// `critical` or `warning`.
         "Severity" severity: String;

@@ -1,4 +1,4 @@
-//! The part of autoscaling that clients need to know.
+//! Lets API clients detect whether a service is autoscaled.
 
 use crate::ServiceSpec;
 
@@ -6,7 +6,7 @@ use crate::ServiceSpec;
 pub const AUTOSCALE_LABEL: &str = "swarmlite.autoscale";
 
 impl ServiceSpec {
-    /// Returns true if the swarm chooses the replica count, and ignores the count in an update.
+    /// Returns true if the swarm chooses the replica count. The replica count in a service update is then ignored.
     pub fn is_autoscaled(&self) -> bool {
         self.labels.contains_key(AUTOSCALE_LABEL)
     }

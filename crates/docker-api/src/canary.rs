@@ -1,4 +1,5 @@
-//! Canary deployments, a Swarmlite extension.
+//! API bodies for canary deployments, a Swarmlite extension. A few tasks, the canaries, run a service's new version
+//! first. A promotion then rolls that version out to the remaining tasks.
 
 use crate::go::{GoTime, omit};
 
@@ -10,10 +11,10 @@ bodies! {
         /// The progress of the deployment. If the state is `none`, this is the reason for the last automatic rollback,
         /// if any.
         "Message" message: String;
-        /// The service's version. A client sends it with a promotion to ensure that it promotes exactly this
-        /// deployment.
+        /// The service's version. A client sends this value in a promotion request, so that a newer deployment is not
+        /// promoted by accident.
         "Version" version: u64;
-        /// The canaries' percentage of routed requests.
+        /// The percentage of routed requests that go to the canaries.
         "TrafficPercent" traffic_percent: u64;
         /// When all canaries were first running.
         "RunningSince" running_since: Option<GoTime>, "omit";
@@ -29,7 +30,8 @@ bodies! {
         "Tasks" tasks: Vec<String>;
     }
 
-    /// The tasks of one version, and their requests since the canaries started to run.
+    /// Task counts and request statistics for one version. Requests are counted from the time that the canaries
+    /// started.
     pub struct ReleaseStats {
         /// The image.
         "Image" image: String;

@@ -82,7 +82,7 @@ bodies! {
 
     /// The source of a managed service account's credentials. Exactly one field is set.
     pub struct CredentialSpec {
-        /// The ID of a config that the service references with a runtime target.
+        /// The ID of the config that holds the credentials. The service's `ConfigReference` to it must set `Runtime`.
         "Config" config: String;
         /// A file in the engine's credential spec directory.
         "File" file: String;
@@ -198,7 +198,7 @@ bodies! {
 
     /// A container's health check.
     pub struct HealthConfig {
-        /// `["CMD", …]`, `["CMD-SHELL", …]`, `["NONE"]`; empty inherits the image's.
+        /// `["CMD", …]`, `["CMD-SHELL", …]` or `["NONE"]`. An empty list inherits the image's check.
         "Test" test: Vec<String>, "omit";
         /// The time between checks. 0 inherits the image's value.
         "Interval" interval: GoDuration, "omit";

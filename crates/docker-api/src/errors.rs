@@ -1,5 +1,5 @@
-//! Docker's errors: status code and text. Sources: moby `daemon/cluster/errors.go`, `daemon/server/httpstatus`, SwarmKit
-//! `manager/controlapi`.
+//! API errors, with the same HTTP status codes and messages as in Docker. Sources: moby `daemon/cluster/errors.go`,
+//! `daemon/server/httpstatus`, SwarmKit `manager/controlapi`.
 
 use std::fmt::Display;
 
@@ -16,8 +16,8 @@ pub const LEAVING: &str =
 /// `init` or `join` was called on a node that is already in a swarm.
 pub const ALREADY_IN_SWARM: &str =
     "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
-/// The local engine is a member of a Docker Swarm. Docker has no such message. The `docker` command in it must be run
-/// against the engine, not against Swarmlite.
+/// The local engine is a member of a Docker Swarm. This message is specific to Swarmlite. The suggested `docker swarm
+/// leave` must be sent to the engine's socket, not to Swarmlite's.
 pub const ENGINE_IN_SWARM_MODE: &str = "The Docker Engine on this node is in Docker's own swarm mode, which conflicts with Swarmlite's ports and networks. To convert the whole swarm, run `swarmlite migrate`. Otherwise, move the engine's services elsewhere, then run `docker swarm leave` against the engine (with --force on its last manager, which deletes that swarm's services and secrets).";
 /// `leave` was called on a node that is not in a swarm.
 pub const NOT_IN_SWARM: &str = "This node is not part of a swarm";
@@ -230,7 +230,8 @@ impl Failure {
         Failure::rpc(Code::PermissionDenied, reason)
     }
 
-    /// 500: an invalid constraint. It is not a 400 because SwarmKit's constraint parser returns no status.
+    /// 500: an invalid constraint. Docker returns 500 instead of 400 here, because SwarmKit's parse error has no gRPC
+    /// code.
     pub fn invalid_constraint(reason: impl Display) -> Failure {
         Failure::rpc(Code::Unknown, reason)
     }

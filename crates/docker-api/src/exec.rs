@@ -41,7 +41,7 @@ bodies! {
     pub struct ExecStartRequest {
         /// Whether to run the command without attaching to it.
         "Detach" detach: bool;
-        /// Whether a pseudo-terminal is allocated. Same as at creation.
+        /// Whether a pseudo-terminal is allocated. Repeats the value in the create request.
         "Tty" tty: bool;
         /// The initial terminal size: rows, then columns.
         "ConsoleSize" console_size: Vec<u16>, "omit";
@@ -53,7 +53,7 @@ bodies! {
         "ID" id: String;
         /// Whether the command is running.
         "Running" running: bool;
-        /// Exit code; `null` until it has ended.
+        /// The exit code, or `null` until the command has ended.
         "ExitCode" exit_code: Option<i64>;
         /// The process.
         "ProcessConfig" process: ExecProcess;

@@ -1,5 +1,6 @@
-//! Bodies of Swarmlite's API extensions: diagnostics, dry runs and rebalancing. They follow Docker's JSON style and are
-//! served under `/swarmlite/`, or with `?plan=1` on a route that changes state.
+//! Bodies of Swarmlite's API extensions: diagnostics, dry runs and rebalancing. They follow Docker's JSON style. The
+//! extension endpoints are under `/swarmlite/`. In addition, `?plan=1` turns a request that changes state into a dry
+//! run.
 
 use crate::VolumeMovePlan;
 use crate::go::omit;
@@ -75,9 +76,9 @@ bodies! {
         "From" from: String;
         /// The name of the destination service.
         "To" to: String;
-        /// The requirements of a connection, in order, up to the first that is not met.
+        /// The requirements for a connection, in the order checked. The list ends at the first unmet requirement.
         "Steps" steps: Vec<NetworkPathStep>;
-        /// One sentence that describes where a connection ends.
+        /// One sentence that describes the outcome of a connection attempt.
         "End" end: String;
         /// Whether a connection reaches a task.
         "Open" open: bool;
@@ -95,7 +96,8 @@ bodies! {
 
     /// The body of `POST /swarmlite/networks/check`, which tests connectivity between nodes.
     pub struct NetworkCheckRequest {
-        /// Hostnames or IDs. Empty selects all nodes. A single node is tested against all others, in both directions.
+        /// Hostnames or IDs. Empty selects all nodes. If only one node is given, it is tested against all other nodes,
+        /// in both directions.
         "Nodes" nodes: Vec<String>, "omit";
     }
 
@@ -192,7 +194,7 @@ bodies! {
         "WantedAfter" wanted_after: u64;
         /// The lowest number of running tasks before the service converges.
         "LeastRunning" least_running: u64;
-        /// How long fewer tasks than desired would run, in milliseconds.
+        /// How long the service would stay below its desired task count, in milliseconds.
         "DipMs" dip_ms: u64;
     }
 

@@ -4,7 +4,8 @@ use crate::Failure;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Filters by name. An object must match every filter, and at least one value of each.
+/// A map from filter names to their values. An object must match every filter. To match a label filter, it must match
+/// all of the filter's values. For other filters, one value is enough.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(into = "BTreeMap<String, BTreeMap<String, bool>>")]
 pub struct Filters(BTreeMap<String, BTreeSet<String>>);
@@ -77,7 +78,7 @@ impl Filters {
         self.0.remove(name);
     }
 
-    /// Returns Docker's 400 error if a filter is set that is not in `names`.
+    /// Returns Docker's 400 error if any filter's name is not in `names`.
     pub fn allow_only(&self, names: &[&str]) -> Result<(), Failure> {
         match self.0.keys().find(|k| !names.contains(&k.as_str())) {
             Some(unknown) => Err(Failure::invalid_filter(&unknown.chars().take(64).collect::<String>())),

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A Go `time.Duration`: nanoseconds, a whole number in JSON, `1h30m0s` in text.
+/// A Go `time.Duration` in nanoseconds. It is an integer in JSON, and its text form looks like `1h30m0s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GoDuration(pub i64);
@@ -176,7 +176,7 @@ impl FromStr for GoDuration {
     }
 }
 
-/// Writes `nanos` in a unit of `unit` nanoseconds, without trailing zeros.
+/// Writes `nanos / unit` as a decimal number without trailing zeros, followed by the unit's `name`.
 fn write_decimal(f: &mut fmt::Formatter<'_>, nanos: u64, unit: u64, name: &str) -> fmt::Result {
     write!(f, "{}", nanos / unit)?;
     let mut fraction = nanos % unit;
@@ -224,7 +224,7 @@ impl GoTime {
         GoTime(jiff::Timestamp::from_nanosecond(i128::from(ns)).unwrap_or(jiff::Timestamp::MAX))
     }
 
-    /// Nanoseconds since the Unix epoch; negative before.
+    /// Returns the nanoseconds since the Unix epoch. The value is negative for earlier times.
     pub fn unix_ns(self) -> i128 {
         self.0.as_nanosecond()
     }

@@ -1,7 +1,7 @@
 //! The label that binds published ports to node addresses, and its conversion to and from [`PortConfig::host_ips`].
 //!
-//! The value is a comma-separated list of `ADDRESS:PUBLISHED[/PROTOCOL]`, or `ADDRESS::TARGET[/PROTOCOL]` for ports without a published
-//! number. Ports can be ranges.
+//! The value is a comma-separated list of `ADDRESS:PUBLISHED[/PROTOCOL]` entries. If the swarm chooses the published
+//! port, the entry names the target port instead: `ADDRESS::TARGET[/PROTOCOL]`. Ports can be ranges.
 
 use crate::{PortConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ struct PortKey {
 /// Parses the address that a port is bound to. An IPv6 address may be in brackets.
 ///
 /// # Errors
-/// The text is not an address, or no port can be published on it.
+/// The text is not an address, or is a multicast or IPv6 link-local address.
 pub fn parse_host_ip(text: &str) -> Result<IpAddr, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let invalid = |advice: &str| format!("invalid host IP `{text:.64}`: {advice}");
@@ -136,8 +136,8 @@ impl ServiceSpec {
     /// Moves the entries of [`HOST_IP_LABEL`] into the `host_ips` of the ports.
     ///
     /// # Errors
-    /// An entry is invalid, or refers to a port that the service does not publish: ignoring it could leave a port open by mistake.
-    /// That entry and the following ones stay in the label.
+    /// An entry is invalid, or refers to a port that the service does not publish. That entry and all later ones stay
+    /// in the label. Skipping such an entry would be unsafe, because a port could end up open on all addresses.
     pub fn load_host_ips(&mut self) -> Result<(), InvalidHostIp> {
         let Some(label) = self.labels.remove(HOST_IP_LABEL) else { return Ok(()) };
         let ports = self.endpoint_spec.as_mut().map_or(&mut [][..], |endpoint| &mut endpoint.ports);
@@ -155,8 +155,8 @@ impl ServiceSpec {
     }
 
     /// Moves the `host_ips` of the ports into [`HOST_IP_LABEL`]. The addresses are stored in a label for two reasons.
-    /// Every client preserves labels. Also, an older manager rejects this label, instead of ignoring the addresses and
-    /// publishing the ports on all addresses.
+    /// First, every client preserves labels. Second, an older manager rejects this label. It would ignore an unknown
+    /// field, and publish the ports on all addresses.
     pub fn store_host_ips(&mut self) {
         let Some(endpoint) = &mut self.endpoint_spec else { return };
         merge_bound(&mut endpoint.ports);
@@ -181,7 +181,8 @@ impl ServiceSpec {
         self.labels.insert(HOST_IP_LABEL.to_owned(), entries.join(","));
     }
 
-    /// Changes the published ports and keeps [`HOST_IP_LABEL`] consistent with them. `edit` sees and sets their `host_ips`.
+    /// Changes the published ports and keeps [`HOST_IP_LABEL`] consistent with them. The `edit` closure receives the
+    /// ports with `host_ips` filled in, and may change that field.
     pub fn edit_ports<T>(&mut self, edit: impl FnOnce(&mut Vec<PortConfig>) -> T) -> T {
         // Ignore the error, because an entry that cannot be applied yet may refer to a port that `edit` adds. The entry
         // stays in the label, and the API rejects it if it is still invalid.

@@ -1,4 +1,5 @@
-//! The body of `POST /swarmlite/import`, which creates one object of a Docker swarm under its original ID.
+//! The body of `POST /swarmlite/import`. Each request copies one object from an existing Docker swarm into Swarmlite,
+//! and preserves the object's ID.
 
 use crate::go::{Secret, omit};
 use crate::{NetworkCreate, PortConfig, SecretOrConfigSpec, ServiceSpec};
@@ -31,7 +32,7 @@ bodies! {
         "PreviousRegistryAuth" previous_registry_auth: Secret, "omit";
         /// The published ports, with their assigned numbers.
         "Ports" ports: Vec<PortConfig>, "omit";
-        /// The last tasks.
+        /// The service's most recent tasks in the Docker swarm.
         "Tasks" tasks: Vec<ImportedTask>, "omit";
         /// Maps volume names to the ID of the node that holds the volume. It lists only local volumes whose location
         /// cannot be inferred from `tasks`.
@@ -44,7 +45,7 @@ bodies! {
         "ID" id: String;
         /// The slot number, which is 0 in a global service.
         "Slot" slot: u64;
-        /// The node of this swarm on which it ran, if any.
+        /// The ID of the Swarmlite node on whose host the task ran, if any.
         "NodeID" node_id: String, "omit";
         /// The final state: `complete`, `failed` or `shutdown`. `shutdown` means that the task must be restarted.
         "State" state: String;

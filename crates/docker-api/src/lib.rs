@@ -1,12 +1,12 @@
 //! The wire format of the Docker Engine API: JSON bodies, error messages, filters and log framing. Shared by the server
 //! and the CLI.
 //!
-//! This crate defines the body types of the swarm endpoints, exactly as Docker serializes them (including whether an
-//! empty field is omitted, `null` or `{}`), the messages and status codes of Docker's errors, and Go's formats for
-//! times and durations. Source: moby `api/types/swarm` and `api/swagger.yaml`, API 1.24 to 1.56.
+//! This crate defines the body types of the swarm endpoints, exactly as Docker serializes them. That includes whether
+//! an empty field is omitted, `null` or `{}`. The crate also defines the messages and status codes of Docker's errors,
+//! and Go's formats for times and durations. Source: moby `api/types/swarm` and `api/swagger.yaml`, API 1.24 to 1.56.
 //!
-//! It must never depend on the `model` crate, open a socket or make orchestration decisions. Fields that Swarmlite does
-//! not support are also defined here, so that the server can detect and reject them.
+//! This crate must never depend on the `model` crate, open a socket or make orchestration decisions. Fields that
+//! Swarmlite does not support are also defined here, so that the server can detect and reject them.
 //!
 //! Deserialization follows Go: `null` is the same as absent, and unknown keys are ignored.
 

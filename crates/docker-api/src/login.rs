@@ -1,4 +1,4 @@
-//! Dashboard logins, a Swarmlite extension.
+//! API bodies for dashboard logins, a Swarmlite extension. A login is a secret token with which a user signs in.
 
 use crate::go::{GoDuration, GoTime, Secret, omit};
 
@@ -13,11 +13,11 @@ bodies! {
         "TTL" ttl: GoDuration, "omit";
     }
 
-    /// The response to a [`LoginCreateRequest`]. The login is returned only here.
+    /// The response to a [`LoginCreateRequest`]. No other response contains the secret token.
     pub struct LoginCreateResponse {
         /// The login ID, for `DELETE /swarmlite/logins/{id}`.
         "ID" id: String;
-        /// The login, `SWMWEB-1-…`.
+        /// The secret token, `SWMWEB-1-…`.
         "Login" login: Secret;
     }
 

@@ -1,4 +1,4 @@
-//! Networks and service endpoints.
+//! Bodies of the `/networks` API, and the network settings of services, tasks and containers.
 
 use crate::go::{GoTime, omit};
 use crate::{Driver, ObjectVersion};
@@ -35,8 +35,9 @@ bodies! {
         "PublishedPort" published_port: u32, "omit";
         /// `ingress` or `host`.
         "PublishMode" publish_mode: String, "omit";
-        /// The node addresses that the port is bound to; empty for all. Docker has no such field, so it appears only in a service's
-        /// `Endpoint.Ports` and a task's status. A spec carries [`HOST_IP_LABEL`](crate::HOST_IP_LABEL) instead.
+        /// The node addresses that the port is bound to. Empty means all addresses. This field is a Swarmlite
+        /// extension, and appears only in a service's `Endpoint.Ports` and a task's status. A spec carries
+        /// [`HOST_IP_LABEL`](crate::HOST_IP_LABEL) instead.
         "HostIPs" host_ips: Vec<std::net::IpAddr>, "omit";
     }
 
@@ -177,7 +178,7 @@ bodies! {
         "Subnets" subnets: BTreeMap<String, SubnetStatus>, "omit";
     }
 
-    /// The address usage of a subnet. Both counts saturate.
+    /// The address usage of a subnet. Both counts are capped at `u64::MAX`.
     pub struct SubnetStatus {
         /// Addresses that are allocated or reserved.
         "IPsInUse" ips_in_use: u64;

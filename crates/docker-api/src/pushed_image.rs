@@ -1,4 +1,5 @@
-//! Images that are pushed to the swarm, a Swarmlite extension.
+//! API bodies for pushing images to the swarm, a Swarmlite extension. A client uploads an image in chunks, and the
+//! managers store it.
 
 use crate::go::GoTime;
 
@@ -31,7 +32,8 @@ bodies! {
         "Manifest" manifest: String;
     }
 
-    /// A request that asks a manager which of the listed layers it has, or which of the listed chunks it lacks.
+    /// The body of two queries that precede an upload. One returns the listed layers that the manager already has. The
+    /// other returns the listed chunks that the manager still needs.
     pub struct DigestList {
         /// The digests, each as `sha256:HEX`.
         "Digests" digests: Vec<String>;

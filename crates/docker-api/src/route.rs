@@ -23,7 +23,8 @@ bodies! {
         "Port" port: Option<u16>, "omit";
         /// The number of tasks that should be running.
         "Backends" backends: u64;
-        /// The number of tasks that are running and healthy, except those known not to listen on the port.
+        /// The number of tasks that are running and healthy. A task does not count if the port is known to be closed in
+        /// its container.
         "HealthyBackends" healthy_backends: u64;
         /// One entry for each host for which the proxy terminates TLS.
         "Certificates" certificates: Vec<RouteCertificate>;
@@ -39,11 +40,11 @@ bodies! {
         "ExpiresAt" expires_at: Option<GoTime>, "omit";
     }
 
-    /// `POST /swarmlite/routes/check`.
+    /// `POST /swarmlite/routes/check`, which reports what would change if the built-in proxy replaced Traefik.
     pub struct RouteCheckRequest {
         /// The service that runs Traefik. Empty selects the only service with a `traefik` image.
         "Service" service: String, "omit";
-        /// The text of Traefik's static configuration file, if that is not a swarm config.
+        /// The text of Traefik's static configuration file. Not needed if the file is stored as a swarm config.
         "StaticConfig" static_config: Option<Secret>, "omit";
     }
 
@@ -61,11 +62,11 @@ bodies! {
     pub struct RouteFinding {
         /// `exposed` if a protection is lost, `broken` if requests fail, or else `note`.
         "Severity" severity: String;
-        /// The option or service.
+        /// The Traefik option or the service that the finding is about.
         "Subject" subject: String;
         /// The difference.
         "Message" message: String;
-        /// A command, or an instruction if no single command applies.
+        /// The command that fixes the problem, or an instruction if no single command applies.
         "Fix" fix: String;
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Bytes that are base64-encoded in JSON, like Go's `[]byte`. `Debug` prints only the length, because they may be
+/// Bytes that are base64-encoded in JSON, like Go's `[]byte`. `Debug` prints only the length, because the bytes may be
 /// secret.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Data(pub Vec<u8>);

@@ -8,9 +8,9 @@ bodies! {
     pub struct StackDeployRequest {
         /// The YAML text, which may contain credentials.
         "Compose" compose: Secret;
-        /// The only variables that the text can use.
+        /// The variables for interpolation in the Compose file. No other variables are available.
         "Env" env: BTreeMap<String, Secret>;
-        /// Whether to remove the stack's services that the text does not define.
+        /// Whether to remove the stack's services that the Compose file does not define.
         "Prune" prune: bool;
         /// Whether to return a plan instead of changing anything.
         "Plan" plan: bool;

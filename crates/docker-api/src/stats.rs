@@ -1,4 +1,4 @@
-//! The bodies of the usage endpoints, a Swarmlite extension.
+//! The bodies of the endpoints that report resource usage and HTTP traffic, a Swarmlite extension.
 
 use crate::go::omit;
 
@@ -147,13 +147,13 @@ bodies! {
         "Step" step: u64;
         /// The points, oldest first.
         "Points" points: Vec<StatsPoint>;
-        /// The deployments of the selected service, or else of all services, oldest first.
+        /// The deployments of the selected service, oldest first. Covers all services if none is selected.
         "Deployments" deployments: Vec<StatsDeployment>;
     }
 
     /// One point of a history.
     pub struct StatsPoint {
-        /// The end of the period that it covers, in seconds since the Unix epoch.
+        /// The end of the period that the point covers, in seconds since the Unix epoch.
         "Time" time: u64;
         /// The usage. Absent without a sample.
         "Usage" usage: Option<UsageStats>, "omit";

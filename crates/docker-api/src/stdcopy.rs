@@ -10,7 +10,7 @@ const HEADER_BYTES: usize = 8;
 /// The stream that a frame belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
-    /// Standard input; Docker's readers show it as output.
+    /// Standard input. Docker clients write these frames to standard output.
     Stdin = 0,
     /// Standard output.
     Stdout = 1,

@@ -30,12 +30,13 @@ bodies! {
         /// Swarmlite extension: how many more managers may fail without losing quorum. Reported only by managers, and
         /// absent if quorum is already lost.
         "ManagersMayFail" managers_may_fail: Option<u64>, "omit";
-        /// Swarmlite extension: autopilot's advice about lost managers, one sentence each. Reported only by managers.
+        /// Swarmlite extension: advice from autopilot, the feature that replaces failed managers. Each entry is one
+        /// sentence. Reported only by managers.
         "Autopilot" autopilot: Vec<String>, "omit";
         /// Swarmlite extension: the size of the swarm's state, in bytes. Reported only by managers.
         "StateBytes" state_bytes: u64, "omit";
-        /// Swarmlite extension: the state size, in bytes, up to which user changes are accepted. Reported only by
-        /// managers.
+        /// Swarmlite extension: the limit for `StateBytes`. User changes that would exceed it are rejected. Reported
+        /// only by managers.
         "StateBytesMax" state_bytes_max: u64, "omit";
     }
 

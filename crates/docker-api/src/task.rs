@@ -60,7 +60,7 @@ bodies! {
         "Networks" networks: Vec<NetworkAttachmentConfig>, "omit";
         /// The log driver.
         "LogDriver" log_driver: Option<Driver>, "omit";
-        /// A counter that is incremented to replace all tasks without another change.
+        /// A counter. Incrementing it replaces all tasks, even if the rest of the spec is unchanged.
         "ForceUpdate" force_update: u64;
         /// `container` or `plugin`; `attachment` is not supported.
         "Runtime" runtime: String, "omit";
@@ -185,7 +185,7 @@ bodies! {
         "Spread" spread: Option<SpreadOver>;
     }
 
-    /// A label over whose values tasks are spread evenly.
+    /// A node label. Tasks are spread evenly across the label's values.
     pub struct SpreadOver {
         /// Such as `node.labels.zone`.
         "SpreadDescriptor" spread_descriptor: String;

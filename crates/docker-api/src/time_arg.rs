@@ -13,8 +13,8 @@ pub fn parse_time_arg_utc(text: &str, now: Duration) -> Option<String> {
     parse_time_arg(text, now, Offset::UTC)
 }
 
-/// Converts a date, a Unix time or a duration before `now` to `SECONDS.NANOSECONDS`. A date without a zone is
-/// interpreted at the offset `local`.
+/// Converts a time argument to a Unix time in the form `SECONDS.NANOSECONDS`. The argument is a date, a Unix time, or a
+/// duration such as `10m` that is subtracted from `now`. A date without a zone is interpreted at the offset `local`.
 pub fn parse_time_arg(text: &str, now: Duration, local: Offset) -> Option<String> {
     let seconds = |ns: i128| format!("{}.{:09}", ns.div_euclid(1_000_000_000), ns.rem_euclid(1_000_000_000));
     let digits = |s: &str| !s.is_empty() && s.bytes().all(|b| b.is_ascii_digit());

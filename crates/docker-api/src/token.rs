@@ -16,7 +16,7 @@ bodies! {
         "Labels" labels: BTreeMap<String, String>;
     }
 
-    /// The response to a [`TokenCreateRequest`]. The token is returned only here.
+    /// The response to a [`TokenCreateRequest`]. No other response contains the token.
     pub struct TokenCreateResponse {
         /// The token ID, for `DELETE /swarmlite/tokens/{id}`.
         "ID" id: String;
@@ -38,8 +38,8 @@ bodies! {
         "UsesLeft" uses_left: Option<u64>;
         /// Labels applied to each node that joins with the token.
         "Labels" labels: BTreeMap<String, String>;
-        /// Whether the root CA was rotated after the token was created. Nodes that join with such a token do not trust
-        /// the swarm, so it must be replaced.
+        /// Whether the root CA was rotated after the token was created. Such a token must be replaced. It contains the
+        /// digest of the old root certificate, so a joining node would reject the swarm's new one.
         "OldRoot" old_root: bool;
     }
 }

@@ -1,5 +1,5 @@
-//! Detection of Docker API fields that Swarmlite does not support yet. They are rejected by name, never silently
-//! dropped.
+//! Detection of Docker API fields that Swarmlite does not support yet. Such a field is never silently dropped: the user
+//! gets a message that names it.
 
 use crate::{ContainerSpec, EndpointSettings, Mount, NetworkAttachmentConfig, NetworkCreate, ServiceSpec, TaskSpec};
 
@@ -15,7 +15,7 @@ pub struct Unsupported {
     pub alternative: &'static str,
 }
 
-/// A predicate that detects the field, followed by the field's path, the reason and the alternative.
+/// A rule for one unsupported field: (predicate that detects the field, field path, reason, alternative).
 type Rule<T> = (fn(&T) -> bool, &'static str, &'static str, &'static str);
 
 const TASK: &[Rule<TaskSpec>] = &[(
@@ -50,7 +50,7 @@ const MOUNT: &[Rule<Mount>] = &[
 /// The endpoint option for the interface's name. Engines apply it only for their built-in drivers.
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const IFNAME_FIELD: &str = "DriverOpts com.docker.network.endpoint.ifname";
-const IFNAME_REASON: &str = "the engine names the interfaces on swarm networks";
+const IFNAME_REASON: &str = "the Docker Engine chooses the interface names on swarm networks";
 const IFNAME_ALTERNATIVE: &str = "remove the option (interface_name in Compose), and find the interface by its subnet";
 
 const NETWORK: &[Rule<NetworkCreate>] = &[
@@ -69,7 +69,7 @@ const NETWORK: &[Rule<NetworkCreate>] = &[
     (
         |n| n.options.keys().any(|name| name.starts_with("swarmlite.")),
         "Options swarmlite.*",
-        "these names are reserved for the network driver",
+        "option names with this prefix are reserved for Swarmlite's network driver",
         "remove the option",
     ),
 ];

@@ -4,7 +4,8 @@ use crate::go::omit;
 use crate::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 
 bodies! {
-    /// The changes of a deployment. They are checked in the order of the fields, each against the result of the earlier ones.
+    /// The changes of a deployment. They are checked in the order of the fields below. Each check assumes that the
+    /// earlier changes have been applied.
     pub struct ValidateRequest {
         /// Networks to create.
         "Networks" networks: Vec<NetworkCreate>, "omit";
@@ -16,13 +17,13 @@ bodies! {
         "RemovedServices" removed_services: Vec<String>, "omit";
         /// Services to create, or to update if the name exists. They may refer to secrets and configs by name alone.
         "Services" services: Vec<ServiceSpec>, "omit";
-        /// Whether the services are updated with `canary=skip`.
+        /// Whether the services are updated with `canary=skip`, which bypasses canary deployments.
         "SkipCanaries" skip_canaries: bool, "omit";
     }
 
     /// The result of a [`ValidateRequest`].
     pub struct ValidateResponse {
-        /// The changes that would be rejected, starting with the first. The list may be truncated, and is empty if all
+        /// The changes that would be rejected, in the order checked. The list may be truncated, and is empty if all
         /// changes are valid.
         "Errors" errors: Vec<ValidationError>;
     }

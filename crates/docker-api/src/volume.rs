@@ -1,6 +1,9 @@
 //! Bodies of Swarmlite's routes for the volumes of the whole swarm. Docker's `/volumes` routes still address the local
 //! engine only.
 //!
+//! A copy is a volume's data on one node. It is either current or stale (outdated and unused). A move transfers the
+//! data in passes. The early passes run while the tasks are running, and the last pass runs after they have stopped.
+//!
 //! | Route | Role | Request | Response |
 //! |---|---|---|---|
 //! | `GET /swarmlite/volumes` | viewer | `?size=1` | array of [`SwarmVolume`], by name |
@@ -15,7 +18,8 @@
 //! | `POST /swarmlite/volume-operations/{id}/cancel` | admin | | [`VolumeOperation`] |
 //! | `POST /swarmlite/backup/upload` | admin | | [`VolumeOperation`] that backs up the swarm's state |
 //!
-//! - A volume is named in full. A node is named by hostname, ID or ID prefix, and an operation by ID or ID prefix.
+//! - Specify a volume by its full name. Specify a node or an operation by ID or ID prefix. For a node, you can also use
+//!   the hostname.
 //! - `size=1` asks the nodes for the size of each copy, which takes up to a few seconds. Without it, sizes are `null`.
 //! - For a removal, `stale=1` selects only the stale copies, and `node` selects only the copies on that node. `force=1`
 //!   also drops the records of copies whose node cannot be reached.
@@ -58,11 +62,13 @@ bodies! {
         "Name" name: String;
         /// The size in bytes, or `null` if it was not requested or the node did not report it in time.
         "Size" size: Option<u64>;
-        /// The services whose current data is in this copy, including removed ones. Empty for a stale copy.
+        /// The services whose current data is in this copy. The list includes services that have been removed. Empty
+        /// for a stale copy.
         "Services" services: Vec<String>;
         /// Whether this copy holds the node's previous data, which was replaced by a move or a restore to that node.
         "Replaced" replaced: bool;
-        /// The time at which the copy was first used or, for replaced data, at which it was replaced.
+        /// The time at which the copy was first used. If `replaced` is true, this is the time of the replacement
+        /// instead.
         "Since" since: GoTime;
     }
 
@@ -80,7 +86,7 @@ bodies! {
 
     /// The schedule and the results of the backups of a volume.
     pub struct BackupSummary {
-        /// `ok`, `pending` (scheduled, but none was due yet), `overdue`, `failed` or `not-configured`.
+        /// `ok`, `pending` (scheduled, but no backup has been due yet), `overdue`, `failed` or `not-configured`.
         "Health" health: String;
         /// The cron schedule, or empty.
         "Schedule" schedule: String;
@@ -112,7 +118,7 @@ bodies! {
         "ID" id: String;
         /// `move`, `backup`, `restore`, `remove` or `state-backup`.
         "Kind" kind: String;
-        /// For a backup, `stop`, `command` or `live`.
+        /// The backup method, if the operation is a backup: `stop`, `command` or `live`.
         "Method" method: String, "omit";
         /// `user`, `drain`, `schedule` or `node-loss`.
         "Trigger" trigger: String;
@@ -139,7 +145,7 @@ bodies! {
         "DoneBytes" done_bytes: Option<u64>;
         /// The bytes that all completed passes have transferred.
         "TransferredBytes" transferred_bytes: u64;
-        /// The number of completed copy passes while the tasks were running.
+        /// The number of copy passes that completed while the tasks were running.
         "LivePasses" live_passes: u32;
         /// Whether the operation currently keeps tasks from running.
         "HoldsTasks" holds_tasks: bool;
@@ -152,8 +158,8 @@ bodies! {
         "Error" error: String, "omit";
         /// The last failed attempt in the current phase, or `null`.
         "LastFailure" last_failure: Option<FailedAttempt>;
-        /// The time of the backup that the operation created or restores, or `null`. With several volumes, this is the
-        /// time of the oldest backup.
+        /// The timestamp of the backup that this operation creates or restores, or `null`. With several volumes, this
+        /// is the time of the oldest backup.
         "BackupTime" backup_time: Option<GoTime>;
     }
 
@@ -163,7 +169,7 @@ bodies! {
         "Name" name: String;
         /// The size in bytes, or `null` while it is unknown.
         "Size" size: Option<u64>;
-        /// The backup that was created or is restored, or `null`.
+        /// The backup that the operation creates or restores, or `null`.
         "Backup" backup: Option<VolumeBackup>;
     }
 
@@ -175,7 +181,7 @@ bodies! {
         "Name" name: String;
     }
 
-    /// A failed attempt that the operation repeats.
+    /// A failed attempt at a step of an operation. The step is retried.
     pub struct FailedAttempt {
         /// The time of the failure.
         "Time" time: GoTime;
@@ -189,7 +195,7 @@ bodies! {
     pub struct VolumeMoveRequest {
         /// The node to move the volume to. If it is empty, the swarm selects one.
         "Node" node: String, "omit";
-        /// The node whose copy to move. Required only if the volume has current copies on several nodes.
+        /// The node to move the volume from. Required only if the volume has current copies on several nodes.
         "From" from: String, "omit";
     }
 

@@ -33,7 +33,7 @@ impl RelayProtocol for ExecCalls {
         call
     }
 
-    /// No notification is needed, because the agent sees its call end.
+    /// No notification is needed, because a cancellation closes the agent's `Answer` stream.
     fn close(_: &str) -> Option<Call> {
         None
     }
@@ -61,7 +61,7 @@ impl RelayProtocol for ExecCalls {
 }
 
 impl Relay<ExecCalls> {
-    /// Sends a call to a node's agent, on whichever manager it has its session. Generates the call's ID.
+    /// Sends a call to a node's agent, through the manager that holds the agent's session. Generates the call's ID.
     ///
     /// # Errors
     /// [`RelayError`] if the call did not reach the agent. Later errors appear in the response stream.
@@ -69,15 +69,15 @@ impl Relay<ExecCalls> {
         self.send_request(node, |id| Call { id, ..call.clone() }).await
     }
 
-    /// Forwards messages in both directions between another manager and an agent that listens here.
+    /// Forwards messages in both directions between another manager and an agent that is connected to this manager.
     async fn serve_relay(
         &self,
         node: &NodeId,
         mut messages: Streaming<ManagerMessage>,
         out: &mpsc::Sender<Result<AgentMessage, Status>>,
     ) {
-        // The calling manager sends the call only if it chose this manager, and nothing if it found the agent
-        // elsewhere.
+        // The calling manager queries several managers, but sends the `Call` message to only one. The others return
+        // here.
         let Ok(ManagerMessage { body: Some(manager_message::Body::Call(call)) }) = first_message(&mut messages).await
         else {
             return;
@@ -105,7 +105,8 @@ impl Relay<ExecCalls> {
                 }
             }
         };
-        // The caller keeps its side open for as long as it wants responses, so the end of its input ends the call.
+        // The calling manager keeps its input stream open while it wants responses. Closing that stream cancels the
+        // call.
         tokio::select! {
             biased;
             () = outputs => {}
@@ -130,7 +131,7 @@ impl Exec for Relay<ExecCalls> {
         let mut messages = request.into_inner();
         let first = first_message(&mut messages).await?;
         let Some(agent_message::Body::CallId(id)) = &first.body else {
-            return Err(Status::invalid_argument("the first response message must contain the call ID"));
+            return Err(Status::invalid_argument("protocol error: the node's exec response has no call ID"));
         };
         let call = self.claim(id, &node)?;
         let relay = self.clone();
@@ -143,7 +144,7 @@ impl Exec for Relay<ExecCalls> {
     async fn relay(&self, request: Request<Streaming<ManagerMessage>>) -> Result<Response<Self::RelayStream>, Status> {
         let mut messages = request.into_inner();
         let Some(manager_message::Body::NodeId(node)) = first_message(&mut messages).await?.body else {
-            return Err(Status::invalid_argument("the first message of a relayed call must contain the node ID"));
+            return Err(Status::invalid_argument("protocol error: the forwarded exec request has no node ID"));
         };
         let node: NodeId = node.parse().map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if !self.state.lock().listeners.contains_key(&node) {

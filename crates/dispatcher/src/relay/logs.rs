@@ -40,7 +40,7 @@ impl RelayProtocol for TaskLogs {
         SubscriptionMessage { body: Some(Body::Open(request)) }
     }
 
-    /// An agent that is waiting for a task's output would not notice the cancellation otherwise.
+    /// Without this notification, an agent that is waiting for a task's output would not notice the cancellation.
     fn close(id: &str) -> Option<SubscriptionMessage> {
         Some(SubscriptionMessage { body: Some(Body::Close(id.to_owned())) })
     }
@@ -106,7 +106,7 @@ impl Relay<TaskLogs> {
                 return if batch.error.is_empty() { Ok(()) } else { Err(incomplete(&batch.error)) };
             }
         }
-        Err(incomplete("the connection was lost"))
+        Err(incomplete("the connection to the task's node was lost"))
     }
 }
 

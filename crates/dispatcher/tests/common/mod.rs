@@ -1,4 +1,4 @@
-//! An in-process dispatcher on a store without Raft.
+//! Shared test fixtures: an in-process dispatcher on a store without Raft.
 #![allow(dead_code, unreachable_pub)] // each test uses only some of the helpers
 
 use async_trait::async_trait;
@@ -104,7 +104,7 @@ impl Manager {
         for n in 1..=3 {
             tx.create(node(n, NodeState::Unknown));
         }
-        store.propose(tx).await.expect("an empty store accepts it");
+        store.propose(tx).await.expect("the initial state commits");
         let reports = LeaderReports::new(Arc::new(FixedClock), DispatcherBugs::default());
         let leader_client = Arc::new(TestLeaderClient {
             reports: reports.clone(),
@@ -139,17 +139,17 @@ impl Manager {
         for task in tasks {
             tx.changes.push(store::Change::Put(task.into()));
         }
-        self.store.propose(tx).await.expect("no checks")
+        self.store.propose(tx).await.expect("the transaction commits")
     }
 
     pub async fn remove(&self, task: u64) -> u64 {
         let mut tx = Transaction::new(Timestamp(2));
         tx.changes.push(store::Change::Remove(id::<TaskId>(task).into()));
-        self.store.propose(tx).await.expect("no checks")
+        self.store.propose(tx).await.expect("the transaction commits")
     }
 
     pub fn state(&self, n: u64) -> NodeState {
-        self.store.local().node(&id(n)).expect("it is there").status.state
+        self.store.local().node(&id(n)).expect("the node exists").status.state
     }
 
     /// Waits until the store satisfies a condition.
