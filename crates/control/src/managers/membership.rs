@@ -1,6 +1,8 @@
-//! Raft membership: a pure function from the store and the current Raft group to the next membership change. The leader
-//! applies one change at a time. If the leader fails between two changes, the next leader compares the store with the
-//! group again and applies the remaining changes.
+//! Keeps the members of the Raft group in sync with the managers in the store.
+//!
+//! [`next_step`] is a pure function that compares the two and returns the next membership change. The leader applies
+//! one change at a time. If the leader fails between two changes, the next leader compares the store with the group
+//! again and applies the remaining changes.
 
 use model::{Cluster, Node, NodeId, Role, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +19,7 @@ pub struct RaftMembers {
     pub learners: BTreeSet<u64>,
 }
 
-/// One change to the Raft group, or to the store once the group is correct.
+/// One step that brings the Raft group and the store into agreement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Transfers leadership, because this node must leave the group.
@@ -145,7 +147,7 @@ mod tests {
                 Some(MembershipChange::Promote { raft_id: 2 }),
             ),
             (
-                "a manager that has not requested to join is awaited",
+                "a manager is not added until it requests to join",
                 vec![node(1, Manager, Some(1)), node(2, Manager, None)],
                 group(1, &[1], &[]),
                 None,

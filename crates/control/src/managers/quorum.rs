@@ -20,8 +20,8 @@ impl RaftGroup {
         self.reachable.len().checked_sub(majority(self.voters.len()))
     }
 
-    /// Returns true if the group keeps at least one member and a reachable majority without this manager (SwarmKit
-    /// `CanRemoveMember`).
+    /// Returns true if removing `node` would leave the group with at least one member and a reachable majority
+    /// (SwarmKit `CanRemoveMember`).
     pub fn can_lose(&self, node: &NodeId) -> bool {
         let remains = |of: &&NodeId| *of != node;
         let (voters, reachable) = (self.voters.iter().filter(remains), self.reachable.iter().filter(remains));

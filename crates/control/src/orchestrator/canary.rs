@@ -1,9 +1,11 @@
-//! Maintains the tasks of a service during a canary deployment, in place of the updater.
+//! Maintains the tasks of a service during a canary deployment. The rolling updater does not run during that time.
 //!
-//! A canary shares its slot with a stable task. Each pass separates the canaries from the stable tasks and runs the
-//! ordinary control loops on each set. The stable tasks use the stable spec, and the canaries use the service's current
-//! spec. After a promotion, a slot with a canary looks like a start-first replacement whose new task is already
-//! running, so the updater needs no special case.
+//! Stable tasks run the spec from before the update, and canaries run the service's current spec. Each canary shares
+//! its slot with a stable task. A reconcile pass separates the canaries from the stable tasks and runs the ordinary
+//! control loops on each set.
+//!
+//! After a promotion, the rolling updater takes over. It needs no special case: a slot with a canary looks like a
+//! start-first replacement whose new task is already running.
 
 use crate::canary::CanaryPolicy;
 use crate::canary::lifecycle::{self, FAILED};
@@ -17,11 +19,12 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// The maximum time that a stopping canary stays in the deployment's list of canary tasks. The proxies receive that
-/// list and the task's endpoint separately. If the task left the list before its endpoint was removed, they would treat
-/// it as a stable task.
+/// list and the task's endpoint separately. If the task left the list before its endpoint was removed, the proxies
+/// would treat the canary as a stable task.
 const ENDPOINT_REMOVAL_TIME: Duration = Duration::from_secs(5);
 
-/// Runs one pass. Returns whether the work exceeded the budget, and the service if it changed.
+/// Runs one reconcile pass. Returns a flag that is true if work remains for another pass, and the updated service
+/// (`None` if it is unchanged).
 pub(crate) fn reconcile(
     context: &mut ServiceContext<'_>,
     canary: &CanaryDeployment,
@@ -30,8 +33,8 @@ pub(crate) fn reconcile(
 ) -> (bool, Option<Service>) {
     let (snapshot, service, now) = (context.snapshot, context.service, context.now);
     let mut canaries = split_off_canaries(service, slots);
-    // Keep the record of a withdrawn deployment until a later pass finds that every canary has been told to stop. The
-    // stop requests may not all fit in one transaction.
+    // Stopping the canaries of a withdrawn (canceled) deployment may take several transactions. Keep the deployment's
+    // record until a pass finds that every canary has already been told to stop.
     let is_over = canary.is_withdrawn && !canaries.values().any(Slot::is_wanted);
 
     let stable = stable_view(snapshot, service, canary, now);
@@ -104,6 +107,7 @@ pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, reason: &str, no
     })
 }
 
+/// Returns true if the proxies may still route requests to the task.
 fn may_have_endpoint(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
     let snapshot = context.snapshot;
     let stored = snapshot.task(&item.task.id).filter(|task| task.status.state == TaskState::Running);
@@ -121,8 +125,8 @@ fn split_off_canaries(service: &Service, slots: &mut Slots) -> Slots {
 }
 
 /// Returns a copy of the service with the stable spec, for reconciling the stable tasks. The copy's update is marked as
-/// paused, so that no control loop replaces a running task. New secret and config data therefore reaches the stable
-/// tasks only if it is delivered by a signal.
+/// paused, so that no control loop replaces a running task. As a result, stable tasks receive new secret or config data
+/// only if they reload it on a signal.
 fn stable_view(snapshot: &Snapshot, service: &Service, canary: &CanaryDeployment, now: Timestamp) -> Service {
     let spec = ServiceSpec { mode: service.spec.mode.clone(), ..canary.stable.clone() };
     let mut view = Service { spec, spec_version: canary.stable_version, ..service.clone() };
@@ -134,12 +138,13 @@ fn stable_view(snapshot: &Snapshot, service: &Service, canary: &CanaryDeployment
     view
 }
 
-/// Keeps one stable task in each slot. Returns true if the work exceeded the budget.
+/// Keeps one stable task in each slot. Returns true if work remains for another pass.
 fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool {
     data_versions::update_in_place(context, slots);
     let more = replicated::scale(context, slots);
     restart::replace(context, slots);
-    // Finish or cancel the replacements that an earlier update or rebalance began, because a slot has at most two tasks.
+    // A slot runs at most two tasks: here, a stable task and a canary. To make room for the canary, finish or cancel
+    // any replacement that an earlier update or rebalance began.
     update::finish_start_first(context, slots);
     for slot in slots.values_mut().filter(|slot| slot.present().filter(|i| i.is_wanted()).count() > 1) {
         let replacement = rebalance::task_to_keep(context.service, slot).map(|i| i.task.id.clone());
@@ -150,7 +155,7 @@ fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool 
     more
 }
 
-/// Describes a canary of the current spec that has ended since the previous pass.
+/// Returns a failure message if an up-to-date canary has ended since the previous pass.
 fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<String> {
     let mut items = canaries.values().flat_map(Slot::present);
     let failed = items.find(|i| i.is_wanted() && i.ended_on_its_own() && !i.is_dirty(context))?;

@@ -1,8 +1,8 @@
 //! Scheduled jobs: decides when each run starts.
 //!
-//! The service stores the time up to which its schedule has been processed, and the commit that starts a run advances
-//! it. No scheduled time therefore runs twice, whichever manager leads, and a new leader finds the times that were
-//! missed.
+//! The service stores the time up to which its schedule has been processed (`considered_until`). The transaction that
+//! starts a run also advances this timestamp. After a leader change, the new leader continues from the timestamp: it
+//! repeats no run, and it detects the runs that were missed.
 
 use crate::orchestrator::job;
 use crate::planning::slot::Slots;
@@ -11,19 +11,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
 
-/// The maximum number of missed times that are counted individually. The rest of a longer gap is skipped without
-/// counting.
+/// The maximum number of missed runs that are counted after one outage. Further missed runs are skipped without being
+/// counted.
 const MAX_COUNTED_MISSES: usize = 1000;
-/// How far in the future a schedule's recorded progress may lie. Progress beyond this was recorded by a wrong clock
-/// that has since been corrected, so it is reset to now. Normal clock skew between managers stays below this limit. The
-/// reset may run a job twice, which is better than not running it for as long as the clock was ahead.
+/// How far `considered_until` may be ahead of the current time. Normal clock skew between managers stays below this
+/// limit.
+///
+/// A timestamp that is further ahead was written while a clock was wrong, and is reset to the current time. The reset
+/// may run a job twice. Without it, the job would not run at all until the wrong timestamp was reached.
 const MAX_CLOCK_AHEAD: Duration = Duration::from_secs(600);
 
 /// The result of advancing a schedule.
 pub(crate) struct CronOutcome {
     /// The service with a new run or with skipped times recorded, or `None` if it is unchanged.
     pub(crate) service: Option<Service>,
-    /// When to check the schedule again. It is `now` if more times may already be due.
+    /// When to check the schedule again. It is `now` if another run may already be due.
     pub(crate) wake_at: Option<Timestamp>,
 }
 
@@ -116,8 +118,8 @@ fn unfinished_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTr
     is_running.map(|run| (run, service.completions_of(run))).collect()
 }
 
-/// Returns the iteration number of the next run. If no run has used the current number yet, because a service update
-/// advanced it, that number is returned.
+/// Returns the iteration number of the next run. A service update increments the number without starting a run. In that
+/// case, the current number is still unused and is returned as it is.
 fn next_iteration(service: &Service, slots: &Slots) -> u64 {
     let Some(job) = service.progress.job else { return 0 };
     let started = service.progress.cron.as_ref().and_then(|c| c.started);

@@ -1,12 +1,13 @@
 //! Secrets and configs: decides which version of their data a service uses, and when an old version is deleted.
 //!
-//! A service's spec names its secrets and configs, and also the data version that its tasks use (`given`). A data
-//! update is therefore an ordinary service change, which the updater rolls out, pauses or rolls back. [`pin_versions`]
-//! makes that change when newer data exists and the update policy does not keep the old version.
+//! The data of a secret or config can be updated, which creates a new data version. A service's spec records which
+//! version its tasks use ([`DataSelection`]). Switching to new data is therefore an ordinary spec change, which the
+//! updater rolls out, pauses or rolls back. [`pin_versions`] makes that change when newer data exists, unless the
+//! update policy is to keep the old version.
 //!
 //! Nothing in use is ever removed. A transaction that stores a service checks that its references exist
 //! ([`check_references`]), and a removal checks that no service references the object (`Check::Unreferenced`). Both
-//! checks run when the log is applied, so the later of two racing transactions fails.
+//! checks run when the Raft log entry is applied, so the later of two racing transactions fails.
 
 use crate::orchestrator::dirty::is_up_to_date;
 use crate::planning::context::ServiceContext;
@@ -33,7 +34,7 @@ pub fn check_references(tx: &mut Transaction, spec: &ServiceSpec) {
 enum VersionChange {
     /// Keep the current version.
     Keep,
-    /// Set the first version, which no task uses yet.
+    /// Select a version for a reference that has none yet.
     Initial(u64),
     /// Update the data in running tasks and send them a signal.
     Signal(u64, Signal),
@@ -89,8 +90,8 @@ enum RolloutTiming {
     /// Now, merged into a user's recent change or into a data rollout that is in progress. The rollback target stays
     /// the same.
     Merged,
-    /// After the current update has finished, or after the user has resolved a paused one. Otherwise a rollback could
-    /// only return to the half-finished update.
+    /// After the current update has finished, or after the user has resolved a paused one. Starting earlier would make
+    /// the half-finished update the rollback target.
     Later,
 }
 
@@ -133,8 +134,8 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
     }
 }
 
-/// Updates a restored spec to use the current data version wherever the version that it names has been pruned. A
-/// version may have been pruned while the service did not reference the secret or config.
+/// Replaces each pruned data version in a restored spec with the current version. A version may have been pruned while
+/// the service did not reference the secret or config.
 pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpec) {
     let is_pruned = |id: &PayloadId| snapshot.payload(id).is_none();
     if !spec.task.payloads().any(|id| is_pruned(&id)) {
@@ -168,8 +169,8 @@ pub(crate) fn check_still_exist(planner: &mut Planner<'_>, service: &Service) {
     networks.for_each(|id| planner.check(Check::Exists { id: id.into() }));
 }
 
-/// Updates the data versions of existing tasks that are configured to reload data on a signal. A task is updated only
-/// if its spec differs from the service's in nothing but data versions and registry credentials.
+/// Updates the data versions of existing tasks that are configured to reload data on a signal. A task is skipped if its
+/// spec has other differences from the service's spec, apart from registry credentials.
 pub(crate) fn update_in_place(context: &ServiceContext<'_>, slots: &mut Slots) {
     let service = context.service;
     let desired = &service.spec.task;
@@ -201,6 +202,7 @@ fn with_data_of(current: &TaskSpec, desired: &Arc<TaskSpec>) -> Option<Arc<TaskS
     })
 }
 
+/// Returns true if every data version that is new in `desired` can be reloaded on a signal.
 fn all_by_signal(current: &TaskSpec, desired: &TaskSpec) -> bool {
     let had: Vec<PayloadId> = current.payloads().collect();
     desired.container().is_some()
@@ -211,7 +213,7 @@ fn all_by_signal(current: &TaskSpec, desired: &TaskSpec) -> bool {
 
 // === Pruning old versions ===
 
-/// Removes the outdated data versions that no referencing service and no active task uses.
+/// Removes each outdated data version once no service or active task uses it.
 pub(crate) fn prune(planner: &mut Planner<'_>) {
     let snapshot = planner.snapshot;
     for payload in snapshot.outdated_payloads() {
@@ -229,8 +231,9 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if named_by().any(|s| s.specs().any(uses_version)) {
             continue;
         }
-        // A service that references the secret or config could start to use this version only through an update, so
-        // check that each such service is unchanged. A service that adds a reference gets the current version.
+        // A concurrent update could switch one of the referencing services back to this version, so require them to be
+        // unchanged at commit time. Other services need no check, because a new reference always gets the current
+        // version.
         for service in named_by() {
             planner.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
         }

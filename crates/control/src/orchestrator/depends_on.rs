@@ -2,9 +2,11 @@
 //! complete.
 //!
 //! Until then, the tasks of a new service are not assigned to nodes. For an existing service, the control loops keep
-//! using the spec from before the change, so the service recovers from a node failure with its previous data, networks
-//! and ports. Each change waits only once. After the change has started, neither a removed migration job nor an
-//! unhealthy database prevents the service from recovering.
+//! using the spec from before the change. If a node fails during the wait, the replacement tasks get the previous
+//! secrets, configs, networks and ports.
+//!
+//! Once a change has started to roll out, its dependencies are not checked again. For example, failed tasks are still
+//! replaced if a migration job has since been removed or a database has become unhealthy.
 
 use crate::orchestrator::dirty::SpecMatchCache;
 use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
@@ -63,7 +65,8 @@ fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     old.task == new.task && was == is
 }
 
-/// Removes from `earlier`, the spec that is still in effect, the ports that `old` has and `new` does not.
+/// Finds the ports that the change from `old` to `new` closes, and removes them from `earlier` too. `earlier` is the
+/// spec that is still in effect.
 fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
     let [old, new]: [BTreeSet<&PortConfig>; 2] =
         [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect());
@@ -91,8 +94,10 @@ fn clear_wait(service: &mut Service) {
 
 /// The state of a service with respect to its dependencies.
 pub(crate) enum DependencyStatus {
-    /// The service is not waiting for a dependency. This is also the status of a waiting service with a canary
-    /// deployment, because that deployment already keeps the earlier spec in effect and delays the canaries.
+    /// The service is not waiting for a dependency.
+    ///
+    /// Also returned for a waiting service that has a canary deployment. Such a service needs no handling here: the
+    /// canary code keeps the earlier spec in effect and delays the canaries.
     NotWaiting,
     /// The dependencies are now satisfied. Contains the service with its wait cleared.
     Satisfied(Service),
@@ -129,7 +134,8 @@ pub(crate) fn status(snapshot: &Snapshot, service: &Service) -> DependencyStatus
     }
 }
 
-/// Merges the control loops' changes to the pre-update view of a service back into the stored service.
+/// Merges `changed` back into the stored `service`. `changed` is the copy from [`DependencyStatus::Deferred`], as
+/// modified by the control loops.
 pub(crate) fn merge_deferred(service: &Service, changed: Service) -> Service {
     let (endpoint, progress) = (changed.endpoint.clone(), changed.progress.clone());
     let mut earlier = ServiceRevision::from(changed);

@@ -12,10 +12,11 @@ use store::Snapshot;
 #[derive(Default)]
 pub(crate) struct SpecMatchCache(RefCell<BTreeMap<*const TaskSpec, (Arc<TaskSpec>, bool)>>);
 
-/// Returns true if the task needs no replacement to match the service's spec (the negation of SwarmKit's
-/// `IsTaskDirty`). Equivalent specs match whatever their version. Two differences do not matter for an existing task:
-/// registry credentials, once the image or plugin has been pulled, and placement, as long as the task's node satisfies
-/// the new placement.
+/// Returns true if the task matches the service's spec and can be kept (the negation of SwarmKit's `IsTaskDirty`).
+/// Equivalent specs match even if their version numbers differ.
+///
+/// Changed registry credentials are ignored once the image or plugin has been pulled. Changed placement rules are
+/// ignored if the task's node satisfies the new rules.
 pub fn is_up_to_date(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     SpecMatchCache::default().is_up_to_date(snapshot, service, task)
 }

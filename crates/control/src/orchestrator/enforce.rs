@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Returns true if an active task's node no longer meets its requirements. Only active nodes are checked: tasks leave a
-/// drained node anyway, and a paused node keeps its tasks.
+/// Returns true if the task is active and its node no longer meets the task's requirements. Only active nodes are
+/// checked: tasks leave a drained node anyway, and a paused node keeps its tasks.
 pub(crate) fn must_leave(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     if !task.is_active() {
         return false;
@@ -22,10 +22,13 @@ fn satisfies(spec: &TaskSpec, node: &Node) -> bool {
     spec.placement.as_ref().is_none_or(|p| p.is_met_by(node) && p.allows_platform_of(node))
 }
 
-/// Returns true if the placement constraints allow the task to stay on the node. As in SwarmKit, the service's current
-/// spec applies, so a removed constraint no longer binds a task. A constraint that was added after the task was created
-/// is rolled out by the updater, a few tasks at a time. Once that update is done, a change to the node takes effect
-/// immediately. For a job, a new constraint applies only to future runs.
+/// Returns true if the placement constraints allow the task to stay on the node.
+///
+/// As in SwarmKit, the node is checked against the service's current spec, so a removed constraint no longer applies.
+///
+/// A constraint that was added after the task was created does not evict the task immediately, because the updater
+/// replaces such tasks a few at a time. After that update, a task is evicted as soon as its node changes and violates
+/// the constraint. For a job, a new constraint applies only to future runs.
 fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     if satisfies(&service.spec.task, node) {
         return true;
@@ -49,7 +52,7 @@ fn has_capacity(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
     }
     let mut tasks: Vec<&Arc<Task>> = snapshot.tasks_on_node(&node.id).filter(|t| t.is_active()).collect();
     // A standby (a replacement that is prepared but not yet started) shares the reservations of the task that it
-    // replaces on this node. It is checked only after that task has been stopped.
+    // replaces on this node. The standby is checked only after the old task has been stopped.
     let started = tasks.iter().filter(|t| !t.is_held_back()).map(|t| (t.service_id.clone(), t.slot_key()));
     let started: BTreeSet<_> = started.collect();
     tasks.retain(|t| !t.is_held_back() || !started.contains(&(t.service_id.clone(), t.slot_key())));

@@ -1,8 +1,10 @@
 //! The job orchestrator, for services whose tasks run to completion (SwarmKit orchestrator/jobs). Each update of a job
 //! starts a new run (iteration). A scheduled job instead starts a run at each scheduled time.
 //!
-//! A run is stored only as its number and its tasks. A slot of a run is complete when a task has succeeded and none is
-//! active, failed when the restart policy allows no further task, and in progress otherwise.
+//! The state of a run is not stored; it is derived from the run's tasks. A run has one slot for each required
+//! completion (for a global job, one for each node). A slot is complete when one of its tasks has succeeded and none is
+//! active. It has failed when no task has succeeded and the restart policy allows no further attempt. Otherwise it is
+//! in progress.
 
 use crate::orchestrator::eligibility::{Eligibility, eligibility};
 use crate::orchestrator::global;
@@ -21,8 +23,8 @@ enum SlotState {
     InProgress,
 }
 
-/// Creates the slots of active runs, stops the tasks of other runs, and prunes old runs. Returns true if the work
-/// exceeded the budget.
+/// Creates the slots of active runs, stops the tasks of other runs, and prunes old runs. Returns true if more slots are
+/// missing than one pass may create.
 pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     stop_other_runs(context, slots);
     let mut more = false;
@@ -53,8 +55,8 @@ pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots)
     let Some(last) = state.started else { return BTreeSet::new() };
     let mut runs = BTreeSet::from([last]);
     if cron.concurrency != Concurrency::Replace {
-        // A run that had finished when a later one started stays finished, whatever happens to the nodes or the
-        // service.
+        // `state.open` lists the runs that were unfinished when the latest run started. All other runs stay finished,
+        // even if the nodes or the service change later.
         let was_open = |r: &u64| state.open.contains_key(r);
         let is_active =
             |r: &u64| was_open(r) && !is_finished(snapshot, service, slots, *r) && !is_being_pruned(slots, *r);
@@ -80,8 +82,8 @@ pub(crate) fn is_finished(snapshot: &Snapshot, service: &Service, slots: &Slots,
     }
 }
 
-/// Returns true if the run is partly pruned, because pruning it took more than one transaction. The lowest slots are
-/// created first and pruned first, so such a run has no slot 0.
+/// Returns true if the run is partly pruned, which happens when pruning takes several transactions. The lowest slots
+/// are created first and pruned first, so such a run has no slot 0.
 fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     let numbers =
         slots.values().filter(|s| s.key.run == Some(run) && s.is_occupied()).filter_map(|s| match s.key.slot {
@@ -122,8 +124,8 @@ fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState 
     }
 }
 
-/// Creates the lowest free slots of a replicated job's run, up to its concurrency and the number of completions still
-/// needed.
+/// Creates tasks for one run of a replicated job, in the lowest free slots. `max_concurrent` limits the slots in
+/// progress, and `total` limits the slots of the whole run. Returns true if more than `budget` tasks were needed.
 fn fill_slots(
     context: &ServiceContext<'_>,
     slots: &mut Slots,

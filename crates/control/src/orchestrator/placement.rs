@@ -1,4 +1,7 @@
 //! Assigns a service's pending tasks to nodes.
+//!
+//! A slot is one replica of the service. It holds the replica's current task and its earlier tasks. The assignments
+//! become part of a plan: the changes that one reconcile pass commits in a single transaction.
 
 use crate::orchestrator::restart::{self, ShutdownState};
 use crate::orchestrator::standby;
@@ -14,8 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed. During a canary
-/// deployment, `others` has the tasks of the service's other version, which count when tasks are spread.
+/// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed.
+///
+/// During a canary deployment, the stable tasks and the canaries are placed in separate calls. `others` holds the set
+/// that is not being placed, so that both sets are counted when spreading tasks across nodes.
 pub(crate) fn place_tasks(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,
@@ -32,23 +37,23 @@ pub(crate) fn place_tasks(
         unplaced.for_each(|item| assign(item, None, Some(reason), context));
         return;
     }
-    // Use the stored state of the other version's assigned tasks, so that a task that this plan stops still counts
-    // until the stop is committed.
+    // This plan may be stopping tasks in `others`. They must count until the stop is committed, so use their stored
+    // state.
     let others = others.values().flat_map(Slot::present);
     let others = others.map(|i| snapshot.task(&i.task.id).filter(|t| t.node_id.is_some()).unwrap_or(&i.task).as_ref());
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref()).chain(others);
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
-    // A plan that exceeds its budget can be cut off after any slot that starts a task, so the stops in later slots may
-    // not be committed. With a per-node replica limit, a slot that both stops and starts a task therefore frees
-    // capacity only for its own new task.
+    // An oversized plan is truncated, so the changes to a slot that starts a task may not be committed. If such a slot
+    // also stops a task, other slots must not rely on the stop, or they could exceed the per-node replica limit.
+    // `kept_by` returns the nodes whose freed capacity is reserved for the slot's own new task.
     let is_limited =
         |i: &SlotTask| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
     let kept_by = |slot: &Slot| -> Vec<NodeId> {
         let keeps = is_limited && slot.present().any(|i| i.is_new() || i.is_unplaced());
-        // The old task stays if its standby (the replacement being prepared) fails, so no other slot may use its
-        // capacity yet.
+        // A standby is a replacement that is prepared while the old task runs. If the standby fails, the old task
+        // stays, so no other slot may use the old task's capacity yet.
         let vacated = standby::vacated_node(slot).filter(|_| is_limited);
         vacated_nodes(snapshot, slot).filter(|_| keeps).chain(vacated).cloned().collect()
     };
@@ -128,8 +133,10 @@ pub(crate) fn place_tasks(
 }
 
 /// Returns the node on which the slot ran before the migration from Docker Swarm. That node is preferred because it has
-/// the image and the data of bind mounts. It stays preferred as long as every later task of the slot was assigned to it
-/// and exited there. Such exits are common when all services start at the same time.
+/// the image and the data of bind mounts.
+///
+/// The preference also applies to restarts, because tasks often exit when all services start at the same time. It lasts
+/// as long as every task since the migration has completed or failed on that node.
 fn node_before_migration(slot: &Slot) -> Option<NodeId> {
     let origin = &slot.present().find(|item| item.was_stopped_for_migration())?.task;
     let has_exited = |task: &Task| matches!(task.status.state, TaskState::Complete | TaskState::Failed);
@@ -143,7 +150,7 @@ fn vacated_nodes<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<It
     slot.items.iter().filter(|i| !i.task.should_run()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
 }
 
-/// Returns the nodes of the slot's earlier tasks whose disks are nearly full, newest task first.
+/// Returns the nodes that had a task of this slot and now have a nearly full disk, most recently used node first.
 fn earlier_full_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
     let nodes = slot.items.iter().rev().filter_map(|i| i.task.node_id.as_ref());
     nodes.filter(|id| snapshot.node(id).is_some_and(|node| node.is_disk_full())).cloned().collect()
@@ -173,8 +180,9 @@ fn place_one(
     }
 }
 
-/// Falls back to stop-first when a start-first replacement fits nowhere alongside its old task and would wait
-/// indefinitely. If the replacement fits in place of the old task, it becomes a standby and the old task stops first.
+/// Falls back to stop-first when a start-first replacement cannot be placed while its old task is running. Without the
+/// fallback, the replacement would wait indefinitely. The fallback applies only if stopping the old task makes room for
+/// the replacement.
 fn fall_back_to_stop_first(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,

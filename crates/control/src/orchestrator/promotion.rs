@@ -1,4 +1,5 @@
-//! Ends a canary deployment, at a user's request or as the result of its analysis.
+//! Ends a canary deployment by promoting it or rolling it back, either at a user's request or after an automatic
+//! analysis of the canaries' traffic.
 
 use crate::canary::lifecycle::set_status;
 use crate::canary::{AnalysisResult, CanaryError, CanaryPhase, CanaryPolicy, CanaryStatus, analyze, check_served};
@@ -7,7 +8,7 @@ use crate::orchestrator::{canary, data_versions};
 use model::{Service, Timestamp, UpdateState};
 use store::{Check, Snapshot, Transaction};
 
-/// Promotes the canaries. The updater then stops the old tasks in their slots, and updates the other slots.
+/// Promotes the canaries. The updater then stops the old tasks in the canaries' slots, and updates the other slots.
 ///
 /// # Errors
 /// Fails unless the service has a canary deployment whose canaries are all running.
@@ -25,7 +26,7 @@ fn promote_because(
     match CanaryStatus::of(snapshot, service).map(|status| status.phase) {
         None => return reject("it has no canary deployment in progress"),
         Some(CanaryPhase::Starting) => return reject("not all of its canaries are running"),
-        Some(CanaryPhase::Paused) => return reject("a canary failed, so update the service or roll it back"),
+        Some(CanaryPhase::Paused) => return reject("a canary failed; update the service or roll it back"),
         Some(CanaryPhase::Waiting | CanaryPhase::Analyzing) => {}
     }
     let (mut promoted, mut tx) = (service.clone(), Transaction::new(now));
@@ -43,8 +44,8 @@ pub fn evaluate(service: &Service, load: &Load, now: Timestamp) -> Option<Analys
     let running_since = service.active_canary()?.running_since?;
     let policy = CanaryPolicy::of(&service.spec)?;
     let auto = policy.auto_promotion.filter(|_| policy.count > 0)?;
-    // A manager that restarted has missed the earlier requests, so the analysis period begins no earlier than the time
-    // at which this manager started to collect traffic.
+    // After a restart, this manager has no statistics for earlier requests. Count only the time during which it has
+    // been collecting them.
     let since = running_since.max(load.started_at().unwrap_or(now));
     let (traffic, elapsed) = (load.canaries.of(service), now.since(since));
     check_served(&auto, &traffic, policy.traffic_percent, elapsed).or_else(|| Some(analyze(&auto, &traffic, elapsed)))

@@ -8,7 +8,8 @@ use model::{Task, TaskId, TaskState, UpdateState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// The number of dead tasks per service that are kept for counting restarts when the state is at its size limit.
+/// The number of dead tasks that each service keeps while the cluster state exceeds its size limit. The restart policy
+/// needs dead tasks to count attempts.
 const RESTART_HISTORY_WHEN_FULL: usize = 1000;
 
 /// Marks tasks as orphaned if their node was removed or has been down for a day.
@@ -29,8 +30,8 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Deletes the tasks of removed slots once they have ended, or once no node can report on them. The tasks are kept
-/// until then so that, if the slot is created again, its new task waits for them to stop.
+/// Deletes the tasks of removed slots once they have ended, or once no node can report on them. They must be kept until
+/// then: if the slot is created again, its new task has to wait for them to stop.
 pub(crate) fn reap_removed(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     reap(slots, |task| restart::has_ended(context, task));
 }
@@ -51,8 +52,8 @@ fn reap(slots: &mut Slots, mut has_ended: impl FnMut(&Task) -> bool) {
     }
 }
 
-/// Deletes the oldest dead tasks of each slot beyond the cluster's history limit, which includes the current task.
-/// Keeps enough tasks to count the attempts of the restart policy.
+/// Deletes the oldest dead tasks of each slot beyond the cluster's history limit. The current task counts toward the
+/// limit. Keeps enough tasks to count the attempts of the restart policy.
 pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     let limit =
         context.snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);
@@ -77,9 +78,10 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
 /// outcome of an update would depend on when the reaper runs. They are:
 ///
 /// - the last outdated task;
-/// - the update's first failed task, which shows when the update reached the slot, and its last failed task;
-/// - the update's latest task, both by creation time and by log index. The next task's ID derives from the latest one
-///   ([`Slot::add`]), even if the old task is still running.
+/// - the update's first failed task, which shows when the update reached the slot;
+/// - the update's last failed task;
+/// - the update's most recently created task and its most recently modified task. [`Slot::add`] needs them to derive
+///   the next task's ID, even if the outdated task is still running.
 fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId> {
     let of_update = |i: &SlotTask| i.task.spec_version == context.service.spec_version;
     let before = slot.present().rev().find(|i| !of_update(i) && i.is_dirty(context));
@@ -91,8 +93,10 @@ fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId
     [before, first, last, youngest, changed].into_iter().flatten().map(|i| i.task.id.clone()).collect()
 }
 
-/// Deletes the slot's oldest dead tasks beyond `keep`. If the restart policy `counts_attempts`, the tasks that were stopped
-/// for a volume operation are deleted first, so that regular backups do not displace the failed attempts.
+/// Deletes the slot's oldest dead tasks beyond `keep`. Tasks in `evidence` are never deleted.
+///
+/// `counts_attempts` is true if the restart policy has an attempt limit. In that case, tasks that were stopped for a
+/// volume operation are deleted first. Otherwise, regular backups would push the failed attempts out of the history.
 fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>, counts_attempts: bool) {
     let present = slot.present().count();
     // Always keep the newest task, which represents the slot, even if it is dead and the limit is zero.

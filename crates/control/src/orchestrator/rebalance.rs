@@ -1,16 +1,22 @@
 //! Rebalancing: redistributes a service's tasks, one move at a time.
 //!
-//! A user requests it, or the cluster's policy does when a node starts to accept tasks. The request stays in the
-//! service's [`model::ServiceProgress::rebalance`] until it is complete. A move starts a replacement on the node that
-//! the scheduler would choose now, and stops the old task once the replacement runs. A move uses this order regardless
-//! of the service's update order, so no capacity is lost. The replacement is monitored as in an update, and the next
-//! move waits for the monitoring period and the update delay. A failed move ends the rebalance.
+//! A rebalance is requested by a user. If the cluster's policy allows, it is also requested automatically when a node
+//! starts to accept tasks. The request stays in the service's [`model::ServiceProgress::rebalance`] until the rebalance
+//! is complete.
 //!
-//! A move is made only if it improves the balance. The source and target nodes are compared level by level, without
-//! counting the moved task: first the service's tasks in each branch of the placement preferences, then the service's
-//! tasks on the node, then all tasks on the node. At the first level where the counts differ, the source must have
-//! more. Rebalancing therefore terminates: each move reduces the sum of squared task counts at one level, and does not
-//! increase it at any higher level.
+//! A move starts a replacement on the node that the scheduler would choose now, and stops the old task once the
+//! replacement runs. A move uses this order regardless of the service's update order, so no capacity is lost. The
+//! replacement is monitored as in an update, and the next move waits for the monitoring period and the update delay. A
+//! failed move ends the rebalance.
+//!
+//! A move is made only if it improves the balance. The source and target nodes are compared by three task counts, in
+//! order. The first is the number of the service's tasks in the node's branch (the nodes that share a value of a
+//! placement preference, such as a zone). The second is the number of the service's tasks on the node, and the third is
+//! the number of all tasks on the node. The moved task is not counted. The first count that differs must be higher for
+//! the source.
+//!
+//! This rule guarantees that rebalancing terminates. Each move evens out one of the counts (its sum of squares falls),
+//! and makes none of the earlier counts less even.
 //!
 //! Tasks that are tied to the node of a volume are never moved.
 
@@ -54,8 +60,9 @@ pub(crate) fn status_line(service: &Service) -> Option<String> {
 /// Returns the task to keep when a slot has two active tasks. The task that the current move created is preferred,
 /// regardless of timestamps. If the slot has no such task, the newest task is kept.
 ///
-/// As an exception, a task that an update created with a later spec version is preferred to the move's task. Without
-/// this exception, the update and the move would stop each other's tasks for as long as the move is monitored.
+/// The exception is a task with a later spec version, which an update created. It takes precedence over the move's
+/// task. Without this exception, the update and the move would stop each other's tasks for as long as the move is
+/// monitored.
 pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s SlotTask> {
     let current_move = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
     let newest = slot.newest();
@@ -77,7 +84,7 @@ pub(crate) fn advance(
     if let Some(rebalance) = progress.rebalance.as_mut().filter(|r| r.moving.is_some()) {
         monitor_move(context, slots, rebalance)?;
     }
-    // Ignore joins from before the service was created, because it was scheduled with those nodes available.
+    // Ignore nodes that joined before the service was created: the scheduler has already considered them.
     let known = progress.joins_considered.max(service.meta.created_at);
     let join = planner.recent_join().filter(|(_, at)| *at > known);
     let mut helps = || !is_converged(context, slots) || best_move(context, slots, planner).is_some();
@@ -211,7 +218,8 @@ fn best_node(
 ) -> Option<NodeAssignment> {
     task.node_id.iter().for_each(|from| view.discount_task(from));
     let others = slots.values().flat_map(Slot::present).map(|i| i.task.as_ref()).filter(|t| t.id != task.id);
-    // Ignore start failures from before the rebalance was requested, so that those nodes get another chance.
+    // The scheduler avoids nodes on which tasks failed to start. Ignore such failures from before the rebalance was
+    // requested, so that those nodes get another chance.
     let asked_at = context.service.progress.rebalance.as_ref().map(|r| r.asked_at);
     let never_ran = |t: &Task| t.status.state.is_terminal() && t.status.running_at.is_none();
     let others = others.filter(|t| !(never_ran(t) && Some(t.status.at) <= asked_at));

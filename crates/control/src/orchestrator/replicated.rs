@@ -1,4 +1,5 @@
-//! The replicated orchestrator: keeps the number of slots equal to the service's replica count.
+//! The replicated orchestrator: keeps the number of slots equal to the service's replica count. A slot is one numbered
+//! replica, with its current task and its earlier tasks.
 
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
@@ -6,7 +7,8 @@ use crate::volume_location::VolumeLocator;
 use model::{SlotId, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Creates the lowest free slots, or removes the least valuable ones. Returns true if the work exceeded the budget.
+/// Scales the service up or down. New slots get the lowest free numbers. Returns true if more slots are missing than
+/// one pass may create.
 pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     let desired = usize::try_from(context.service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
     let occupied = slots.values().filter(|s| s.is_occupied()).count();
@@ -34,8 +36,8 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
 /// Removes all but `keep` slots. Slots without a running task are removed first, and then those on the nodes with the
 /// most replicas.
 ///
-/// Keeping data takes precedence: with per-slot volumes the lowest slots stay, and a single remaining replica stays on
-/// the node of its volume.
+/// Two rules take precedence, so that the remaining replicas keep their data. If each slot has its own volume, the
+/// slots with the lowest numbers are kept. When scaling to one replica, the slot on the volume's node is kept.
 fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
     let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();

@@ -16,8 +16,9 @@ use store::Snapshot;
 
 /// The maximum expected clock skew between nodes.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-/// How often a task that stays on a drained node is checked. Moving the task's volumes can become impossible without
-/// any change that concerns its service, for example when other tasks fill the remaining nodes.
+/// How often to recheck a task that stays on a drained node until its volumes have moved. The move can become
+/// impossible, for example when other tasks fill the remaining nodes. Such a change does not trigger a reconcile pass
+/// for the task's service, so polling is needed.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Replaces ended tasks after the restart delay. Tasks on down or drained nodes, and tasks that must stop for a volume
@@ -59,8 +60,7 @@ fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
     let state = context.service.current_update().map(|update| update.state);
     item.was_stopped_for_volume()
         && matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
-        // The secret and config data of the task's spec is protected from deletion only while the stored task is
-        // active.
+        // Once the stored task is inactive, the secret and config data that its spec references may be deleted.
         && context.snapshot.task(&item.task.id).is_some_and(|stored| stored.is_active())
         // Both specs must have the same networks, because addresses are allocated from the service's spec.
         && item.task.spec.swarm_networks().eq(context.service.spec.task.swarm_networks())
@@ -88,21 +88,23 @@ fn is_done(item: &SlotTask) -> bool {
     item.task.job_iteration.is_some() && item.task.status.state == TaskState::Complete
 }
 
-/// Returns true if the task ended during its restart delay, for example because its image cannot be pulled. Such a task
-/// is not replaced until the delay is over. Otherwise, tasks would be replaced as fast as they fail.
+/// Returns true if the restart delay of an ended task has not elapsed yet. A task can fail while it is still waiting to
+/// start, for example because its image cannot be pulled. Such a task is not replaced until the delay is over.
+/// Otherwise, tasks would be replaced as fast as they fail.
 fn is_in_restart_delay(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
     let wait = restart_delay(context.service, item.task.failures);
     item.task.run_after.is_some_and(|at| !context.is_due(at, wait))
 }
 
-/// Returns true if the task must stop because an operation holds one of its volumes. A job's task that was told to start
-/// may finish, and the operation waits for it.
+/// Returns true if the task must stop because a volume operation, such as a backup, needs one of its volumes. A job
+/// task that has already been started is allowed to finish, and the operation waits for it.
 fn must_release_volumes(snapshot: &Snapshot, task: &Task) -> bool {
     let is_running_job = task.desired == TaskState::Complete;
     task.node_id.is_some() && task.is_active() && !is_running_job && hold_on(snapshot, task).is_some()
 }
 
-/// Returns true if the task's node is drained, unless the task stays there until its volumes have moved.
+/// Returns true if the task must stop because its node is drained. A task may stay on a drained node while it waits for
+/// its volumes to be moved.
 fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     let snapshot = context.snapshot;
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
@@ -186,9 +188,10 @@ fn failures_with(service: &Service, item: &SlotTask) -> u32 {
 }
 
 /// Returns the restart delay after this many consecutive failures. The first delay is the policy's, as in Docker. It
-/// then doubles with each failure, up to the service's maximum or the policy's delay, whichever is longer. A policy
-/// that counts attempts within a window gets no backoff, because longer delays would keep the count from ever reaching
-/// the attempt limit.
+/// then doubles with each failure, up to the service's maximum or the policy's delay, whichever is longer.
+///
+/// There is no backoff if the policy sets both `max_attempts` and `window`. With growing delays, too few attempts would
+/// fall within the window to ever reach the limit.
 pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
     let policy = service.spec.task.restart_policy();
     let (delay, backoff) = (policy.delay(), &service.spec.backoff);
@@ -222,12 +225,12 @@ pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
 
 // === Waiting for predecessors ===
 
-/// Whether a task that was told to stop may still be running. Two tasks of one slot write to the same volume, so the
-/// next one waits for this one to stop. The wait has no time limit unless the node is down or removed.
+/// Whether a task that was told to stop may still be running. A task and its replacement write to the same volume, so
+/// the replacement waits for the task to stop. The wait has no time limit unless the node is down or removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ShutdownState {
-    /// The task has stopped, or waiting would reveal nothing: its node was removed, or went down before the task was
-    /// told to stop.
+    /// The task has stopped or is treated as stopped. It is treated as stopped if its node was removed, or if the node
+    /// went down before the stop request.
     Ended,
     /// The task's node will report when it has stopped.
     Stopping,
@@ -261,8 +264,8 @@ fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
     service.map_or(Duration::ZERO, |s| s.effective_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))
 }
 
-/// Returns true if a task that was told to stop has ended. If it is only presumed to end later, requests a wake-up for
-/// that time.
+/// Returns true if a task that was told to stop has ended. For [`ShutdownState::Unconfirmed`], schedules another pass
+/// for the time at which the task is presumed killed.
 pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     match shutdown_state(context.snapshot, task) {
         ShutdownState::Ended => true,

@@ -34,7 +34,7 @@ pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut TaskDistribution) {
 }
 
 /// Returns true if the service's updates can use standby tasks. Plugins cannot, because preparing one already replaces
-/// the installed plugin.
+/// the installed plugin. All managers must also support standby tasks.
 pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
     let mut managers = context.snapshot.nodes().filter(|n| n.manager.is_some());
     context.service.spec.task.container().is_some() && managers.all(|n| n.supports_standby_tasks())
@@ -43,7 +43,7 @@ pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
 /// Stops each old task whose standby is ready. If the update is paused, stops the standbys instead. `service` includes
 /// the changes that the updater made in this pass.
 pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots, service: &Service) {
-    // A rollback has just begun: the next pass finds the standbys outdated.
+    // A rollback began in this pass. Leave the standbys to the next pass, which will treat them as outdated.
     if service.spec_version != context.service.spec_version {
         return;
     }
@@ -101,8 +101,8 @@ pub(crate) fn resolve_deadlocks(
     }
 }
 
-/// Returns the node that a task's volumes or its global service require, `Some(None)` if any node is allowed, or `None`
-/// if no node is.
+/// Returns where the task may run: `Some(Some(node))` for one specific node, `Some(None)` for any node, and `None` for
+/// no node. A task is tied to a specific node by its volumes, or because its service is global.
 fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Option<Option<NodeId>> {
     match planner.volumes.decide_task(service, task).target {
         PlacementTarget::Blocked(_) => None,
@@ -111,8 +111,9 @@ fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Op
     }
 }
 
-/// Finds the other services whose updates are waiting for capacity held by old tasks, and returns those services' old
-/// tasks. Those updates can deadlock with the update of `own`, as when two services swap their host ports.
+/// Returns the old tasks of other services whose updates are blocked. An update is blocked if its new task needs
+/// capacity that old tasks still hold. Such an update can deadlock with the update of `own`, for example when two
+/// services swap their host ports.
 fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) -> Vec<&'a Task> {
     let snapshot = planner.snapshot;
     let old_tasks = |service: &ServiceId, spec: &TaskSpec, ports: &[PortConfig]| -> Vec<&'a Task> {
@@ -143,8 +144,8 @@ fn reserves(task: &Task) -> bool {
     TaskRequirements::new(&task.spec, &task.host_ports).reserves()
 }
 
-/// Returns true if the slot's newest task is a standby, or was one and has not started yet. `failed` selects the
-/// update's failed tasks.
+/// Returns true if the slot's newest task is a standby, or is still starting after its old task was stopped. `failed`
+/// selects the update's failed tasks.
 pub(crate) fn is_taking_over(context: &ServiceContext<'_>, slot: &Slot, failed: impl Fn(&SlotTask) -> bool) -> bool {
     if slot.handover().is_some() {
         return true;

@@ -1,5 +1,7 @@
 //! The updater: replaces outdated tasks, a few at a time. It derives its progress from the tasks, and stores only the
 //! outcome (paused, completed or rolled back) in the service's update status.
+//!
+//! The updater works on slots. A slot is one replica of the service, with its current task and its earlier tasks.
 
 use crate::canary::lifecycle;
 use crate::change::service::{begin_rollback, check_host_access, with_spec};
@@ -20,11 +22,12 @@ struct UpdateProgress {
     outdated: Vec<SlotKey>,
     /// The number of updated slots whose new task is not running yet or whose update delay has not passed.
     busy: usize,
-    /// The number of slots that are trying another standby (a replacement prepared in advance) after a failure. They
-    /// count against the parallelism, because each stops an old task, but they do not keep the update from completing.
+    /// The number of slots that are retrying a failed replacement with a standby (a task that is prepared before the
+    /// old task stops). A retry stops an old task, so it counts toward the parallelism limit. The update can complete
+    /// while retries are in progress.
     retrying: usize,
-    /// The slots whose old task still runs because its replacement failed, and whose restart delay for the next attempt
-    /// has passed.
+    /// The slots that are due for another attempt: the replacement failed, the old task is still running, and the
+    /// restart delay has passed.
     due_for_retry: Vec<SlotKey>,
     /// The number of slots that the update affects.
     slots: usize,
@@ -45,7 +48,7 @@ struct MonitorPeriod {
     last: Option<(Timestamp, Duration)>,
 }
 
-/// Advances the update by one step. Returns the service if its update status changes, or its spec in a rollback.
+/// Advances the update by one step. Returns the modified service if its update status changed or it was rolled back.
 pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<Service> {
     let service = context.service;
     let changed = replace_next(context, slots);
@@ -107,10 +110,13 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
 }
 
-/// Returns true if a task that replaced an unassigned one has not started yet. The unassigned task was deleted, so
-/// [`is_in_update`] does not count its slot, but the user still expects the update to wait for the replacement. If the
-/// replacement cannot be scheduled, the wait times out, because data rollouts and rebalancing are blocked until the
-/// update completes.
+/// Returns true if the update must wait for the replacement of a task that never had a node.
+///
+/// An unassigned task is deleted when it is replaced. Its slot then has no outdated task, so [`is_in_update`] ignores
+/// the slot. The user still expects the update to wait until the replacement starts.
+///
+/// The wait times out if the replacement cannot be scheduled. An update that never completed would block rebalancing
+/// and the rollout of new secret and config data.
 fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     let Some(since) = context.service.current_update().map(|u| u.started_at) else { return false };
     let mut any = false;
@@ -130,9 +136,9 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
 /// Returns the update or rollback configuration in effect.
 ///
 /// A rollback is never rolled back. The rollback configuration stays in effect after the rollback has completed, so
-/// that it also applies when failed replacements are retried. The update configuration would be unsafe for those
-/// retries: with a different order, the old task could be stopped in favor of a replacement that has already failed,
-/// and with a different monitoring period, that failure could go unnoticed.
+/// that it also applies when failed replacements are retried. Switching back to the update configuration would be
+/// unsafe. A different `order` could stop the old task even though its replacement has already failed. A different
+/// monitoring period could hide that failure.
 fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
     let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
@@ -214,8 +220,8 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
     progress
 }
 
-/// Returns true if the update delay has passed since the slot's first new task ran, or failed before running. Tasks
-/// after a failed one are restarts and do not start a new delay.
+/// Returns true if the slot's update delay has passed. The delay begins when the slot's first new task starts running
+/// or fails to start. Later restarts do not begin a new delay.
 fn has_delay_elapsed(context: &mut ServiceContext<'_>, slot: &Slot, newest: &SlotTask, delay: Duration) -> bool {
     let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
     context.has_elapsed(slot.present().find(of_update).unwrap_or(newest).since(), delay)
@@ -244,9 +250,10 @@ fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateCo
     MonitorPeriod { each, last: last.map(|at| (at, longer)) }
 }
 
-/// Returns the update's last task that failed in the slot while it was monitored. Once a task has outlived its
-/// monitoring period, its successors are restarts whose failures do not count. But while the old task still runs, every
-/// replacement counts as an attempt of the update.
+/// Returns the update's last task that failed in the slot while it was monitored.
+///
+/// If the slot's first new task survived its monitoring period, later failures are ordinary restarts and are ignored.
+/// The exception is a slot whose old task is still running: there, every replacement belongs to the update.
 fn failure<'a>(
     service: &Service,
     slot: &'a Slot,
@@ -301,8 +308,8 @@ fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, ke
     }
 }
 
-/// Stops the old task once the new one runs, for start-first updates and moves. A slot never has more than two active
-/// tasks.
+/// Stops the old task once the new one runs, for start-first updates and rebalancing. A slot never has more than two
+/// active tasks.
 pub(crate) fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut() {
         let wanted = slot.present().filter(|i| i.is_wanted()).count();

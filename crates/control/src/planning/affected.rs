@@ -13,16 +13,16 @@ use store::{Delta, Object, ObjectId, Snapshot};
 pub enum ReconcileKey {
     /// A service (or the remaining tasks of a removed one), and the services that are waiting for it.
     Service(model::ServiceId),
-    /// The services with tasks on a node, which may have been removed.
+    /// The services with tasks on a node. The node may no longer exist.
     Node(model::NodeId),
-    /// The services with tasks that wait for a node: unassigned tasks, and tasks that still run on a drained node
-    /// because their volumes can move to another one.
+    /// The services with tasks that wait for a node: unassigned tasks, and tasks that still run on a drained node until
+    /// their volumes have moved.
     Unplaced,
     /// The global services and global jobs.
     Global,
     /// The services that the cluster's policy rebalances when a node starts to accept tasks.
     NodeJoined,
-    /// The services that reference a secret or config, which may have been removed.
+    /// The services that reference a secret or config. The secret or config may no longer exist.
     Dependency(ObjectId),
     /// The services that mount a local volume.
     Volume(VolumeName),
@@ -40,6 +40,7 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
 /// Returns the key to reconcile if the change shows where a local volume is, or may unblock a task that is waiting for
 /// a volume's node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
+    // Volume locations are recorded only once every manager runs a release that supports them.
     let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), c.spec.labels.get(REPOSITORY_LABEL).cloned());
     match (delta.before.as_ref()?, &delta.after) {
@@ -90,7 +91,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
             BTreeSet::new()
         }
         (_, Some(Object::VolumeOperation(o))) | (Some(Object::VolumeOperation(o)), None) => operation_keys(o),
-        // A payload is created with its secret or config, and is removed only when it is unused.
+        // A payload (one version of the data) is created with its secret or config, and is removed only when it is
+        // unused.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
             if b.spec.task_history_retention_limit == a.spec.task_history_retention_limit =>
@@ -142,7 +144,8 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
     services
 }
 
-/// Returns the keys for an operation that starts or ends, or that begins or ceases to hold its volumes.
+/// Returns the keys to reconcile when a volume operation starts or ends, or when it blocks or unblocks the tasks that
+/// use its volumes.
 fn operation_keys(operation: &VolumeOperation) -> BTreeSet<ReconcileKey> {
     operation.volumes.keys().cloned().map(ReconcileKey::Volume).chain([ReconcileKey::Unplaced]).collect()
 }

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// The inputs and requested wake-ups of one service's reconcile pass.
+/// The inputs of one service's reconcile pass, and the wake-ups that the pass requests.
 pub(crate) struct ServiceContext<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Timestamp,
     pub(crate) service: &'a Service,
     /// The number of slots that can be created, removed or updated within the transaction's budget.
     pub(crate) slot_budget: usize,
+    /// The requested wake-ups: times at which the service must be reconciled again.
     pub(crate) wakes: Vec<Timestamp>,
     /// For a job, the iterations that are in progress.
     pub(crate) runs: BTreeSet<u64>,

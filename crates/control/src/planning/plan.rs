@@ -1,4 +1,7 @@
-//! Plans, and the planner that builds one transaction within a size budget.
+//! Collects the changes of a reconcile pass into one transaction (a plan).
+//!
+//! [`Planner`] keeps the transaction within a size [`Budget`]. It also adds checks: preconditions that make the commit
+//! fail if the state that the plan relied on has changed.
 
 use crate::InjectedBugs;
 use crate::allocator::endpoint::{AllocationError, Allocations};
@@ -83,9 +86,10 @@ pub(crate) struct ChangeGroup {
     pub(crate) owner_node: Option<NodeId>,
 }
 
-/// The period during which a node can trigger a rebalance, counted from when the node starts to accept tasks. Without
-/// this limit, a service that needs no rebalance would have to be written to the store just to record that the new node
-/// has been considered.
+/// The period during which a node can trigger a rebalance, counted from when the node starts to accept tasks.
+///
+/// Because a join expires, a service that is already balanced need not record that it has considered the new node. This
+/// saves one store write per service.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// The estimated size of a change, excluding its task: the field names, IDs and versions in the change and its check.
@@ -233,8 +237,8 @@ impl<'a> Planner<'a> {
         self.transaction.changes.push(Change::Put(service));
     }
 
-    /// Creates or replaces the record of a volume. The write counts as a change group. [`Self::add`] exempts only a
-    /// plan's first group from the budget, so any group that is added after this call must fit.
+    /// Creates or replaces the record of a volume. The write counts as a change group, so [`Self::add`] no longer
+    /// accepts a group that exceeds the budget.
     pub(crate) fn put_volume(&mut self, volume: Volume) {
         let id = ObjectId::from(&volume.id);
         self.check(match self.snapshot.volume(&volume.id) {
@@ -258,9 +262,10 @@ impl<'a> Planner<'a> {
         self.written_volumes.contains(name)
     }
 
-    /// Adds the group if it fits, and returns false otherwise. The first group is always accepted, even if an update of
-    /// its service has used up the budget. That update may record progress that depends on the group, and would be
-    /// reverted if the group were never committed.
+    /// Adds the group if it fits, and returns false otherwise.
+    ///
+    /// The first group is always accepted, even if [`Self::update`] has used up the budget. The updated service may
+    /// record progress that depends on the group. If the group were dropped, a later pass would undo that progress.
     pub(crate) fn add(&mut self, group: ChangeGroup) -> bool {
         let changes = group.create.len() + group.update.len() + group.remove.len();
         let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
@@ -308,10 +313,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds checks for a task that this plan assigns or starts, so that the commit fails if a volume operation has
-    /// meanwhile moved one of the task's volumes or begun to hold it (keep its tasks from running). A new operation
-    /// changes the version of the volume's record. An existing operation changes its own version when it begins to hold
-    /// the volume.
+    /// Adds volume checks for a task that this plan assigns or starts. The commit must fail if a volume operation has
+    /// meanwhile moved one of the task's volumes, or now requires the volume's tasks to be stopped.
+    ///
+    /// Checking the version of the volume's record detects a new operation. Checking the version of an existing
+    /// operation detects that it has begun to stop tasks.
     fn check_volumes(&mut self, task: &Task) {
         let snapshot = self.snapshot;
         let is_unchanged = |before: &Arc<Task>| before.node_id.is_some() && before.desired == task.desired;

@@ -1,5 +1,8 @@
 //! One reconcile pass for one service: loads its slots, runs each control loop on them, schedules new tasks, and adds
 //! the changes to the transaction.
+//!
+//! A slot is one replica, with its current task and its earlier tasks. The transaction has a size limit (the budget).
+//! Work that exceeds the budget is left for another pass.
 
 use crate::allocator::endpoint::missing_ports;
 use crate::canary::lifecycle;
@@ -77,7 +80,7 @@ fn converge(
     dependencies: &DependencyStatus,
 ) -> (bool, Option<Service>) {
     let snapshot = planner.snapshot;
-    // The service's spec is not in effect while its canaries are being withdrawn or wait for dependencies.
+    // The service's spec is not in effect while its canaries are being withdrawn or are waiting for dependencies.
     let is_on_hold =
         effective.progress.canary.as_ref().is_some_and(|c| c.is_withdrawn || effective.progress.waits.is_some());
     // New secret and config data is deferred along with the update.
@@ -139,7 +142,8 @@ fn run_loops(
     // A job has no rolling update: each change starts a new run.
     let rolled = if context.service.spec.mode.is_job() { None } else { update::advance(context, slots) };
     restart::promote(context, slots);
-    // A rebalance assigns its tasks itself, so it pauses while an operation holds one of the service's volumes.
+    // Rebalancing assigns tasks without the volume checks in `place_tasks`. Skip it while a volume operation requires
+    // the service's tasks to be stopped.
     let is_held = context
         .service
         .local_mounts(1)
@@ -153,7 +157,8 @@ fn run_loops(
 }
 
 /// Adds the edits to the transaction, one slot at a time. Returns true if some did not fit. Groups that only stop tasks
-/// go first and groups that only start tasks go last, because the loops assumed that the stops take effect.
+/// go first and groups that only start tasks go last. A new task may need the capacity that a stop frees, so a
+/// truncated transaction must not contain the start without the stop.
 fn add_to_plan(planner: &mut Planner<'_>, id: &ServiceId, slots: Slots) -> bool {
     let mut groups: Vec<ChangeGroup> = slots.into_values().flat_map(slot::Slot::into_groups).collect();
     if groups.is_empty() {

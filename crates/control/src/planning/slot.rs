@@ -1,5 +1,5 @@
-//! A working copy of one service's tasks, grouped by slot. The control loops edit it, and the edits then become a
-//! transaction.
+//! A working copy of one service's tasks, grouped by slot. A slot is one replica, with its current task and its earlier
+//! tasks. The control loops edit the copy, and the edits then become a transaction (the plan).
 
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::ChangeGroup;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The maximum number of a slot's dead tasks in one change group, which leaves space in the transaction for other
+/// The maximum number of dead tasks that one change group deletes. The limit leaves space in the transaction for other
 /// changes.
 const MAX_PRUNED_PER_GROUP: usize = 1000;
 /// The status message of a task that ran in a Docker swarm until its migration. It is stored, so it must not change.
@@ -99,6 +99,7 @@ impl SlotTask {
         self.edit == Edit::Created
     }
 
+    /// Returns true unless this plan deletes the task.
     pub(crate) fn is_present(&self) -> bool {
         !matches!(self.edit, Edit::Removed | Edit::Dropped)
     }
@@ -136,8 +137,9 @@ impl SlotTask {
         }
     }
 
-    /// Returns the time at which the task started running, or else reached its current state. The node's clock may
-    /// differ from the leader's, so the time is clamped between the task's creation and its last update.
+    /// Returns the time at which the task started running. If it never ran, returns the time of its last state change.
+    /// The node's clock may differ from the leader's, so the time is clamped between the task's creation and its last
+    /// update.
     pub(crate) fn since(&self) -> Timestamp {
         let (status, meta) = (&self.task.status, &self.task.meta);
         status.running_at.unwrap_or(status.at).max(meta.created_at).min(meta.updated_at)
@@ -261,9 +263,10 @@ impl Slot {
         id
     }
 
-    /// Returns the task from which the next ID is derived, normally the last one in the slot. In a start-first update,
-    /// that can be the old task, which is still running, and the IDs of failed replacements may already derive from it.
-    /// The latest replacement is then returned instead, so that no ID repeats.
+    /// Returns the task from which the next ID is derived, normally the last one in the slot.
+    ///
+    /// In a start-first update, the old task sorts last once its replacement has failed. Deriving an ID from the old
+    /// task again would repeat the failed replacement's ID, so the latest replacement is returned instead.
     fn predecessor(&self) -> Option<&SlotTask> {
         let age = |i: &&SlotTask| (i.task.spec_version, i.task.meta.created_at);
         match self.items.last() {

@@ -1,4 +1,5 @@
-//! Deterministic IDs for new tasks.
+//! Deterministic IDs for new tasks. An ID is a hash of the service, the slot (the replica that the task runs as) and
+//! the slot's previous task.
 
 use model::{ServiceId, SlotId, SlotKey, TaskId};
 use sha2::{Digest as _, Sha256};
@@ -12,8 +13,10 @@ pub struct TaskIdSeed<'a> {
     pub service_version: u64,
     /// The slot that the task fills.
     pub slot: &'a SlotKey,
-    /// The version of the slot's node, or 0 if the slot has none. A drain deletes a pending task, so that task cannot
-    /// be the predecessor of the next one. The node's version keeps the next task from getting the deleted task's ID.
+    /// For a global service, the version of the slot's node. Otherwise 0.
+    ///
+    /// Draining a node deletes its pending task. The slot's next task then has the same predecessor as the deleted
+    /// task. Only the node's version makes their IDs differ.
     pub node_version: u64,
     /// The slot's last task, or `None` if the slot is empty.
     pub predecessor: Option<&'a TaskId>,
@@ -21,10 +24,12 @@ pub struct TaskIdSeed<'a> {
 
 /// Returns the ID of a slot's next task.
 ///
-/// The ID is derived, not random. Two plans that fill the same slot for the same reason produce the same ID, so the
-/// second fails its check that the task is absent. An ID is never reused: within one service version, a slot replaces a
-/// given predecessor only once, because the last task of a needed slot is never reaped. A node's slot can be removed
-/// and needed again, but then the node's version has changed, and plans check that version.
+/// The ID is derived, not random. If two reconcile passes try to create the same task, they produce the same ID. The
+/// second transaction then fails because the task already exists.
+///
+/// An ID is never reused. A slot keeps its last task for as long as the slot exists, so each new task has a new
+/// predecessor. A slot can be removed and created again, but only after its service or node has changed. Both versions
+/// are part of the seed, and the transaction checks them.
 pub fn next_task_id(seed: TaskIdSeed<'_>) -> TaskId {
     let mut hash = Sha256::new();
     hash.update(b"swarmlite task\0");

@@ -19,8 +19,8 @@ pub enum Filter {
     HostPorts,
     /// The node is below the service's per-node replica limit.
     MaxReplicas,
-    /// The node's disk is not nearly full. This filter is the last, so that it can be ignored for a task that is tied
-    /// to the node.
+    /// The node's disk is not nearly full. Tasks that must run on this node ignore this filter. It is evaluated last,
+    /// so that it never hides a rejection by another filter.
     Disk,
 }
 

@@ -69,7 +69,7 @@ fn has_resources(node: &NodeView, request: &TaskRequirements<'_>, held: Option<&
 }
 
 /// Returns the resources that the task needs on this node. For each resource that the task reserves, this is the larger
-/// of its own reservation and the amount that its predecessors hold until it starts.
+/// of its own reservation and the amount that its predecessors (the tasks that it replaces) still hold.
 pub(super) fn needs(request: &TaskRequirements<'_>, held: Option<&HeldResources>) -> Resources {
     let held = held.map(|h| h.holding.resources).unwrap_or_default();
     let needed = |reserved: i64, held: i64| if reserved > 0 { reserved.max(held) } else { 0 };

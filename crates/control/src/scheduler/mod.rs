@@ -2,9 +2,11 @@
 //! using only a snapshot.
 //!
 //! A node *fits* if no [`Filter`] rejects it. Each placement preference groups the nodes that fit into branches by
-//! label value, and at each level the scheduler picks the branch with the fewest tasks of the service. Within that
-//! branch, it prefers nodes with fewer recent failures of this service version (fewer than five count as none), then
-//! fewer tasks of this service, then fewer tasks overall.
+//! label value, and at each level the scheduler picks the branch with the fewest tasks of the service.
+//!
+//! Within that branch, the scheduler picks the node with the fewest recent failures of this service version. Failures
+//! are ignored until a node has five. Ties go to the node with the fewest tasks of this service, and then to the node
+//! with the fewest tasks overall.
 
 mod explain;
 mod filter;
@@ -86,7 +88,7 @@ impl ClusterView {
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
-    /// Places one task on a given node, even if its disk is nearly full, provided that the task fits. It can reuse the
+    /// Places one task on the given node if the task fits there, ignoring [`Filter::Disk`]. The task can reuse the
     /// resources of its predecessors.
     pub fn place_on(
         &mut self,

@@ -1,4 +1,4 @@
-//! Explains in detail why each node was rejected.
+//! Explains in detail why the scheduler cannot place a task on each node.
 
 use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obstacle};
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
@@ -91,7 +91,7 @@ fn reason(
             let platforms = request.placement.map_or(&[][..], |p| &p.platforms);
             let supported: Vec<String> = platforms.iter().map(platform).collect();
             let has = node.description.as_ref().map_or_else(|| "unknown".into(), |d| platform(&d.platform));
-            format!("platform {has}, the image exists for {}", supported.join(", "))
+            format!("platform is {has}, but the image supports only {}", supported.join(", "))
         }
         Filter::HostPorts => {
             let taken = request.ports.iter().filter(|p| view.usage.has_port(p));
@@ -101,7 +101,8 @@ fn reason(
         }
         Filter::MaxReplicas => {
             let max = request.max_replicas().unwrap_or(0);
-            format!("runs {} of at most {}", spread.tasks_on(&node.id), pluralize(max, "replica", "replicas"))
+            let replicas = pluralize(spread.tasks_on(&node.id), "replica", "replicas");
+            format!("already has {replicas}, and --replicas-max-per-node is {max}")
         }
     }
 }
@@ -137,7 +138,7 @@ fn describe_shortage(view: &NodeView, request: &TaskRequirements<'_>, held: Opti
     }
     for named in request.named {
         let kind = named.kind();
-        short.push(format!("{kind} is allocated by count, not by name: request DiscreteResourceSpec {kind}"));
+        short.push(format!("generic resource {kind} cannot be reserved by name: request a count, such as {kind}=1"));
     }
     short.join(", ")
 }

@@ -1,5 +1,5 @@
-//! The scheduler's inputs: a task's requirements, the resources that its predecessors hold, and the distribution of its
-//! service's tasks.
+//! The scheduler's inputs: a task's requirements, the resources that its predecessors (the tasks that it replaces)
+//! hold, and the distribution of its service's tasks.
 
 use model::{
     GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage, Task,
@@ -12,13 +12,15 @@ use std::collections::BTreeMap;
 pub struct TaskRequirements<'a> {
     pub(super) reserved: Resources,
     pub(super) generic: &'a [GenericRequest],
-    /// Generic resources requested by name, which no node can satisfy.
+    /// Generic resources requested by name. Only requests by count are supported, so any entry here makes the task
+    /// unschedulable.
     pub(super) named: &'a [GenericResource],
     pub(super) placement: Option<&'a Placement>,
     /// The required volume plugins.
     pub(super) volume_drivers: Vec<&'a str>,
     pub(super) log_driver: Option<&'a str>,
-    /// Whether the spec names swarm networks. Published ports alone do not count, because other nodes serve them too.
+    /// Whether the spec names swarm networks. The ingress network that published ports imply is not included, because
+    /// other nodes also serve those ports.
     pub(super) has_networks: bool,
     pub(super) ports: Vec<HostPort>,
 }
@@ -133,7 +135,8 @@ impl TaskDistribution {
                 unable.extend(never_started(task).then_some(node));
             }
         }
-        // Penalize a node that could not even start a task (its disk is full, for example) after a single failure.
+        // If a node could not even start a task (because its disk is full, for example), one failure is enough to
+        // penalize the node.
         for node in unable {
             let failures = count(&mut spread.failures, node);
             *failures = (*failures).max(limits::NODE_FAILURES_MAX);
@@ -172,7 +175,7 @@ impl TaskDistribution {
     }
 }
 
-/// Returns true if a failed task's process never ran, so that the node is a more likely cause than the application.
+/// Returns true if a failed task's process never ran. The cause is then more likely the node than the application.
 fn never_started(task: &Task) -> bool {
     let status = &task.status;
     let has_no_exit_code = status.container.as_ref().is_some_and(|c| c.exit_code.is_none());

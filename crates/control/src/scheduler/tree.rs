@@ -8,11 +8,14 @@ use std::collections::{BTreeMap, BinaryHeap};
 /// The rank of a node. Lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    /// The number of recent failures, or 0 below the threshold. This gives the same order as SwarmKit, which compares
-    /// the failure counts of two nodes only if at least one of them has reached the threshold.
+    /// The number of the service's recent task failures on the node, or 0 if that number is below the penalty
+    /// threshold. This gives the same order as SwarmKit, which compares the failure counts of two nodes only if at
+    /// least one of them has reached the threshold.
     pub(super) failures: usize,
     pub(super) service_tasks: usize,
+    /// The number of active tasks of all services on the node.
     pub(super) active: usize,
+    /// The node's index in the scheduler's node list.
     pub(super) node: usize,
 }
 
@@ -78,7 +81,8 @@ impl DecisionTree {
         }
     }
 
-    /// Passes the best node to `take`, which returns its new rank if it still fits. Returns false if no node is left.
+    /// Calls `take` with the index of the best node. `take` places a task there and returns the node's new rank, or
+    /// `None` if no further task fits. Returns false if no node is left.
     pub(super) fn take_best(&mut self, take: &mut impl FnMut(usize) -> Option<Rank>) -> bool {
         match self {
             DecisionTree::Nodes(nodes) => {

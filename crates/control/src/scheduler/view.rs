@@ -1,4 +1,5 @@
-//! The scheduler's view of the nodes.
+//! The scheduler's working copy of the nodes and their resource usage. Each placement updates the copy, so that later
+//! placements see the remaining capacity.
 
 use super::filter::{NodeView, claim, first_obstacle};
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};

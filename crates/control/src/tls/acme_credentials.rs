@@ -1,7 +1,8 @@
-//! Parses the credentials of DNS providers and for external account binding.
+//! Parses the secrets that ACME uses: DNS provider credentials and external account binding (EAB) keys.
 //!
 //! A secret has `KEY=VALUE` lines with the variable names of lego, Traefik's ACME library. Other variables are ignored,
-//! so that Traefik's environment file works unchanged. No error quotes a value, and no credential implements `Debug`.
+//! so that Traefik's environment file works unchanged. To keep credentials out of logs, errors never quote a value and
+//! the credential types do not implement `Debug`.
 
 use crate::backup_settings::env_file;
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
@@ -12,7 +13,7 @@ const TTL_DEFAULT: u32 = 120;
 const TTL_MAX: u32 = 86_400;
 const PROPAGATION_SECONDS_DEFAULT: u32 = 120;
 const PROPAGATION_SECONDS_MAX: u32 = 3600;
-/// The prefixes that lego accepts as alternatives, each with the prefix that this module uses.
+/// Alternative variable name prefixes that lego accepts, as `(alias, canonical prefix)`.
 const ALIASES: [(&str, &str); 3] =
     [("CLOUDFLARE_EMAIL", "CF_API_EMAIL"), ("CLOUDFLARE_", "CF_"), ("DNSUPDATE_", "RFC2136_")];
 
@@ -226,7 +227,7 @@ impl Variables {
 
     fn route53(&self) -> Result<Route53Config, String> {
         if self.0.contains_key("AWS_ASSUME_ROLE_ARN") {
-            return Err("AWS_ASSUME_ROLE_ARN is not supported; use an access key that may change the zone".into());
+            return Err("AWS_ASSUME_ROLE_ARN is not supported; use an access key that can edit the DNS zone".into());
         }
         Ok(Route53Config {
             endpoint: self.url("AWS_ENDPOINT_URL_ROUTE_53", Some("https://route53.amazonaws.com"))?,

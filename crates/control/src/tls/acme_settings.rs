@@ -1,5 +1,5 @@
-//! The swarm's settings for DNS-01 challenges and external account binding. Like the backup settings, they are stored
-//! only in labels.
+//! The swarm's ACME settings for DNS-01 challenges and external account binding. They are stored as labels on the
+//! swarm.
 
 use crate::tls::acme_credentials::{DnsCredentials, ExternalAccount, ProviderKind};
 use routes::Host;

@@ -1,5 +1,5 @@
-//! Finds the routes that depend on a certificate. No service references a certificate's secret, but the certificate's
-//! hosts lose HTTPS without it. This module does no I/O.
+//! Finds the routes that depend on a certificate. A certificate is stored as a secret. Services do not reference that
+//! secret, so it looks unused, but removing it would break HTTPS for the certificate's hosts. This module does no I/O.
 
 use crate::http_routes::routing;
 use model::{Dependency, DependencyId, Service, Timestamp};
@@ -72,8 +72,9 @@ impl<'a> HttpsHosts<'a> {
     }
 }
 
-/// Checks that every routed host keeps a certificate when `old` is removed or replaced by `new`. Returns the other
-/// certificates that the result depends on, or the names of the services that would lose HTTPS.
+/// Checks that every routed host keeps a certificate when `old` is removed or replaced by `new`. On success, returns
+/// the other certificates that take over hosts from `old`. On failure, returns the names of the services that would
+/// lose HTTPS.
 pub(crate) fn replacements(
     state: &Snapshot,
     old: &Dependency,

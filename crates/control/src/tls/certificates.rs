@@ -23,7 +23,7 @@ const RETRY_DELAYS: [Duration; 5] = [
     Duration::from_secs(6 * 3600),
     Duration::from_secs(24 * 3600),
 ];
-/// The minimum retry delay when the delay is shortened because the current certificate is about to expire.
+/// Retries become more frequent as the current certificate nears its expiry, but only down to this delay.
 const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
 /// The longest `Retry-After` that is honored. The rate limits of Let's Encrypt last up to a week.
 pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
@@ -32,8 +32,8 @@ pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
 pub const IMPORTED: &str = "acme-import";
 /// The maximum number of concurrent orders.
 const MAX_CONCURRENT_ORDERS: usize = 8;
-/// Identifies the directories of public CAs, which do not issue certificates for private names (RFC 6761, RFC 6762, RFC
-/// 8375).
+/// Identifies a public CA by its directory URL. Public CAs do not issue certificates for private names (RFC 6761, RFC
+/// 6762, RFC 8375).
 const PUBLIC_CA_MARKER: &str = "letsencrypt.org/";
 const PRIVATE_SUFFIXES: [&str; 8] =
     [".localhost", ".local", ".internal", ".test", ".invalid", ".example", ".home.arpa", ".lan"];
@@ -151,8 +151,8 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
     DueWork { hosts, renewal_queries, next: later.into_iter().min() }
 }
 
-/// Removes the orders for hosts that have no route or already have a certificate. Also removes the expired ACME
-/// certificates of hosts that have no route or a newer certificate.
+/// Removes the orders for hosts that have no route or already have a certificate. Also removes an expired ACME
+/// certificate once each of its hosts either has a newer certificate or has lost its route.
 pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
     let cluster = snapshot.cluster()?;
     let policy = acme_policy(snapshot).map(|(_, policy)| policy);
@@ -202,8 +202,8 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
         let tcp = parsed.tcp_routes.iter().filter(|route| route.is_open && route.is_active && !route.is_passthrough);
         for (rule, tls) in https.map(|r| (&r.rule, &r.tls)).chain(tcp.map(|r| (&r.rule, &r.tls))) {
             let hosts = Vec::from_iter(rule.hosts());
-            // A rule that lists only exact hosts matches no request for any other host. Its TLS domains are therefore
-            // ignored, except for wildcards if a DNS provider is configured.
+            // A rule with only exact hosts serves no other host, so its `tls.domains` need no certificates. Wildcards
+            // in `tls.domains` are still ordered if a DNS provider is configured.
             let is_exact = !hosts.is_empty() && hosts.iter().all(|host| !host.is_wildcard());
             let domains = tls.domains.iter().flat_map(|domain| domain.sans.iter().chain([&domain.main]));
             names.extend(domains.filter(|name| !is_exact || name.is_wildcard() && settings.dns.is_some()));
@@ -334,7 +334,7 @@ pub fn store_certificate(
     let named = |name: &DependencyName| state.named(Kind::Secret, name.as_str()).and_then(|object| object.dependency());
     let is_free = |name: &DependencyName| named(name).is_none_or(|old| ordered_from(&old.spec).is_some());
     // Use a hashed name if `certificate.<host>` is too long or already belongs to a user's secret.
-    let short = || format!("certificate.{:016x}", hash(host)).parse().expect("letters and digits");
+    let short = || format!("certificate.{:016x}", hash(host)).parse().expect("the hashed name is valid");
     let name = format!("certificate.{}", host.replace('*', "_")).parse().ok().filter(is_free).unwrap_or_else(short);
     let result = match named(&name) {
         Some(old) => {
@@ -489,7 +489,7 @@ mod tests {
             DueWork { hosts: vec!["b.org".into()], next: Some(at(7)), ..DueWork::default() }
         );
         assert_eq!(due(&state, &[], at(7)).hosts, ["b.org", "a.org"], "hosts without failures come first");
-        // The clock was a year ahead, so the ACME server's own certificate appeared to be expired.
+        // A failure that was recorded while the clock was a year ahead must not delay the retry by a year.
         let ahead = record_failure(&CertificateOrder::default(), "no".into(), false, None, None, at(365));
         assert_eq!(due(&self::state(DIRECTORY, &["a.org"], &[("a.org", ahead)]), &[], at(1)).hosts, ["a.org"]);
     }
@@ -531,7 +531,7 @@ mod tests {
         assert_eq!((end, expiry_of("b.org", &existing)), (Some(at(1)), None));
         let (mut order, mut now, mut attempts) = (CertificateOrder::default(), at(0).plus(hour * 16), Vec::new());
         while now < at(8) {
-            order = record_failure(&order, "it is away".into(), false, None, end, now);
+            order = record_failure(&order, "unavailable".into(), false, None, end, now);
             attempts.push((now, order.try_at.since(now)));
             now = order.try_at;
         }
@@ -591,7 +591,7 @@ mod tests {
         let orders = [("a.org", order()), ("b.org", order()), ("gone.org", order())];
         let store = store(DIRECTORY, &["a.org", "b.org"], &orders);
         let existing = [certificate("b.org", 0, 90, None)];
-        store.apply(2, &prune(&store.snapshot(), &existing, at(1)).expect("some")).unwrap();
+        store.apply(2, &prune(&store.snapshot(), &existing, at(1)).expect("two orders are obsolete")).unwrap();
         let orders: Vec<String> = store.snapshot().cluster().unwrap().acme.orders.keys().cloned().collect();
         assert_eq!(orders, ["a.org"]);
         assert_eq!(prune(&store.snapshot(), &existing, at(1)), None);

@@ -8,8 +8,8 @@ use std::time::Duration;
 const POLL_INTERVAL_BOUNDS: [Duration; 2] = [Duration::from_secs(4 * 3600), Duration::from_secs(24 * 3600)];
 /// The interval after a failed query (RFC 9773, section 4.3.3).
 const POLL_INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(6 * 3600);
-/// The minimum age of a certificate at renewal. Even if the server always suggests an immediate renewal, a certificate
-/// is ordered at most daily, unless it is valid for less than three days.
+/// The minimum age of a certificate at renewal. It prevents a renewal loop if the server always suggests renewing
+/// immediately. For a certificate that is valid for less than three days, the minimum is a third of its lifetime.
 const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// The renewal information of one certificate. It is not persisted: a new leader queries again, gets the same window
@@ -52,8 +52,8 @@ impl RenewalInfo {
         }
     }
 
-    /// Returns the renewal time: a point in the window that differs between certificates, clamped so that the renewal
-    /// is neither too early nor too late.
+    /// Returns a renewal time in the suggested window, chosen by a hash of the certificate's ID. The time is then
+    /// clamped between the minimum age and three quarters of the certificate's lifetime.
     pub(crate) fn renewal_time(&self, (from, until): (Timestamp, Timestamp)) -> Option<Timestamp> {
         let (opens, closes) = self.window?;
         let part = u32::try_from(hash(&self.id) % 1000).unwrap_or_default();

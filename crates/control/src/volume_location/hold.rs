@@ -1,17 +1,18 @@
-//! Finds the volume operation that keeps a task from running. Such an operation *holds* the task's volumes.
+//! Finds the volume operation (a move, backup, restore or removal) that keeps a task from running. Such an operation
+//! *holds* the task's volumes.
 
 use model::{NodeId, OperationKind, Task, VolumeName, VolumeOperation};
 use store::Snapshot;
 
-/// Returns the volume's operation whose outcome is not decided yet.
+/// Returns the operation that is in progress on the volume, if any.
 pub(crate) fn operation_in_progress<'a>(snapshot: &'a Snapshot, volume: &VolumeName) -> Option<&'a VolumeOperation> {
     snapshot.operations_of(volume).map(AsRef::as_ref).find(|operation| operation.is_in_progress())
 }
 
 /// Returns one of the task's volumes that is held, with the operation that holds it.
 ///
-/// A task on a node that the operation does not involve uses another copy, so it is not affected. A task without a node
-/// is always affected, because it could be placed on any node.
+/// An operation affects only the nodes that it involves, because a task on any other node uses a different copy of the
+/// volume. A task without a node is always affected, because it could be placed on any node.
 pub(crate) fn hold_on<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<(VolumeName, &'a VolumeOperation)> {
     if snapshot.volume_operations().len() == 0 {
         return None;

@@ -1,5 +1,8 @@
-//! Decides which node a task may run on if it has pinned volumes (local volumes that tie it to their node), and
-//! explains why a task has to wait.
+//! Decides which node a task may run on, given where its volumes are, and explains why a task has to wait.
+//!
+//! A pinned volume is a local volume that ties a task to the node with the data. A copy is the volume's data on one
+//! node. If that node is lost, the service's volume policy applies: `wait` for the node, `restore` a backup on another
+//! node, or `start-empty` on another node.
 
 use super::hold::{describe_operation, hold_reason, operation_in_progress};
 use super::observe::{Evidence, observe, on_node_loss, relocate};
@@ -66,7 +69,7 @@ impl<'a> VolumeLocator<'a> {
         self.volumes.entry(name.clone()).or_insert_with(|| observe(self.snapshot, name, Evidence::Assigned))
     }
 
-    /// Records a placement of this plan, so that other services with the same volumes follow it.
+    /// Records where this plan placed a task, so that other services with the same volumes use the same node.
     pub(crate) fn record_placement(&mut self, task: &Task, mode: &Mode) {
         let snapshot = self.snapshot;
         pinned_volumes(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
@@ -124,7 +127,8 @@ impl<'a> VolumeLocator<'a> {
         Some(VolumeLocation { copy: copy.clone(), volume: name })
     }
 
-    /// Returns the target of a service whose volume policy is `start-empty`, which may move it away from its data.
+    /// Returns the target of a service whose volume policy is `start-empty`. The target may be a node without the
+    /// service's data.
     fn failover_target(
         &mut self,
         service: &ServiceName,
@@ -172,7 +176,7 @@ fn waiting_target(
     let mut waiting = vec![service.spec.name.clone()];
     if let Some(other) = locations.iter().find(|location| location.copy.node != first.copy.node) {
         return PlacementTarget::Blocked(format!(
-            "{first}, but {other}; remove one of the mounts{}",
+            "{first}, but {other}; a task cannot use volumes on two nodes, so remove one of the mounts{}",
             start_empty_remedy(&waiting)
         ));
     }
@@ -233,8 +237,8 @@ fn restore_notice(service: &Service, volume: &VolumeName) -> String {
     let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
     let wait = service.spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default);
     format!(
-        "the volume is restored on another node from its latest backup once the node has been lost for {wait}; to restore \
-         it now, run `swarmlite volume restore {volume}`"
+        "once the node has been lost for {wait}, the volume will be restored on another node from its latest backup; \
+         to restore it now, run `swarmlite volume restore {volume}`"
     )
 }
 
@@ -301,7 +305,8 @@ impl VolumeLocation {
     /// Returns the message for a task that the scheduler's filters keep off the volume's node.
     pub(crate) fn rejected(&self, reason: &str) -> String {
         format!(
-            "{self}, which cannot run the task ({reason}); make room on that node, or change the service's requirements; {}",
+            "{self}, which cannot run the task ({reason}); make room on that node, or change the service's \
+             requirements; {}",
             self.move_remedy()
         )
     }
@@ -325,7 +330,7 @@ impl Obstacle {
         self.is_node_loss() || self == Obstacle::Excluded
     }
 
-    /// Describes the node, as the predicate of a sentence.
+    /// Returns the phrase that completes "volume V is on node N, which ...".
     fn state(self) -> &'static str {
         match self {
             Obstacle::Removed => "was removed from the swarm",
@@ -341,8 +346,8 @@ impl Obstacle {
     fn explain(self, location: &VolumeLocation, waiting: &[ServiceName]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
         let remedy = match self {
-            Obstacle::Removed => "join that host again",
-            Obstacle::Excluded => "allow that node",
+            Obstacle::Removed => "join that host to the swarm again",
+            Obstacle::Excluded => "change the service's placement to allow that node",
             Obstacle::Drained | Obstacle::Paused => activate.as_str(),
             Obstacle::Down => "bring the node back",
             Obstacle::NotReady => "the task starts when the node reconnects",

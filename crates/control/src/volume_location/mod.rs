@@ -1,8 +1,9 @@
 //! Tracks which node holds each named local volume, and decides where a task that mounts it may run.
 //!
-//! A mount is *pinned* when its volume belongs to one slot ([`model::LocalMount::is_pinned_in`]). The location of such
-//! a volume is derived from its record and from the tasks that mount it (`observe`). `locator` decides where the next
-//! task may run, and `hold` finds the move, backup or restore that keeps it from running.
+//! A mount is *pinned* when its volume belongs to one replica, which must then run on the volume's node
+//! ([`model::LocalMount::is_pinned_in`]). `observe` derives the volume's location from its stored record and from the
+//! tasks that mount it. `locator` decides where the next task may run. `hold` finds the move, backup or restore that
+//! keeps a task from running.
 
 mod hold;
 mod locator;

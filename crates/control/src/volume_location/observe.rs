@@ -1,4 +1,7 @@
 //! Derives the location of a volume from its record and from the tasks that mount it.
+//!
+//! The record is the [`Volume`] in the store. It lists the volume's copies: the nodes that have data for the volume,
+//! and the services that use the data on each node.
 
 use super::pinned_volumes;
 use crate::orchestrator::eligibility::{down_since, is_down};
@@ -63,9 +66,9 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
             ))
         });
     }
-    // Use a service's latest task if the record has no copy for that service. Also use that task if it is newer than
-    // the record and the service has no live task. That happens when a task starts and then ends, or loses its node,
-    // before the control loops have recorded its location.
+    // Take the location from a service's latest task in two cases. In the first, the record has no copy for the
+    // service. In the second, the task is newer than the record and the service has no live task (see `is_live`). The
+    // second case occurs if a started task ends or loses its node before its location is recorded.
     for (service, tasks) in &services {
         let latest = tasks[0];
         let is_newer = latest.should_run() && latest.has_started() && latest.meta.version > volume.meta.version;
@@ -84,8 +87,8 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
     volume
 }
 
-/// Returns the nodes whose copy of the volume an operation has made stale or deleted, each with the latest time at which
-/// that happened. The earlier tasks on such a node no longer show where the data is.
+/// Returns the nodes that lost their current copy of the volume through a move, restore or removal. Each node maps to
+/// the time of its latest such operation. Tasks from before that time no longer show where the data is.
 fn vacated_nodes<'a>(snapshot: &'a Snapshot, name: &VolumeName) -> BTreeMap<&'a NodeId, Timestamp> {
     let mut vacated: BTreeMap<&NodeId, Timestamp> = BTreeMap::new();
     for operation in snapshot.operations_of(name).filter(|o| o.outcome == Some(OperationOutcome::Succeeded)) {
@@ -126,8 +129,8 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
         if old.node == *node {
             return;
         }
-        // Other services that use this copy move with it if they have no live task and allow failover. Otherwise a
-        // nightly backup job would keep reading the outdated copy.
+        // Other services that use the old copy also switch to the new node, provided that they have no live task and
+        // allow failover. Without this, a nightly backup job, for example, would keep reading the outdated copy.
         let follows = |name: &&ServiceName| {
             let Some(service) = snapshot.service_named(name) else { return false };
             on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty
@@ -177,8 +180,9 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
 
 /// Returns the new node of the copy's host, if the host left and joined again.
 ///
-/// A rebuilt host has another engine ID. Cloned hosts can share both name and ID, so the new node must also have joined
-/// after the old one left, or the operator must have removed the old one.
+/// Hosts are matched by host name and engine ID. A rebuilt host has a new engine ID, so it does not match. A cloned
+/// host can have the same name and ID as the original. To rule out clones, the old node must either have been removed,
+/// or have left before the new node joined.
 fn rejoined<'a>(snapshot: &'a Snapshot, copy: &VolumeCopy) -> Option<&'a Arc<Node>> {
     let old = snapshot.node(&copy.node);
     if copy.hostname.is_empty() || old.is_some() && (!is_down(old) || copy.engine_id.is_empty()) {
@@ -204,8 +208,8 @@ fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
     task.is_active() && !is_down(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)
 }
 
-/// Returns true if the volume ties the task to its node. For a removed service, whether it had a single slot is
-/// inferred from its remaining tasks and cached in `single_slot`.
+/// Returns true if the volume ties the task to its node. This depends on whether the service has a single slot. For a
+/// removed service, the answer is inferred from its remaining tasks and cached in `single_slot`.
 fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut BTreeMap<ServiceId, bool>) -> bool {
     if let Some(service) = snapshot.service(&task.service_id) {
         return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);

@@ -1,4 +1,9 @@
-//! Takes an operation from one phase to the next, retries it, or ends it.
+//! The state machine of a volume operation (a move, backup, restore or removal). It advances an operation to its next
+//! phase, retries a failed phase, or ends the operation.
+//!
+//! A volume can have a copy on several nodes. A copy is *current* if services use it, and *stale* otherwise. A move or
+//! restore first writes to a staging volume on the target node. It then *activates* that data by swapping it into the
+//! real volume. While an operation *holds* its volumes, the tasks that use them may not run.
 
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate, unfinished_tasks};
@@ -30,9 +35,9 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duratio
 const HELD_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(500), max: Duration::from_secs(4) };
 /// While tasks are stopped, a failed attempt is repeated only within this time after the start of the phase.
 const HELD_RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// The repository counts as unreachable if a repeated attempt to use it fails within this range of time after the start
-/// of the phase. A failure after this range is assumed to have interrupted a long transfer, so the phase gets all
-/// [`ATTEMPTS_MAX`] attempts.
+/// Detects an unreachable backup repository. The range is measured from the start of the phase. If a retry fails within
+/// the range, the repository is considered unreachable and no further attempt is made. A later failure is assumed to be
+/// an interrupted long transfer, so the phase gets all [`ATTEMPTS_MAX`] attempts.
 const UNREACHABLE_PERIOD: Range<Duration> = Duration::from_secs(30)..Duration::from_secs(120);
 /// The minimum time limit of the final copy pass, which runs while tasks are stopped.
 const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
@@ -40,7 +45,7 @@ const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 const FINAL_PASS_BYTES_PER_SECOND: u64 = 20 << 20;
 /// The maximum number of live passes, which copy the data while tasks are still running.
 const LIVE_PASSES_MAX: u32 = 4;
-/// After a live pass that transfers at most this many bytes, another one would not shorten the downtime.
+/// If a live pass transfers at most this many bytes, another pass would not shorten the downtime.
 const SMALL_PASS_BYTES: u64 = 16 << 20;
 /// How long an operation that must stop tasks waits for a running job to finish. After this time, the operation fails.
 const JOB_TIMEOUT: Duration = HOUR;
@@ -115,7 +120,8 @@ pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: T
         let is_lost =
             |id: &NodeId| snapshot.node(id).is_none() || operation.target.is_none() && is_down(snapshot.node(id));
         if now >= deadline || node.is_some_and(is_lost) {
-            return Step::Commit(abandon_cleanup(snapshot, operation, "the node did not complete it", now));
+            let reason = "it timed out, or its node is down or was removed";
+            return Step::Commit(abandon_cleanup(snapshot, operation, reason, now));
         }
     } else if let Some(outcome) = reason_to_abort(snapshot, operation, now >= deadline) {
         return Step::Commit(abort(snapshot, operation, outcome, now));
@@ -194,12 +200,12 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
     let minutes = timeout(operation).as_secs() / 60;
     failed(match blocking_task(snapshot, operation).filter(|_| operation.phase == Stopping) {
         Some(task) => format!("task {} did not stop within {minutes} minutes; check its node", task.name()),
-        None => format!("the phase \"{}\" did not end within {minutes} minutes", operation.phase.as_str()),
+        None => format!("timed out: the \"{}\" phase did not end within {minutes} minutes", operation.phase.as_str()),
     })
 }
 
-/// Returns a task that may still use the volumes. A restore presumes that a task has ended if its node is down and it
-/// has been told to stop.
+/// Returns a task that may still use the volumes. A restore presumes that a task has ended if its node is down and the
+/// task has been told to stop.
 fn blocking_task<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Option<&'a Task> {
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
     let is_presumed = |task: &Task| is_restore && !task.should_run() && is_on_lost_node(snapshot, task);
@@ -222,8 +228,8 @@ pub(super) fn complete(
     let mut operation = VolumeOperation { volumes: result.volumes.clone(), ..before.clone() };
     let phase = match (&before.kind, before.phase) {
         (_, CleaningUp) => return Some(finish_cleanup(snapshot, enter(operation, Finished, now), result, now)),
-        // A backup needs the `Copying` phase even if no task runs. Otherwise, a new task would wait for the whole
-        // upload.
+        // A backup uses the `Copying` phase even if no task is running. If the whole upload ran while the volume is
+        // held, a new task could not start until the upload had finished.
         (_, Preparing) => Copying,
         (OperationKind::Move, Copying) => {
             operation.live_passes += 1;
@@ -262,12 +268,13 @@ fn proceed(snapshot: &Snapshot, operation: VolumeOperation, phase: OperationPhas
         Err(reason) => return abort(snapshot, &operation, OperationOutcome::Failed(reason), now),
     };
     if phase == Stopping {
-        // The control loops assign no task once they see that the operation holds the volumes. Rewriting the nodes
-        // invalidates any earlier plans, so the tasks that exist after this commit are the only ones to wait for.
+        // The control loops assign no task once they see that the operation holds the volumes. An assignment that was
+        // planned earlier may still be in flight. Incrementing the nodes' versions makes its commit fail, so the
+        // operation only has to wait for tasks that already exist.
         records::fence_nodes(snapshot, &mut transaction, operation.source.iter().chain(&operation.target));
         if operation.target.is_some() {
-            // A failover plan could assign a task to a node other than the source or the target. Such a plan also
-            // checks the service's version, so rewriting the services invalidates it.
+            // An in-flight failover could assign a task to a third node. Its transaction also checks the service's
+            // version, so increment the services' versions too.
             let services: BTreeMap<_, _> = group.services.iter().map(|service| (&service.id, service)).collect();
             services.values().for_each(|service| _ = transaction.update(model::Service::clone(service)));
         }
@@ -291,7 +298,7 @@ fn require_same_context(
 }
 
 /// Checks that the source still has the current copies, that stopped tasks are still stopped, and that the target can
-/// still run the services. Returns the present group.
+/// still run the services. Returns the [`Group`] of volumes and services that the operation now affects.
 fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Group<'a>, String> {
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
     if is_replacing_in_place(operation) || operation.source.is_none() && !is_restore {
@@ -314,7 +321,7 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
             ));
         }
         if !at_source && !is_restore {
-            return Err(format!("volume {name} no longer has a current copy"));
+            return Err(format!("no node has an up-to-date copy of volume {name} anymore; see `swarmlite volume ls`"));
         }
     }
     if let Some(task) = blocking_task(snapshot, operation).filter(|_| operation.phase > Stopping && !is_restore) {
@@ -454,7 +461,7 @@ fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &st
     finish_cleanup(snapshot, finished, &result, now)
 }
 
-/// Stores the finished operation, and records the data that an unsuccessful one left on its target.
+/// Stores the finished operation, and records any data that remains on the target after a failure or cancellation.
 fn finish_cleanup(snapshot: &Snapshot, finished: VolumeOperation, result: &PhaseResult, now: Timestamp) -> Transaction {
     let mut transaction = Transaction::new(now);
     if let Some(target) = finished.target.as_ref().filter(|_| finished.outcome != Some(OperationOutcome::Succeeded)) {
