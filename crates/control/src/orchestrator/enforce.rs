@@ -35,8 +35,8 @@ fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     }
     let is_finished = |u: &UpdateStatus| matches!(u.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let updating = service.current_update().is_some_and(|u| !is_finished(u));
-    let node_came_after = node.meta.version > service.meta.version;
-    satisfies(&task.spec, node) && (service.spec.mode.is_job() || updating || !node_came_after)
+    let node_changed_after_service = node.meta.version > service.meta.version;
+    satisfies(&task.spec, node) && (service.spec.mode.is_job() || updating || !node_changed_after_service)
 }
 
 /// Returns true if the node still has enough resources for the task's reservations, after subtracting the reservations

@@ -41,7 +41,7 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
 /// a volume's node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     // Volume locations are recorded only once every manager runs a release that supports them.
-    let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
+    let is_outdated_manager = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), c.spec.labels.get(REPOSITORY_LABEL).cloned());
     match (delta.before.as_ref()?, &delta.after) {
         (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())
@@ -50,9 +50,9 @@ fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
         (Object::Service(b), _) => b.spec.task.has_local_volumes().then_some(ReconcileKey::Unplaced),
         (Object::Cluster(b), Some(Object::Cluster(a))) => (policy(b) != policy(a)).then_some(ReconcileKey::Unplaced),
         (Object::Node(b), Some(Object::Node(a))) => {
-            (blocks_records(b) && !blocks_records(a)).then_some(ReconcileKey::All)
+            (is_outdated_manager(b) && !is_outdated_manager(a)).then_some(ReconcileKey::All)
         }
-        (Object::Node(b), None) => blocks_records(b).then_some(ReconcileKey::All),
+        (Object::Node(b), None) => is_outdated_manager(b).then_some(ReconcileKey::All),
         _ => None,
     }
 }
