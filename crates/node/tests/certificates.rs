@@ -1,5 +1,5 @@
-//! Certificate renewal, CA rotation and revocation, with whole nodes in one process on loopback addresses and an
-//! adjustable clock.
+//! Tests of certificate renewal, CA rotation and revocation. The tests run complete nodes in one process, on loopback
+//! addresses. The nodes use a clock that the test can adjust.
 
 use crate::support::{
     self, Host, OffsetClock, WAIT_TIMEOUT, all_ready, new_net, state, try_create, until, until_running,
@@ -21,11 +21,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 impl Host {
     pub(crate) fn identity(&self) -> Arc<Identity> {
-        self.node().watch_identity().expect("it is in a swarm")
+        self.node().watch_identity().expect("the node is in a swarm")
     }
 
     fn session_id(&self) -> String {
-        self.node().watch_session().expect("it is in a swarm").borrow().session_id.clone()
+        self.node().watch_session().expect("the node is in a swarm").borrow().session_id.clone()
     }
 }
 
@@ -127,7 +127,7 @@ async fn renewal_drops_no_session_or_task() {
         })
         .await;
         assert_eq!((host.identity().node_id.clone(), host.identity().role), (old.node_id.clone(), old.role));
-        assert_ne!(host.identity().key_pem, old.key_pem, "a new certificate is for a new key");
+        assert_ne!(host.identity().key_pem, old.key_pem, "renewal must generate a new key");
     }
     // A new node joins through the renewed manager, and no existing node has been disturbed.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
@@ -200,7 +200,7 @@ async fn ca_rotation_during_writes_loses_nothing() {
         cluster_of(&hosts[1]).await.security.root_rotation.is_some()
             || cluster_of(&hosts[1]).await.root_ca != old.root_ca
     );
-    let new = until("the change to be finished", async || {
+    let new = until("the CA rotation to finish", async || {
         let cluster = cluster_of(&hosts[2]).await;
         (cluster.security.root_rotation.is_none() && cluster.root_ca != old.root_ca).then_some(cluster)
     })
@@ -214,7 +214,7 @@ async fn ca_rotation_during_writes_loses_nothing() {
         assert_eq!(Some(host.identity().issuer()), ca::describe_root(&new.root_ca.cert_pem).as_ref());
     }
     let at_the_end = written.borrow().len();
-    until("writes to flow on", async || (written.borrow().len() > at_the_end + 5).then_some(())).await;
+    until("writes to continue", async || (written.borrow().len() > at_the_end + 5).then_some(())).await;
     assert!(tasks.shutdown(WAIT_TIMEOUT).await);
 
     let state = state(&hosts[0]).await;
@@ -231,7 +231,7 @@ async fn ca_rotation_during_writes_loses_nothing() {
     })
     .await;
 
-    // The old tokens name the removed root CA, so only the new ones work.
+    // A join token contains the fingerprint of the root CA, so only the new tokens work.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
     let error = newcomer.join(&hosts[0], &old.join_tokens.worker).await.unwrap_err();
     assert!(error.to_string().contains("remote CA does not match fingerprint"), "{error}");
@@ -270,7 +270,7 @@ async fn ca_rotation_waits_for_an_offline_node() {
     assert_eq!(rotating.join_tokens, old.join_tokens);
 
     hosts[2].boot().await;
-    until("the change to be finished", async || {
+    until("the CA rotation to finish", async || {
         let cluster = cluster_of(&hosts[0]).await;
         (cluster.security.root_rotation.is_none() && cluster.root_ca == *rotating.signing_root()).then_some(())
     })
@@ -294,7 +294,7 @@ async fn expired_worker_errors_and_sole_manager_renews() {
     for host in &mut hosts {
         host.boot().await;
     }
-    until("the manager to be one again", async || (hosts[0].node().local().state == LocalState::Manager).then_some(()))
+    until("the manager to resume", async || (hosts[0].node().local().state == LocalState::Manager).then_some(()))
         .await;
     let worker = hosts[1].id();
     let LocalState::Error(message) = hosts[1].node().local().state else {
@@ -333,7 +333,7 @@ async fn swarm_survives_correction_of_a_fast_clock() {
         host.boot().await;
     }
     for host in &hosts {
-        until("a certificate of today", async || (host.identity().validity().0 < clock.unix_now()).then_some(())).await;
+        until("a valid certificate", async || (host.identity().validity().0 < clock.unix_now()).then_some(())).await;
     }
     let id = try_create(&*hosts[1].store(), "web", 3).await.expect("a service");
     until_running(&hosts[0], &id, 3).await;
@@ -385,7 +385,7 @@ async fn attack_08_demoted_certificate_is_denied() {
     let id = hosts[2].id();
     let stolen = Identity::clone(&hosts[2].identity());
     let open = call_manager_rpcs(&channels(&hosts[0], stolen.clone()), &hosts[0]).await;
-    assert!(open.0 != Code::PermissionDenied && open.1 != Code::PermissionDenied, "the control: {open:?}");
+    assert!(open.0 != Code::PermissionDenied && open.1 != Code::PermissionDenied, "before demotion: {open:?}");
 
     set_role(&hosts[0], &id, Role::Worker).await;
     let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);
@@ -399,13 +399,13 @@ async fn attack_08_demoted_certificate_is_denied() {
         .await;
     // After a new promotion, only the new certificate has manager rights.
     set_role(&hosts[0], &id, Role::Manager).await;
-    until("it to be back in the group", async || {
+    until("the node to be a Raft voter again", async || {
         let view = hosts[0].node().raft()?;
         (view.managers.values().filter(|m| m.voter).count() == 3 && hosts[2].identity().role == Role::Manager)
             .then_some(())
     })
     .await;
-    until("it to serve reads", async || hosts[2].node().store().ok()?.current().await.ok()).await;
+    until("the node to serve reads", async || hosts[2].node().store().ok()?.current().await.ok()).await;
     for at in [0, 1, 2] {
         until("this manager to know of the promotion", async || hosts[at].store().current().await.ok()).await;
         assert_eq!(call_manager_rpcs(&channels(&hosts[0], stolen.clone()), &hosts[at]).await, denied, "manager {at}");
@@ -421,9 +421,9 @@ async fn attack_08_demoted_certificate_is_denied() {
 async fn promotion_retries_until_the_port_is_free() {
     let mut hosts = cluster(1, 1, &OffsetClock::default(), 90 * DAY).await;
     let taken =
-        tokio::net::TcpListener::bind((hosts[1].ip.as_str(), 2377)).await.expect("a worker leaves the port alone");
+        tokio::net::TcpListener::bind((hosts[1].ip.as_str(), 2377)).await.expect("a worker does not bind this port");
     set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
-    until("it to have the certificate", async || (hosts[1].identity().role == Role::Manager).then_some(())).await;
+    until("a manager certificate", async || (hosts[1].identity().role == Role::Manager).then_some(())).await;
     // Trigger another renewal. One background task both starts the manager and renews the certificate, so a completed
     // renewal proves that the node has tried to start the manager.
     let before = hosts[1].identity().cert_chain_pem.clone();
@@ -435,7 +435,7 @@ async fn promotion_retries_until_the_port_is_free() {
     .await;
     until("another certificate", async || (hosts[1].identity().cert_chain_pem != before).then_some(())).await;
     drop(taken);
-    until("it to be in the group", async || {
+    until("the node to be a Raft voter", async || {
         let view = hosts[0].node().raft()?;
         (view.managers.values().filter(|m| m.voter).count() == 2).then_some(())
     })
@@ -445,8 +445,8 @@ async fn promotion_retries_until_the_port_is_free() {
     }
 }
 
-/// A demoted manager can no longer forward its agents' reports to the leader, yet none of their nodes may be marked
-/// down.
+/// A demoted manager stops forwarding agent reports to the leader. The nodes that were connected to that manager must
+/// not be marked down as a result.
 // Promise: manager-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demotion_marks_no_node_down() {
@@ -464,7 +464,7 @@ async fn demotion_marks_no_node_down() {
         .await;
         all_ready(&hosts[0], 5).await;
         set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
-        until("it to be back in the group", async || {
+        until("the node to be a Raft voter again", async || {
             let view = hosts[0].node().raft()?;
             (view.managers.values().filter(|m| m.voter).count() == 2).then_some(())
         })
@@ -497,7 +497,7 @@ async fn attack_08_removed_certificate_is_denied() {
     let manager = Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).expect("an identity");
 
     hosts[1].halt().await;
-    until("it to be removed", async || {
+    until("the node to be removed", async || {
         let state = state(&hosts[0]).await;
         let node = state.node(&id)?;
         let mut tx = Transaction::new(Timestamp(1));
@@ -505,8 +505,8 @@ async fn attack_08_removed_certificate_is_denied() {
         hosts[0].store().propose(tx).await.ok()
     })
     .await;
-    // The test does not add the node to the list of removed nodes. The manager must still reject both certificates,
-    // because its state is newer than they are and does not contain their node.
+    // The test does not add the node to the list of removed nodes. The manager must still reject both certificates. Its
+    // state is more recent than the certificates, so a node that is missing from the state must have been removed.
     for (what, identity) in [("worker", worker), ("manager", manager)] {
         let channels = channels(&hosts[0], identity);
         let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);
@@ -539,14 +539,14 @@ async fn attack_12_another_nodes_raft_id_is_rejected() {
         }
         None
     };
-    let reason = try_join(taken).await.expect("it is refused");
+    let reason = try_join(taken).await.expect("the join is rejected");
     assert!(reason.contains("another node, and ids are never reused"), "{reason}");
     // The ID stays reserved after its owner has left the group.
     let id = hosts[1].id();
     set_role(&hosts[0], &id, Role::Worker).await;
-    until("it to be out", async || state(&hosts[0]).await.node(&id).is_some_and(|n| n.manager.is_none()).then_some(()))
+    until("the demotion", async || state(&hosts[0]).await.node(&id).is_some_and(|n| n.manager.is_none()).then_some(()))
         .await;
-    let reason = until("it to be refused", async || try_join(taken).await).await;
+    let reason = until("the join to be rejected", async || try_join(taken).await).await;
     assert!(reason.contains("another node, and ids are never reused"), "{reason}");
     for host in &mut hosts {
         host.halt().await;

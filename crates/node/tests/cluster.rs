@@ -1,5 +1,5 @@
-//! Membership changes and their effect on tasks, with whole nodes in one process on loopback addresses, each with an
-//! embedded engine.
+//! Tests of membership changes and their effect on tasks. The tests run complete nodes in one process, on loopback
+//! addresses. Each node uses the embedded engine, which simulates Docker.
 
 use crate::support::{Host, cluster, create, service, state, until, until_running};
 use api::{LocalState, NotManager, Swarm as _};
@@ -82,10 +82,11 @@ async fn nodes_are_promoted_and_demoted_and_leave() {
     // Promoted again, it joins as a new Raft member.
     set_role(&hosts, 1, Role::Manager).await;
     voters(&hosts, 3).await;
-    // A node that is removed from the group and promoted again before it notices still rejoins.
+    // Demote the node, then promote it as soon as it is out of the Raft group. The node must rejoin even if it has not
+    // yet noticed the demotion.
     let id = hosts[1].id();
     set_role(&hosts, 1, Role::Worker).await;
-    until("it to be out of the group", async || {
+    until("the node to leave the Raft group", async || {
         state(&hosts[0]).await.node(&id).is_some_and(|n| n.manager.is_none()).then_some(())
     })
     .await;
@@ -116,7 +117,7 @@ async fn leave_stops_containers_concurrently() {
     let (left, error) = tokio::join!(hosts[0].node().leave(true), error());
     left.expect("it leaves");
     assert_eq!(error, NotManager::Leaving);
-    // Each container uses its whole 10 s grace period.
+    // Each container uses its whole 10 s grace period, so stopping all four in sequence would take 40 s.
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     assert_eq!(hosts[0].node().local().state, LocalState::Inactive);
     assert_eq!(hosts[0].engine.containers(), []);

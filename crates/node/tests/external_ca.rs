@@ -1,5 +1,7 @@
 //! External CAs, which sign node certificates instead of the managers. The tests run whole nodes in one process on
 //! loopback addresses, with a scriptable signing service.
+//!
+//! An attestation is a value in a certificate that proves that a manager requested the certificate.
 
 use crate::support::cfssl::{CaBehavior, Cfssl, new_root, sign};
 use crate::support::{self, Host, OffsetClock, all_ready, ip, new_net, state, until};
@@ -59,7 +61,7 @@ async fn rotate(host: &Host, cas: &[ExternalCa], to: impl Fn() -> NewRoot) -> Re
         }
     })
     .await?;
-    until("the change to be finished", async || cluster_of(host).await.security.root_rotation.is_none().then_some(()))
+    until("the CA rotation to finish", async || cluster_of(host).await.security.root_rotation.is_none().then_some(()))
         .await;
     Ok(())
 }
@@ -80,7 +82,7 @@ async fn cluster_with_external_ca(managers: u8, workers: u8, clock: &OffsetClock
     let hosts = support::cluster_with(managers, workers, clock, InitOptions::default()).await;
     let old = cluster_of(&hosts[0]).await.root_ca.cert_pem;
     let ca = Cfssl::start(&hosts[0].ip, new_root(), &[&old], clock).await;
-    rotate(&hosts[0], &[ca.spec()], || external_root(&ca.root)).await.expect("the root is another");
+    rotate(&hosts[0], &[ca.spec()], || external_root(&ca.root)).await.expect("the CA rotation succeeds");
     until_attestations_required(&hosts[0]).await;
     (hosts, ca)
 }
@@ -124,7 +126,7 @@ async fn until_voters(host: &Host, count: usize) {
 
 async fn until_role(host: &Host, role: Role) {
     let expected = if role == Role::Manager { LocalState::Manager } else { LocalState::Worker };
-    until("it to have the role", async || {
+    until("the node to have the role", async || {
         (host.identity().role == role && host.node().local().state == expected).then_some(())
     })
     .await;
@@ -149,7 +151,7 @@ async fn external_ca_signs_joins_renewals_and_promotions() {
     let requests = ca.requests();
     assert!(
         requests.len() >= before + 2 && requests.iter().all(|(_, authenticated)| *authenticated),
-        "by managers with their certificates"
+        "managers must send the signing requests with a client certificate"
     );
     for host in &hosts {
         assert!(host.identity().issuance().is_attested());
@@ -173,7 +175,7 @@ async fn external_ca_signs_joins_renewals_and_promotions() {
     until_role(&hosts[1], Role::Manager).await;
     until_voters(&hosts[0], 3).await;
     let stolen = Identity::clone(&hosts[1].identity());
-    assert_ne!(call_manager_rpcs(&stolen, &hosts[0]).await, DENIED, "the control");
+    assert_ne!(call_manager_rpcs(&stolen, &hosts[0]).await, DENIED, "a valid manager is accepted");
     set_role(&hosts[0], &id, Role::Worker).await;
     until_role(&hosts[1], Role::Worker).await;
     until("the old certificate to be denied", async || {
@@ -248,7 +250,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
     let before = ca.requests().len();
     tokio::select! {
         biased;
-        response = request_certificate() => panic!("it does not answer: {response:?}"),
+        response = request_certificate() => panic!("the request should still be pending: {response:?}"),
         () = until("the CA to receive the request", async || (ca.requests().len() > before).then_some(())) => {}
     }
     until("the admission to be rolled back", async || {
@@ -265,7 +267,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
     assert!(error.contains("could not admit this node") && error.contains("not on a Sunday"), "{error}");
     let second = Cfssl::start(&ip(new_net(), 1), ca.root.clone(), &[], &clock).await;
     change(&hosts[0], |cluster| cluster.spec.external_cas.push(second.spec())).await;
-    until("it to have joined", async || {
+    until("the node to join", async || {
         if joiner.node().local().state == LocalState::Inactive {
             let _again = joiner.join(&hosts[0], &token).await;
         }
@@ -318,13 +320,13 @@ async fn attack_09_unrequested_certificate_is_denied() {
     let key = NodeKey::generate().expect("a key");
     let csr_pem = key.csr_pem().expect("a request");
     let grant = CertificateGrant { node_id: hosts[2].id(), role: Role::Worker, expiry: HOUR };
-    let authority = ca::ExternalSigner::for_cluster(&cluster).expect("a root").expect("an authority elsewhere");
+    let authority = ca::ExternalSigner::for_cluster(&cluster).expect("a root").expect("an external CA");
     let csr = Csr::parse(&csr_pem).expect("a request");
     let granted = authority.request(worker.state_index(), &csr, &grant).expect("a request");
     let as_manager = granted.body().replace("swarm-worker", "swarm-manager");
     let forged = identity(&key, &serde_json::from_str(&as_manager).expect("JSON")).expect("a chain to the root");
     assert_eq!((forged.role, call_manager_rpcs(&forged, &hosts[0]).await), (Role::Manager, DENIED));
-    assert_ne!(call_manager_rpcs(&hosts[1].identity(), &hosts[0]).await, DENIED, "the control");
+    assert_ne!(call_manager_rpcs(&hosts[1].identity(), &hosts[0]).await, DENIED, "a valid manager is accepted");
     ca.stop().await;
     for host in &mut hosts {
         host.halt().await;
@@ -338,7 +340,7 @@ async fn adding_an_external_ca_requires_attestations() {
     let mut hosts = support::cluster_with(1, 1, &clock, InitOptions::default()).await;
     let root = cluster_of(&hosts[0]).await.root_ca;
     let unattested = Identity::clone(&hosts[0].identity());
-    assert_ne!(call_manager_rpcs(&unattested, &hosts[0]).await, DENIED, "the control");
+    assert_ne!(call_manager_rpcs(&unattested, &hosts[0]).await, DENIED, "a valid manager is accepted");
     let ca = Cfssl::start(&hosts[0].ip, root.clone(), &[], &clock).await;
     // `swarm update --external-ca` keeps the root CA and its key.
     change(&hosts[0], |cluster| *cluster = with_external_cas(cluster.clone(), &[ca.spec()])).await;
@@ -379,7 +381,7 @@ async fn init_with_external_ca_attests_first_certificate() {
     change(&hosts[0], |cluster| cluster.spec.external_cas[0].ca_cert_pem.clear()).await;
     let late = Host::start_with(new_net(), 1, &clock).await;
     let token = cluster_of(&hosts[0]).await.join_tokens.worker;
-    let message = late.join(&hosts[0], &token).await.expect_err("nobody signs").to_string();
+    let message = late.join(&hosts[0], &token).await.expect_err("no CA can sign").to_string();
     assert!(
         message.contains(&ca.url)
             && message.contains("its server certificate must be issued by the root CA on whose behalf it signs"),
@@ -416,7 +418,7 @@ async fn restore_without_root_key_uses_the_external_ca() {
     ca.set_behavior(CaBehavior::Honest);
     let (mut new, config) = new_host();
     restore(&file, &key, &config, &new.context()).await.expect("restored");
-    assert!(!ca.requests().last().expect("it was asked").1, "there is no certificate to show yet");
+    assert!(!ca.requests().last().expect("a request").1, "a restore has no client certificate yet");
     new.boot().await;
     assert!(new.identity().issuance().is_attested());
     until("the worker to be back", async || {
@@ -456,12 +458,12 @@ async fn root_rotates_to_an_external_ca_and_back() {
 
     rotate(&hosts[0], &[unreachable.clone(), ca.spec()], || external_root(&ca.root))
         .await
-        .expect("one of them is there");
+        .expect("one CA is reachable");
     assert!(!cluster_of(&hosts[0]).await.root_ca.has_key());
     // The current external CA cannot be removed or replaced by another, and a rotation needs it to be reachable.
     let without = with_external_cas(cluster_of(&hosts[0]).await, std::slice::from_ref(&unreachable));
     let Err(SwarmError::Invalid(reason)) = hosts[0].node().check_external_cas(&without).await else {
-        panic!("refused")
+        panic!("an unreachable CA should be rejected")
     };
     assert_eq!(reason, no_ca_error("current"));
     assert_eq!(rejection(&[], NewRoot::Generated).await, no_ca_error("current"));
@@ -470,7 +472,7 @@ async fn root_rotates_to_an_external_ca_and_back() {
     let silent = silent.expect("a port");
     let mute = ExternalCa { url: format!("https://{}/sign", silent.local_addr().expect("an address")), ..ca.spec() };
     let with_both = with_external_cas(cluster_of(&hosts[0]).await, &[mute, ca.spec()]);
-    hosts[0].node().check_external_cas(&with_both).await.expect("one of them answers");
+    hosts[0].node().check_external_cas(&with_both).await.expect("one CA responds");
     drop(silent);
     let other = Cfssl::start(&hosts[0].ip, new_root(), &[&ca.root.cert_pem], &clock).await;
     assert_eq!(
@@ -478,30 +480,30 @@ async fn root_rotates_to_an_external_ca_and_back() {
         "rotating from one external CA to a different external CA is not supported"
     );
 
-    // A service whose profile cannot issue CA certificates cannot cross-sign, whatever the request says.
+    // Cross-signing fails if the signing profile of the external CA does not allow CA certificates.
     ca.set_behavior(CaBehavior::Unconstrained);
     let cluster = with_external_cas(cluster_of(&hosts[0]).await, &[ca.spec()]);
     let reason = hosts[0].node().begin_rotation(&cluster, NewRoot::Generated).await.unwrap_err().to_string();
     assert!(reason.contains("needs `\"ca_constraint\": {\"is_ca\": true}`"), "{reason}");
     ca.set_behavior(CaBehavior::Honest);
     // Rotates to a generated root CA, which the external CA cross-signs.
-    rotate(&hosts[0], &[ca.spec()], || NewRoot::Generated).await.expect("the root is the swarm's own");
+    rotate(&hosts[0], &[ca.spec()], || NewRoot::Generated).await.expect("rotation to a generated root");
     let cluster = cluster_of(&hosts[0]).await;
     assert!(
         cluster.root_ca.has_key() && !cluster.root_ca.has_certificate(&ca.root.cert_pem) && !cluster.uses_external_ca()
     );
-    let cross_signed = ca.requests().into_iter().find(|(request, _)| request["profile"] == "CA").expect("it was asked");
+    let cross_signed = ca.requests().into_iter().find(|(request, _)| request["profile"] == "CA").expect("a request");
     assert_eq!(cross_signed.0["extensions"][0]["value"], "30030101ff");
     let host = Host::start_with(new_net(), 3, &clock).await;
     host.join(&hosts[0], &cluster.join_tokens.manager).await.expect("join");
     hosts.push(host);
     until_voters(&hosts[0], 2).await;
     // Rotates back to the external root, then supplies its key, so that the managers sign under that root themselves.
-    rotate(&hosts[0], &[ca.spec()], || external_root(&ca.root)).await.expect("to the authority");
+    rotate(&hosts[0], &[ca.spec()], || external_root(&ca.root)).await.expect("rotation to the external root");
     let bring = || NewRoot::Given { cert_pem: ca.root.cert_pem.clone(), key_pem: ca.root.key_pem.clone() };
     ca.stop().await;
     // The request still lists the stopped CA, because clients leave the external CAs unchanged when they supply a key.
-    rotate(&hosts[0], &[ca.spec()], bring).await.expect("the key is here now");
+    rotate(&hosts[0], &[ca.spec()], bring).await.expect("rotation with a supplied key");
     let cluster = cluster_of(&hosts[0]).await;
     assert!(
         cluster.root_ca.has_key() && cluster.root_ca.has_certificate(&ca.root.cert_pem) && !cluster.uses_external_ca()

@@ -66,7 +66,8 @@ async fn join_with_a_port_in_use_leaves_no_node() {
 async fn leaving_an_unfinished_join_removes_the_node() {
     let net = new_net();
     let (mut manager, mut host) = (Host::start(net, 1).await, Host::start(net, 2).await);
-    // Sessions go to the advertised address, where nothing listens, so the join continues in the background.
+    // The manager advertises an address where nothing listens. The joining node is admitted but cannot open its agent
+    // session, so the join never finishes.
     let options = InitOptions { advertise_addr: format!("{}:2377", ip(net, 9)), ..InitOptions::default() };
     manager.node().init(options).await.unwrap();
     let token = state(&manager).await.cluster().unwrap().join_tokens.worker.clone();

@@ -1,4 +1,4 @@
-//! The health port of whole nodes, as load balancers and Prometheus query it.
+//! Tests of a node's health port, which serves `/health` to load balancers and `/metrics` to Prometheus.
 
 use crate::support::{Host, cluster, create, ip, new_net, state, until, until_running};
 use agent::NodeNetworks;
@@ -101,7 +101,7 @@ async fn health_tracks_the_node_lifecycle() {
         assert_eq!(port.get("/health").await, (503, "stopping".into()), "before anything has stopped");
         host.halt().await;
         for path in ["/health", "/health/manager"] {
-            assert_eq!(port.get(path).await, (503, "stopping".into()), "until the end");
+            assert_eq!(port.get(path).await, (503, "stopping".into()), "after the node has stopped");
         }
         port.port.close().await;
         assert!(seams::real::env().net.connect(port.addr).await.is_err());

@@ -1,4 +1,5 @@
-//! Key rotation and disaster recovery, from a backup or from one manager after quorum loss.
+//! Tests of disaster recovery and key rotation. Recovery starts either from a backup or from a manager that survived a
+//! loss of quorum.
 #![allow(clippy::disallowed_methods)] // reads the nodes' directories directly
 
 use crate::support::{self, Host, cluster, create, state, until, until_running};
@@ -73,7 +74,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     let late = create(&hosts[0], "late", 4).await;
     until_running(&hosts[0], &late, 4).await;
 
-    // The manager is lost with its disk. Restores on another host with the same address.
+    // Simulate the loss of the manager and its disk. Restore the backup on a new host with the same address.
     let mut gone = hosts.remove(0);
     gone.halt().await;
     let mut new = Host::stopped(&gone.ip);
@@ -99,7 +100,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     let now = state(&new).await;
     assert_eq!(now.services().count(), 1, "changes after the backup are gone");
     assert_eq!(now.node(&old_manager).unwrap().spec.role, Role::Worker);
-    // The cluster works: it accepts writes, joins with the old token, and restarts.
+    // Check that the restored manager accepts writes, admits a node with the old join token, and can restart.
     let more = create(&new, "more", 2).await;
     until_running(&new, &more, 2).await;
     let mut joined = Host::stopped(&support::ip(250, 9));
@@ -111,7 +112,8 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     new.boot().await;
     until_ready(&new, 4).await;
 
-    // Restores again from the same file, which is older than everything the workers saw from the first restore.
+    // Restore the same backup again. The workers must accept the result, although they have since received newer state
+    // from the first restored manager.
     new.halt().await;
     let mut again = Host::stopped(&new.ip);
     let config = NodeConfig { listen_addr: format!("{}:2377", again.ip), ..NodeConfig::new(again.dir.path()) };
@@ -120,7 +122,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     // Workers get no new tasks until they have a session.
     until_ready(&again, 3).await;
     let third = create(&again, "third", 5).await;
-    until("the workers run what the third cluster says", async || {
+    until("every worker to run a task after the second restore", async || {
         let found = support::running(&state(&again).await, &third);
         hosts.iter().all(|h| found.iter().any(|(_, node)| *node == h.id())).then_some(())
     })
@@ -193,11 +195,11 @@ async fn locked_swarm_is_restored_locked() {
     let restored = restore(&file, &key, &config, &new.context()).await.expect("restored");
     new.boot().await;
     assert_eq!(new.node().local().state, LocalState::Locked);
-    let unlock_key = restored.state.cluster().unwrap().security.unlock_key.clone().expect("it has one");
+    let unlock_key = restored.state.cluster().unwrap().security.unlock_key.clone().expect("an unlock key");
     let wrong = new.node().unlock(seal::Key::from_bytes([0; 32])).await;
     assert_eq!(wrong, Err(SwarmError::WrongUnlockKey));
     new.node().unlock(seal::Key::from_bytes(unlock_key.key)).await.expect("unlocked");
-    until("it leads", async || new.node().raft()?.leader).await;
+    until("a leader", async || new.node().raft()?.leader).await;
     assert_eq!(state(&new).await.secrets().count(), 1);
     new.halt().await;
 }
@@ -247,7 +249,7 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     hosts[1].boot().await;
     until_running(&hosts[1], &more, 2).await;
 
-    // A former manager returns. Alone, it has no majority in the old group, and it learns that it is now a worker.
+    // Restart a former manager. It cannot form a quorum in the old Raft group, and must rejoin as a worker.
     hosts[0].boot().await;
     until("the former manager is a worker", async || {
         let ready = state(&hosts[1]).await.node(&hosts[0].id())?.status.state == NodeState::Ready;
@@ -260,7 +262,7 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     }
 }
 
-/// Creates an encrypted network and a service with a container on it on each node.
+/// Creates an encrypted network and a service that is attached to it. The service has one replica per node.
 async fn encrypted_network(hosts: &[Host]) {
     let network: NetworkId = "e".repeat(25).parse().unwrap();
     let mut spec = NetworkSpec::named("secret".parse().unwrap());
@@ -288,7 +290,7 @@ async fn shared_keys_rotate_and_offline_node_catches_up() {
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(cluster);
         hosts[0].store().propose(tx).await.unwrap();
-        until("the new keys alone", async || {
+        until("the new keys to replace the old keys", async || {
             let state = state(&hosts[0]).await;
             let cluster = state.cluster().unwrap();
             let [gossip, tunnel] = [&cluster.gossip_keys, &cluster.tunnel_keys.keys];
@@ -310,11 +312,11 @@ async fn shared_keys_rotate_and_offline_node_catches_up() {
         );
     }
     let down = state(&hosts[0]).await.nodes().filter(|n| n.status.state != NodeState::Ready).count();
-    assert_eq!(down, 0, "a rotation put a node down");
+    assert_eq!(down, 0, "a node was marked down during the rotation");
 
-    // A node that misses two rotations has none of the keys, and receives them with its session.
+    // A node that misses two rotations has no current key. It receives the keys when it reconnects to a manager.
     hosts[2].halt().await;
-    until("it is down", async || {
+    until("the stopped node to be marked down", async || {
         let state = state(&hosts[0]).await;
         state.nodes().any(|n| n.status.state == NodeState::Down).then_some(())
     })
@@ -334,5 +336,5 @@ async fn shared_keys_rotate_and_offline_node_catches_up() {
         }
     })
     .await
-    .expect("they stop");
+    .expect("all nodes stop");
 }

@@ -1,4 +1,4 @@
-//! The address and Raft log settings of `swarm init`, `join` and `update`, on whole nodes.
+//! Tests of the address and Raft settings of `swarm init`, `swarm join` and `swarm update`, using complete nodes.
 
 use crate::support::{self, Host, create, new_net, state, until, until_running};
 use api::{InitOptions, JoinOptions, Swarm as _, SwarmError};
@@ -179,8 +179,8 @@ async fn keep_old_snapshots_setting_is_applied() {
     manager.halt().await;
 }
 
-/// Stops the host when its log is purged up to the last entry of its newest snapshot. Retries if another snapshot was
-/// in progress.
+/// Waits until the Raft log is purged up to the newest snapshot, then stops the host. If the host wrote another
+/// snapshot in the meantime, restarts it and tries again.
 async fn halt_with_a_purged_log(host: &mut Host) {
     for _ in 0..10 {
         let all_but_one = |v: RaftView| v.snapshot.filter(|last| v.purged.is_some_and(|purged| purged + 1 >= *last));
@@ -192,7 +192,7 @@ async fn halt_with_a_purged_log(host: &mut Host) {
         }
         host.boot().await;
     }
-    panic!("there is always a newer snapshot");
+    panic!("the host wrote a newer snapshot during each of 10 attempts");
 }
 
 // Promise: raft-old
@@ -210,11 +210,11 @@ async fn old_snapshot_is_used_only_manually() {
     let (disk, mut files) = (manager.env().disk, snapshots(&manager).await);
     let newest = files.pop().expect("a snapshot");
     disk.write_atomic(&newest, "noise".into(), 0o600).await.expect("written");
-    let error = manager.try_boot().await.expect_err("it is damaged").to_string();
+    let error = manager.try_boot().await.expect_err("the snapshot is damaged").to_string();
     assert!(error.contains(&format!("the snapshot {} is damaged", newest.display())), "{error}");
     assert!(error.contains("older snapshots (2, the latest is "), "{error}");
     disk.remove(&newest).await.expect("removed");
-    let error = manager.try_boot().await.expect_err("there is a hole").to_string();
+    let error = manager.try_boot().await.expect_err("the newest snapshot is missing").to_string();
     assert!(error.contains("a snapshot is missing"), "{error}");
     assert!(error.contains("if it is the only manager, restore the swarm"), "{error}");
 
@@ -224,7 +224,7 @@ async fn old_snapshot_is_used_only_manually() {
     manager.node().init(InitOptions { force_new_cluster: true, ..Default::default() }).await.expect("a new cluster");
     let spec = state(&manager).await.cluster().expect("a cluster").spec.clone();
     assert!(spec.raft.keep_old_snapshots == 2 && spec.task_history_retention_limit < last, "{spec:?}");
-    assert_eq!(snapshots(&manager).await.len(), 2, "the new cluster's first, and one old one as before");
+    assert_eq!(snapshots(&manager).await.len(), 2, "expected one new snapshot and one retained snapshot");
     let service = create(&manager, "web", 2).await;
     until_running(&manager, &service, 2).await;
     manager.halt().await;
@@ -239,20 +239,20 @@ async fn slow_follower_entries_setting_is_applied() {
     let mut manager = init_manager(new_net(), InitOptions::default()).await;
     change(&manager, &|c| (c.spec.snapshot_interval, c.spec.raft.keep_old_snapshots) = (10, 2)).await;
     until_snapshots(&manager, 3).await;
-    assert_eq!(view(&manager).purged, None, "five hundred entries are kept");
+    assert_eq!(view(&manager).purged, None, "500 entries are kept by default");
     change(&manager, &|c| c.spec.raft.log_entries_for_slow_followers = 7).await;
     let behind = |v: &RaftView| Some(v.snapshot? - v.purged?);
     until("the log to be purged at once", async || behind(&view(&manager)).filter(|b| *b == 7)).await;
     change(&manager, &|c| c.spec.raft.log_entries_for_slow_followers = 25).await;
-    until("more to be kept", async || {
+    until("25 log entries to be kept", async || {
         change(&manager, &|c| c.spec.task_history_retention_limit += 1).await;
         behind(&view(&manager)).filter(|b| *b == 25)
     })
     .await;
-    // A restart changes nothing.
+    // The setting still applies after a restart.
     manager.halt().await;
     manager.boot().await;
-    until("the same", async || behind(&view(&manager)).filter(|b| (25..36).contains(b))).await;
+    until("25 to 35 kept entries", async || behind(&view(&manager)).filter(|b| (25..36).contains(b))).await;
     manager.halt().await;
 }
 
@@ -297,8 +297,8 @@ async fn raft_ticks_apply_when_a_manager_starts() {
     for host in &mut hosts[..2] {
         host.halt().await;
         host.boot().await;
-        until("its manager", async || (host.node().watch_manager()?.config.heartbeat == three).then_some(())).await;
-        until("it to know the leader", async || view(host).leader).await;
+        until("the new ticks", async || (host.node().watch_manager()?.config.heartbeat == three).then_some(())).await;
+        until("the manager to know the leader", async || view(host).leader).await;
         change(host, &|c| c.spec.task_history_retention_limit += 1).await;
     }
     let config = hosts[0].node().watch_manager().expect("a manager").config;
@@ -372,8 +372,8 @@ async fn init_is_ready_immediately_with_its_address() {
     let mut worker = Host::start(net, 2).await;
     worker.join(&manager, &token).await.expect("join");
     support::all_ready(&manager, 2).await;
-    // By now the leader has processed the first manager's session, because it has processed the worker's session, which
-    // started later.
+    // The worker is ready, so the leader has also processed the manager's own agent session, which started earlier.
+    // That session must not have changed the manager's node object.
     let nodes = state(&manager).await;
     assert_eq!(nodes.node(&manager.id()).expect("a node").meta.version, initial.meta.version);
     assert_eq!(nodes.node(&worker.id()).expect("a node").status.addr, worker.ip);
@@ -432,9 +432,11 @@ async fn join_skips_a_manager_with_another_root() {
         host.node().join(JoinOptions { remote_addrs, join_token: join_token.into(), ..Default::default() }).await
     };
     let away = Host::stopped(&support::ip(new_net(), 1));
-    let Err(SwarmError::Invalid(reason)) = join(&[&managers[0], &away], &join_token).await else { panic!("no root") };
+    let Err(SwarmError::Invalid(reason)) = join(&[&managers[0], &away], &join_token).await else {
+        panic!("the join should fail, because the root CA does not match the token")
+    };
     assert!(reason.contains("remote CA does not match fingerprint"), "{reason}");
-    let Err(SwarmError::Invalid(reason)) = join(&[&managers[1]], "").await else { panic!("no token") };
+    let Err(SwarmError::Invalid(reason)) = join(&[&managers[1]], "").await else { panic!("expected a token error") };
     assert_eq!(reason, "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster");
     join(&[&managers[0], &managers[1]], &join_token).await.expect("the second one has the token's root");
     host.halt().await;
@@ -451,7 +453,7 @@ async fn address_in_use_error_matches_docker() {
     // Occupy the gossip port too, as another swarm on this host would.
     let gossip = host.env().net.bind_udp(SocketAddr::new(addr.ip(), 7946)).await.expect("the port is free");
     let Err(SwarmError::Internal(reason)) = host.node().init(InitOptions::default()).await else {
-        panic!("it is taken")
+        panic!("init should fail while the port is in use")
     };
     let message = format!("failed to listen on remote API address: listen tcp {addr}: bind: address already in use");
     assert!(reason.contains(&message), "{reason}");

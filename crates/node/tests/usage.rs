@@ -1,4 +1,5 @@
-//! Sends usage reports between whole nodes, through the real control port.
+//! Tests that managers collect resource usage and proxy traffic from the nodes. The tests run complete nodes, which
+//! communicate over the control port (2377). A route node is a node that runs the built-in reverse proxy.
 
 use crate::support::{cluster, create, state, until, until_running};
 use api::Swarm as _;
@@ -55,7 +56,7 @@ async fn history_survives_restarting_each_manager_in_turn() {
     for host in &mut hosts {
         host.halt().await;
         host.boot().await;
-        until("the point from before the restart", async || {
+        until("the history sample from before the restart", async || {
             let shared = host.node().load()?;
             shared.read(|load| load.history(&subject, HistoryRange::Hour, at).iter().any(|p| p.at == at)).then_some(())
         })

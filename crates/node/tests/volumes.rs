@@ -1,4 +1,4 @@
-//! Moves a volume between whole nodes, through the real control port.
+//! Tests moving a volume between complete nodes, which communicate over the control port (2377).
 
 use crate::support::{cluster, running, service, state, until, until_running};
 use api::Swarm as _;

@@ -28,10 +28,10 @@ impl Forwarder {
         route_request: &RouteRequest<'_>,
     ) -> Option<Response<Body>> {
         if route.is_blocked() {
-            // `service why` shows the details.
+            // The response gives no details. Operators get them from `swarmlite service why`.
             let text = match route.is_active {
-                true => "this route is closed because its service has invalid or unsupported labels",
-                false => "this route is not active",
+                true => "this route rejects all requests because its service has invalid or unsupported labels",
+                false => "this route is not active because the proxy cannot reach the tasks of its service",
             };
             return Some(text_response(StatusCode::FORBIDDEN, text));
         }
@@ -55,7 +55,8 @@ impl Forwarder {
         let middlewares = &route.middlewares;
         let by_default =
             (!middlewares.requires_https() && has_tls()).then(|| middlewares.to_https.unwrap_or(Redirect::Temporary));
-        // A request on port 80 must not bypass a restriction on port 443, whichever way the backend decodes its path.
+        // Plain HTTP must not bypass a restriction, so also redirect if the matching HTTPS route is stricter. Backends
+        // decode paths in different ways, so check each possible decoding of the path.
         let is_stricter = |path: &str| snapshot.is_stricter_with_tls(route, &RouteRequest { path, ..*route_request });
         let is_bypass = || is_stricter(route_request.path) || !target.is_unambiguous(is_stricter);
         let kind = by_default.or_else(|| is_bypass().then_some(Redirect::Temporary))?;

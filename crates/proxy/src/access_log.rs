@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The memory for entries. The oldest entries are evicted first.
+/// The maximum total size of the entries. The oldest entries are evicted first.
 const MAX_LOG_BYTES: usize = 8 << 20;
-/// The size of the entries in one page.
+/// A page ends once its entries reach this total size.
 const MAX_PAGE_BYTES: usize = 512 << 10;
 /// The length to which text from a client is truncated.
 const MAX_FIELD_BYTES: usize = 1024;
@@ -28,7 +28,8 @@ pub struct AccessLogEntry {
     pub host: String,
     /// The request's path. The query is omitted because it may contain credentials. Empty for TCP.
     pub path: String,
-    /// The response status. 499 if the client disconnected first, and 0 for a TCP connection that reached a task.
+    /// The response status. It is 499 if the client disconnected before the response, and 0 for a TCP connection that
+    /// reached a task.
     pub status: u16,
     /// The time until the response started or the TCP connection ended.
     pub duration: Duration,
@@ -74,8 +75,8 @@ pub struct AccessLogPage {
     pub cursor: AccessLogCursor,
     /// Whether more matching entries are available now.
     pub has_more: bool,
-    /// The number of entries after the query's cursor that were evicted before they could be read. It includes the
-    /// entries of all services.
+    /// The number of unread entries that were evicted, counted from the query's cursor. The count ignores the query's
+    /// service filter.
     pub missed: u64,
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 /// Prefixes of the schemes that authenticate a connection. `nego` covers `Negotiate` and `Nego2`.
 const CONNECTION_SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
-/// Idle backend connections that one client connection may keep. The oldest is closed first.
+/// The maximum number of idle backend connections per client connection. The oldest is closed first.
 const PINNED_MAX: usize = 6;
 
 /// The idle backend connections that are pinned to one client connection, oldest first.
@@ -51,7 +51,7 @@ pub(crate) fn authenticates_connection(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Returns the index of the task to which the request's client has a pinned connection.
+/// Finds a task to which the client has a pinned connection, and returns its position in `task_ids`.
 pub(crate) fn pinned_task<B>(request: &Request<B>, task_ids: impl Iterator<Item = usize> + Clone) -> Option<usize> {
     let context = request.extensions().get::<ClientContext>()?;
     let pinned = context.pinned.idle.lock();
@@ -87,8 +87,8 @@ impl ClientContext {
         Some(all.remove(index).sender)
     }
 
-    /// Pins a connection to the task for the client's next request. The caller passes the connection through the
-    /// returned channel once the connection can accept that request.
+    /// Reserves a backend connection for the client's next request. The caller sends the connection through the
+    /// returned channel once the connection is ready for reuse.
     pub(crate) fn pin(&self, task_id: usize, is_http2: bool) -> oneshot::Sender<BackendSender> {
         let (ready, sender) = oneshot::channel();
         let mut all = self.pinned.idle.lock();
@@ -101,9 +101,9 @@ impl ClientContext {
 
     /// Returns true if the request may use this pinned connection.
     ///
-    /// A proxy in front may send the requests of several users over one connection, even from one address. Behind such
-    /// a proxy, only requests with NTLM or Negotiate credentials may use a pinned connection, so that a request without
-    /// credentials never inherits a login.
+    /// A proxy in front of this one may send several users' requests over one connection, and the users may share an
+    /// address. One user must not inherit another's login. A request from such a proxy may therefore use a pinned
+    /// connection only if it carries NTLM or Negotiate credentials.
     fn may_use<B>(&self, pinned: &PinnedConnection, request: &Request<B>) -> bool {
         pinned.client == self.client.address
             && pinned.is_http2 == (request.version() == Version::HTTP_2)

@@ -1,4 +1,4 @@
-//! A backend, which is one port of a task, and its connection pools.
+//! Sends requests to a backend and pools the connections to it. A backend is one port of a swarm task.
 
 use crate::affinity::{ClientContext, authenticates_connection};
 use crate::backend_connection::{BackendSender, Http1Connection};
@@ -27,14 +27,15 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The timeout for connecting to a backend. After it, the proxy tries another one.
+/// The timeout for connecting to a backend. When it expires, the proxy tries another backend.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an idle connection stays reusable. The timeout is short because many servers close idle connections after 2
-/// s or 5 s, and a request that races with the close is lost. Under load, connections are reused before it expires.
+/// How long an idle connection stays reusable. Many servers close idle connections after 2 s or 5 s, and a request sent
+/// at that moment is lost. A shorter timeout avoids the race. Under load, connections are still reused, because they
+/// are idle only briefly.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the rest of an upload may take after the response has ended. Without this limit, a backend that stops
-/// reading would block the connection. It would also block a client that reads the response only after sending the
-/// whole request. nginx closes immediately, and Go's `ReverseProxy` after 50 ms.
+/// How long the rest of an upload may take after the response has ended. If the backend stops reading, the upload never
+/// completes. That would block the connection, and also any client that finishes its upload before reading the
+/// response. For comparison, nginx closes the connection immediately, and Go's `ReverseProxy` waits 50 ms.
 const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_IDLE_CONNECTIONS: usize = 1024;
 /// The length of the backend ID in a sticky-session cookie.
@@ -70,7 +71,7 @@ static REQUEST_COUNTER: AtomicUsize = AtomicUsize::new(0);
 #[derive(Default)]
 struct IdlePool {
     connections: Vec<IdleConnection>,
-    /// Whether a timer is running that closes expired idle connections.
+    /// Whether `close_idle` is running for this pool.
     reaper_running: bool,
 }
 
@@ -98,7 +99,7 @@ struct InFlightRequest {
     task: LoadGuard,
     sender: Option<BackendSender>,
     reuse: ConnectionReuse,
-    /// Used to wait in the background for a connection that is still sending.
+    /// Spawns background work, such as waiting for an unfinished upload.
     connections: seams::Tasks,
 }
 
@@ -359,8 +360,8 @@ impl InFlightRequest {
         }
     }
 
-    /// Releases the connection after a complete response. The request may still be sending, because a backend can
-    /// reject an upload early.
+    /// Releases the connection after a complete response. The request body may still be uploading, because a backend
+    /// can reject an upload early.
     fn finish(self) {
         let (LoadGuard(task), connections) = (&self.task, &self.connections);
         let Some(mut sender) = self.sender else { return };

@@ -1,4 +1,4 @@
-//! One connection from the proxy to a task.
+//! An HTTP/1.1 or HTTP/2 connection from the proxy to a backend.
 
 use crate::http2_pool::Http2Lease;
 use crate::upload::Upload;
@@ -10,7 +10,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 use tokio::task::JoinHandle;
 
-/// An HTTP/1.1 connection to a backend. The request's own task polls it, which avoids waking another thread.
+/// An HTTP/1.1 connection to a backend. The Tokio task that handles the request also polls the connection, which avoids
+/// waking another thread.
 pub(crate) struct Http1Connection {
     sender: http1::SendRequest<Upload>,
     /// The future that drives the connection. `None` once it has been spawned or has finished.
@@ -38,7 +39,8 @@ impl Http1Connection {
         Http1Connection { sender, driver: Some(Box::pin(driver)), background: None }
     }
 
-    /// Drives the connection in a task of its own until it is dropped, so that a request and its response can stream concurrently.
+    /// Drives the connection in a separate Tokio task, so that a request and its response can stream concurrently. The
+    /// task is aborted when `self` is dropped.
     pub(crate) fn run_concurrently(&mut self, connections: &seams::Tasks) {
         if let Some(task) = self.spawn_driver(connections) {
             self.background = Some(AbortOnDrop(task));

@@ -1,5 +1,6 @@
-//! Backend connections that fail when the task's container is gone. If the container is lost with its node, the
-//! connection gets no reset, and the kernel would retransmit for about 15 minutes.
+//! Backend connections that fail when the task's container is gone. When a node fails, its containers send no TCP
+//! reset. Without this wrapper, a connection to such a container would hang for about 15 minutes while the kernel
+//! retransmits.
 
 use seams::BoxStream;
 use std::future::pending;
@@ -11,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a container must be missing before its connections fail. The report may be wrong for a moment: a restarted
-/// daemon may not know yet that the container's node is back, and one of several daemons that share this proxy may lag
-/// behind the others.
+/// How long a container must be missing before its connections fail. The daemon can briefly report a running container
+/// as missing. After a restart, it may not know yet that the container's node is reachable again. Also, if several
+/// daemons share this proxy, one of them may have stale state.
 const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// A backend connection that fails once the task's container is gone. Data already received is still delivered; only a

@@ -40,8 +40,8 @@ pub(crate) struct BasicAuthenticator {
     key: hmac::Key,
     verified: Mutex<BTreeSet<Vec<u8>>>,
     permits: Arc<Semaphore>,
-    /// The running and queued checks. A browser sends the same password with many concurrent requests, which all share
-    /// one check.
+    /// The running and queued checks. Concurrent requests with the same credentials share one check, because browsers
+    /// send many requests in parallel.
     pending_checks: Mutex<BTreeMap<Vec<u8>, Weak<OnceCell<bool>>>>,
     /// The number of running and queued checks for each client.
     checks_per_client: Mutex<BTreeMap<IpAddr, usize>>,
@@ -115,7 +115,8 @@ impl BasicAuthenticator {
         let _guard = CheckGuard::begin(self, client).ok_or(AuthResult::Busy)?;
         let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| AuthResult::Busy)?;
         #[allow(clippy::disallowed_methods)]
-        // This is a pure function, so the simulation does not need to control it.
+        // `spawn_blocking` is allowed here: `password::verify` is pure, so the deterministic simulator need not control
+        // it.
         let verified = tokio::task::spawn_blocking(move || {
             let is_valid = password::verify(&password, &hash);
             drop(permit);

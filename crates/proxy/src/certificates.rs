@@ -1,4 +1,4 @@
-//! The TLS certificates of routes.
+//! Parses the proxy's TLS certificates and selects the certificate for a host name.
 
 use crate::config::Pem;
 use ca::WebCertificate;

@@ -1,4 +1,4 @@
-//! A response body as the client receives it.
+//! The response body that the proxy sends to a client.
 
 use crate::compress::{BodyEncoder, BodyError};
 use crate::record::RequestGuards;
@@ -8,7 +8,7 @@ use http_body::{Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A body that may be compressed, and that keeps its request in flight until it is dropped.
+/// A response body with optional compression. Its `guards` count the request as in flight until the body is dropped.
 pub(crate) struct ClientBody {
     pub(crate) body: Body,
     pub(crate) encoder: Option<Box<BodyEncoder>>,

@@ -15,13 +15,13 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 
-/// Further interim responses are dropped while this many bytes of them wait for a slow client.
+/// The size limit of the interim response queue. While the queue is full, new interim responses are dropped.
 const INTERIM_BYTES_MAX: usize = 64 << 10;
 
 /// The state that a [`ClientStream`] shares with the handler of its requests.
 #[derive(Default)]
 pub(crate) struct StreamControl {
-    /// The framing of the request that hyper parsed last, until the stream takes it.
+    /// How the body of the latest request is delimited. The handler sets this value, and the stream takes it.
     framing: Mutex<Option<BodyFraming>>,
     /// Encoded interim responses that the stream has not taken yet.
     interim: Mutex<Vec<u8>>,
@@ -32,6 +32,7 @@ pub(crate) struct StreamControl {
 pub(crate) struct ClientStream<S> {
     stream: S,
     control: Arc<StreamControl>,
+    /// Finds the bytes of a request target that must be percent-encoded for hyper to accept them.
     scanner: RequestScanner,
     /// Bytes received from the client that the scanner has not seen yet.
     unscanned: Bytes,
@@ -44,7 +45,8 @@ pub(crate) struct ClientStream<S> {
 // === impl StreamControl ===
 
 impl StreamControl {
-    /// Reports a request's framing and subscribes to its interim responses. Must be called before hyper reads from the stream again.
+    /// Passes the request's body framing to the stream, and subscribes to the backend's interim responses. Must be
+    /// called before hyper reads from the stream again.
     pub(crate) fn begin(self: &Arc<Self>, request: &mut Request<Incoming>) {
         if request.version() != Version::HTTP_2 {
             *self.framing.lock() = Some(BodyFraming::of(request));
@@ -183,7 +185,7 @@ mod tests {
     use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncWriteExt as _, duplex};
 
-    /// Sends `input` in reads of at most `read_size` bytes, and returns the target and body of each request that hyper parses.
+    /// Feeds `input` to hyper, at most `read_size` bytes at a time. Returns the target and body of each parsed request.
     async fn parse(input: &[u8], read_size: usize) -> Vec<(String, String)> {
         let (client, server) = duplex(read_size);
         let (control, parsed) = (Arc::<StreamControl>::default(), Arc::<Mutex<Vec<_>>>::default());

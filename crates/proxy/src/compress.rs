@@ -15,17 +15,17 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Limits the number of encoders, and thus their memory use, because slow clients keep encoders alive. At the limit,
-/// further responses are sent uncompressed.
+/// Limits the number of encoders to bound memory use. A slow client can keep an encoder alive for a long time. At the
+/// limit, further responses are sent uncompressed.
 static ENCODERS: Semaphore = Semaphore::const_new(256);
 const GZIP_LEVEL: u32 = 4;
 const ZSTD_LEVEL: i32 = 1;
 /// A window of 128 KiB.
 const ZSTD_WINDOW_LOG: u32 = 17;
-/// The input that one poll compresses before it yields to the thread's other connections.
+/// The number of bytes that an encoder compresses before it yields to other connections on the same thread.
 const MAX_BYTES_PER_POLL: usize = 64 << 10;
-/// The prefixes of media types that are already compressed. Compressing them again would save nothing, and would remove
-/// `Content-Length` and the support for range requests, which media players and download managers need.
+/// The prefixes of media types that are already compressed. Compressing them again saves nothing. It would also remove
+/// `Content-Length` and disable range requests. Media players and download managers need both.
 const COMPRESSED_TYPES: [&str; 11] = [
     "audio/",
     "video/",
@@ -49,7 +49,7 @@ pub(crate) struct BodyEncoder {
     codec: Option<Codec>,
     /// Data from the backend that the codec has not seen yet.
     input: Bytes,
-    /// The input since the encoder last yielded.
+    /// The number of bytes compressed since the encoder last yielded.
     busy_bytes: usize,
     needs_flush: bool,
     trailers: Option<Frame<Bytes>>,
@@ -83,7 +83,7 @@ fn weight_of(headers: &HeaderMap, name: &str) -> Option<u16> {
     Some((weight.unwrap_or(0.0) * 1000.0) as u16)
 }
 
-/// Selects the encoding that the client prefers. The middleware's order breaks ties.
+/// Selects the encoding that the client prefers. The order of `settings.encodings` breaks ties.
 pub(crate) fn negotiate<B>(settings: &Compression, request: &Request<B>) -> Option<Encoding> {
     let headers = request.headers();
     if request.method() == Method::HEAD {
@@ -101,8 +101,8 @@ pub(crate) fn negotiate<B>(settings: &Compression, request: &Request<B>) -> Opti
     weight_of(headers, "identity").is_none_or(|identity| identity <= weight).then_some(encoding)
 }
 
-/// Returns true if the response may be compressed. As in Traefik, a body of unknown length is treated as large enough,
-/// because waiting for more data would stall a stream.
+/// Returns true if the response may be compressed. As in Traefik, a body of unknown length is assumed to reach the
+/// minimum size. Buffering the body to measure it would stall a streaming response.
 fn is_compressible(settings: &Compression, response: &Response<impl Body>) -> bool {
     let (headers, body) = (response.headers(), response.body());
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The proxy's complete configuration. Fields are only ever added, because the daemon may briefly run a different
-/// release.
+/// The proxy's complete configuration. Never remove or rename a serialized field: during an upgrade, the daemon and the
+/// proxy briefly run different releases.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
     /// The services that have routing labels, oldest first.
     pub services: Vec<Service>,
-    /// The IDs and canary tasks of the services, by name. The proxy collects metrics only for these services.
+    /// The details of each service, keyed by service name. The proxy collects metrics only for these services.
     pub details: BTreeMap<String, ServiceDetails>,
     /// The addresses of all containers on the ingress network, including those that are draining. Requests in flight to
-    /// any other address are aborted. `None` if the sender does not know the addresses.
+    /// any other address are aborted. `None` if the daemon does not know the addresses.
     pub containers: Option<BTreeSet<IpAddr>>,
     /// The TLS certificates for the routes' hosts.
     pub certificates: Vec<Pem>,
@@ -38,12 +38,13 @@ pub struct Config {
     pub users_files: BTreeMap<String, UsersFile>,
 }
 
-/// A certificate with its chain and key, as [`ca::WebCertificate::parse`] reads it; never shown by `Debug`.
+/// A certificate, its chain and its key, in the format that [`ca::WebCertificate::parse`] reads. `Debug` omits the
+/// content.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Pem(pub String);
 
-/// The lines of an htpasswd file; never shown by `Debug`.
+/// The lines of an htpasswd file. `Debug` omits the content.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UsersFile(pub String);
@@ -53,7 +54,7 @@ pub struct UsersFile(pub String);
 pub struct Service {
     /// The service name, for responses and logs.
     pub name: String,
-    /// The labels that define its routes, and middlewares that other services may use.
+    /// The labels that define the service's routes and middlewares. Other services may also use these middlewares.
     pub labels: Labels,
     /// The container port for routes that specify none.
     pub port: u16,
@@ -71,7 +72,7 @@ pub struct TaskAddress {
     pub is_local: bool,
 }
 
-/// The IDs under which the traffic of a service is reported, and its canary deployment.
+/// A service's canary settings, and the service and task IDs that the proxy uses in traffic reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDetails {
     /// The service's ID.
@@ -92,8 +93,8 @@ pub struct TaskDetails {
 }
 
 impl UsersFile {
-    /// Returns the newest data of each secret that serves as a users file, by secret ID. Internal labels on the first
-    /// service list these secrets for all services.
+    /// Returns the newest version of each htpasswd secret, keyed by secret ID. The first entry of `services` carries
+    /// internal labels that list the htpasswd secrets of the whole swarm.
     pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
         let ids: BTreeSet<String> = services.iter().take(1).flat_map(|s| routes::users_file_ids(&s.labels)).collect();
         let mut newest = BTreeMap::new();

@@ -17,8 +17,8 @@ pub(crate) struct BackendConnector {
     http2: TlsNetwork,
 }
 
-/// A network whose connections all use TLS. The backend's certificate is not verified, because the path is internal to
-/// the swarm.
+/// A [`Net`] that wraps outgoing connections in TLS. The backend's certificate is not verified, because the traffic
+/// stays inside the swarm.
 struct TlsNetwork {
     net: Arc<dyn Net>,
     connector: TlsConnector,

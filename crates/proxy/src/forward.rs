@@ -66,7 +66,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) server_name: Option<&'a str>,
     /// The TLS options that the connection's handshake satisfied, or the defaults if the connection does not use TLS.
     pub(crate) tls_options: &'a TlsOptions,
-    /// The connection's share of the connection limit.
+    /// Counts the client's connection toward the proxy's connection limit.
     pub(crate) slot: &'a Arc<ConnectionSlot>,
     pub(crate) record: RequestRecord<'a>,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Delivery<'a> {
     pub(crate) protocol: Protocol,
     /// The backend that the client's sticky-session cookie names.
     pub(crate) sticky_id: Option<&'a str>,
-    /// Whether the backend receives its own address as the host.
+    /// Whether to replace the request's `Host` with the backend's address.
     pub(crate) replaces_host: bool,
 }
 
@@ -107,7 +107,7 @@ impl ForwardError {
                 text_response(StatusCode::BAD_GATEWAY, "the service's task closed the connection without a response")
             }
             ForwardError::Refused { service, error } => {
-                tracing::info!(service, %error, "no task accepts connections");
+                tracing::info!(service, %error, "failed to connect to any task of the service");
                 text_response(
                     StatusCode::BAD_GATEWAY,
                     "no task of the service accepts connections on the port of this route",
@@ -163,13 +163,14 @@ impl Forwarder {
                 // to HTTPS.
                 return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
             }
-            return text_response(StatusCode::NOT_FOUND, "no service has a route for this address").map(Into::into);
+            return text_response(StatusCode::NOT_FOUND, "no service has a route for this request").map(Into::into);
         };
         if !client.with_tls
             && found.route.is_indeterminate()
             && snapshot.find(true, &route_request).is_some_and(|found| found.route.is_open)
         {
-            // An unsupported rule on port 80 must not hide a service that is reachable over HTTPS.
+            // The HTTP route rejects all requests because of a label error, and its rule is unsupported or names no
+            // host. The request may therefore be meant for another service. Redirect it to the working HTTPS route.
             return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
         }
         let route_of =
@@ -199,11 +200,11 @@ impl Forwarder {
         response
     }
 
-    /// Returns the response to an HTTP-01 challenge. It waits briefly, because the ACME server may be faster than the
-    /// configuration update. Unknown tokens go to the service, which may run its own ACME client.
+    /// Returns the response to an HTTP-01 challenge. Waits briefly for the token, because the challenge can arrive
+    /// before the configuration that contains it. Returns `None` for an unknown token. The request then goes to the
+    /// service, which may run its own ACME client.
     async fn acme_http_response(&self, target: &RequestTarget) -> Option<String> {
-        // Challenges are also served over TLS, because the ACME server follows a redirect to HTTPS from a proxy in
-        // front.
+        // Serve challenges over TLS too: a proxy in front of this one may redirect the ACME server to HTTPS.
         let token = target.path.strip_prefix(ACME_CHALLENGE_PREFIX)?;
         let mut snapshot = self.snapshot.clone();
         let known = snapshot.wait_for(|snapshot| snapshot.acme_responses.contains_key(token));
@@ -211,7 +212,7 @@ impl Forwarder {
         known.acme_responses.get(token).cloned()
     }
 
-    /// Waits briefly for the certificate of a TLS-ALPN-01 challenge, if the handshake belongs to one.
+    /// If the handshake is a TLS-ALPN-01 challenge, waits briefly for the challenge certificate to be configured.
     pub(crate) async fn wait_for_tls_challenge(&self, hello: &ClientHello<'_>) {
         let Some(host) = hello.server_name().filter(|_| is_acme_challenge(hello)).map(str::to_ascii_lowercase) else {
             return;
@@ -323,8 +324,9 @@ impl Forwarder {
         }
     }
 
-    /// Sends a request to a backend and returns the response with that backend. It tries other backends only while no
-    /// part of the request has been sent. `backends_in` selects the candidates from each new snapshot.
+    /// Sends a request, and returns the response and the backend that produced it. After a failure, tries another
+    /// backend only if no part of the request was sent. `backends_in` looks up the candidate backends in the current
+    /// routing snapshot, which can change between attempts.
     pub(crate) async fn send_to_backend(
         &self,
         mut request: Request<Upload>,
@@ -402,7 +404,7 @@ impl Forwarder {
             (None, Some(_)) => {
                 return text_response(
                     StatusCode::BAD_GATEWAY,
-                    "the task switched protocols without an upgrade request",
+                    "the service's task sent 101 Switching Protocols, but the client did not request an upgrade",
                 );
             }
             _ => {}

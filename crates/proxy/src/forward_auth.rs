@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 /// The timeout for the auth service's response, as in Traefik.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much of an approving response is read so that its connection can be reused.
+/// The maximum number of bytes to drain from a 2xx auth response. Draining the body makes the connection reusable.
 const MAX_DRAIN_BYTES: usize = 64 << 10;
 /// Headers that describe the original request.
 const FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
@@ -29,8 +29,8 @@ const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
 impl Forwarder {
     /// Sends an auth request for `request`, which must already have its forwarding headers. Returns the response for
-    /// the client if access is denied or the auth request fails. Otherwise, copies the configured response headers to
-    /// `request`.
+    /// the client if access is denied or the auth request fails. If access is granted, copies the configured headers
+    /// from the auth response to `request`.
     pub(crate) async fn forward_auth(
         &self,
         auth: &ForwardAuth,

@@ -1,4 +1,4 @@
-//! Forwarding headers and hop-by-hop headers.
+//! Prepares HTTP headers for forwarding: identifies the client, sets `X-Forwarded-*` and removes hop-by-hop headers.
 
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, TE,
@@ -7,8 +7,8 @@ use http::header::{
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
-/// The hop-by-hop headers (RFC 9110, 7.6.1), in addition to those that `Connection` lists. hyper chooses the body
-/// framing separately for each side.
+/// The hop-by-hop headers (RFC 9110, 7.6.1), in addition to those that `Connection` lists. `Transfer-Encoding` is among
+/// them, because hyper frames bodies separately for the client and the backend.
 const HOP_BY_HOP: [HeaderName; 6] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -57,7 +57,8 @@ pub(crate) struct Client {
     pub(crate) is_offloaded: bool,
 }
 
-/// The request headers as rules see them. Only a trusted proxy can select a route with forwarding headers.
+/// The request headers that routing rules are matched against. Incoming forwarding headers, such as `X-Forwarded-For`,
+/// are ignored unless a trusted proxy sent them.
 pub(crate) struct MatchedHeaders<'a> {
     pub(crate) headers: &'a HeaderMap,
     pub(crate) client: Client,
@@ -128,8 +129,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
-    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes. `Upgrade` is a
-    // list, and backends differ in how they split it, so the whole header is dropped if it contains `h2c` anywhere.
+    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes. Backends differ
+    // in how they parse the `Upgrade` list, so drop the whole header if `h2c` appears anywhere in it.
     let mentions_h2c = |list: &HeaderValue| list.as_bytes().windows(3).any(|text| text.eq_ignore_ascii_case(b"h2c"));
     let upgrade = upgrade.filter(|list| !mentions_h2c(list));
     let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
@@ -143,8 +144,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
     upgrade
 }
 
-/// Replaces a repeated `Content-Length` with its single value (RFC 9110, 8.6). Conflicting values are removed, so that hyper frames the
-/// body itself.
+/// Merges repeated `Content-Length` values into one (RFC 9110, 8.6). If the values differ, removes the header, so that
+/// hyper chooses the body framing.
 fn merge_content_lengths(headers: &mut HeaderMap) {
     let merged = {
         let mut values = list_items_reversed(headers, &CONTENT_LENGTH).peekable();

@@ -1,8 +1,9 @@
-//! HTTP/2 connections to one task, shared so that no client can stall another through flow control.
+//! A pool of HTTP/2 connections to one backend (a swarm task). Clients share these connections, so the pool must
+//! prevent one client from using up a connection's flow-control window and stalling the others.
 //!
-//! For responses, the proxy chooses the windows: the connection window is larger than all stream windows together. For
-//! request bodies, the task chooses the windows, and one unread body can fill the task's connection window. A
-//! connection therefore carries the request bodies of only one client at a time.
+//! For responses, the proxy sets the window sizes. It makes the connection window larger than all stream windows
+//! combined. For request bodies, the backend sets the window sizes, and one unread body can fill the connection window.
+//! Only one client at a time may therefore send request bodies on a connection.
 
 use crate::upload::Upload;
 use hyper::client::conn::http2::SendRequest;
@@ -15,8 +16,8 @@ use std::time::Duration;
 use tokio::runtime::{self, Handle};
 use tokio::time::sleep;
 
-/// The maximum number of concurrent requests on one connection. Many servers allow no more, and would make the next
-/// request wait.
+/// The maximum number of concurrent requests on one connection. Many servers have the same limit, so additional
+/// requests would have to wait.
 pub(crate) const MAX_STREAMS: u32 = 100;
 /// The flow control window of a stream: the maximum number of unread bytes that the proxy buffers for one request or
 /// response body.
@@ -24,7 +25,7 @@ pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
 /// Interval between two checks for idle connections. A connection that is idle in two consecutive checks is closed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns a connection window that this many stalled streams cannot exhaust.
+/// Returns a connection window size that leaves capacity even if all `streams` streams are stalled.
 pub(crate) const fn connection_window(streams: u32) -> u32 {
     (streams + 1) * STREAM_WINDOW
 }
@@ -74,7 +75,8 @@ pub(crate) struct Http2Lease {
 // === impl Http2Pool ===
 
 impl Http2Pool {
-    /// Leases a connection of the current runtime. `uploader` is the client of a request that has a body.
+    /// Leases a connection of the current runtime. `uploader` identifies the client if the request has a body, and is
+    /// `None` otherwise.
     pub(crate) fn lease(&self, uploader: Option<ClientId>) -> Option<Http2Lease> {
         let runtime = Handle::current().id();
         let mut state = self.0.lock();

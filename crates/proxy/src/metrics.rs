@@ -20,7 +20,7 @@ thread_local! {
     static THREAD_SHARD: usize = THREAD_COUNT.fetch_add(1, Ordering::Relaxed) % SHARDS;
 }
 
-/// The part of a service whose requests a meter counts.
+/// The route or task whose requests a meter counts.
 #[derive(Clone)]
 pub(crate) enum MeterSubject {
     Route(String),
@@ -48,12 +48,13 @@ struct RegisteredShard {
     shard: Arc<Mutex<Shard>>,
 }
 
-/// The counts since the last sample, including those of meters that a configuration update has replaced.
+/// Collects the counts of all meters. If a configuration update drops a meter, its counts still appear in the next
+/// sample.
 pub(crate) struct Metrics {
     shards: Mutex<Vec<RegisteredShard>>,
     sampled_at: Mutex<Instant>,
-    /// The number of waiting requests of each service that has any. The key is `None` if the configuration came from a
-    /// daemon of an earlier release, which sends no service IDs.
+    /// The number of requests that are waiting for a task, by service. Zero counts are removed. The key is `None` if
+    /// the configuration came from a daemon of an earlier release, which sends no service IDs.
     waiting: Mutex<BTreeMap<Option<ServiceId>, u64>>,
     /// Notified when a service gets its first waiting request.
     pub(crate) started_waiting: Notify,
@@ -128,7 +129,7 @@ impl Metrics {
         Measurement { shard: Arc::clone(shard), since }
     }
 
-    /// Counts the response to a request that was never in flight, because a middleware responded.
+    /// Counts a response that a middleware produced. Such a request is never counted as in flight.
     pub(crate) fn record(&self, meter: &Meter, since: Instant, is_error: bool) {
         self.shard(meter).lock().counts.record(since.elapsed(), is_error);
     }

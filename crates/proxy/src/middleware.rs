@@ -1,4 +1,4 @@
-//! The header changes that middlewares apply to requests and responses.
+//! State and helpers that the proxy's middlewares share: header changes, path normalization and CORS.
 
 use crate::target::RequestTarget;
 use http::header::{ORIGIN, VARY};
@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use routes::{Compression, Cors, Encoding, MiddlewareStep};
 use std::collections::BTreeMap;
 
-/// The middleware steps that a request has passed, with the state that they need for its response.
+/// The middleware steps that have already run for a request, and the state needed to process the response.
 #[derive(Default)]
 pub(crate) struct PassedSteps<'a> {
     pub(crate) steps: &'a [MiddlewareStep],
@@ -19,18 +19,18 @@ pub(crate) struct PassedSteps<'a> {
     pub(crate) skips_headers: bool,
 }
 
-/// The parts of a request from which the request for an error page is built.
+/// The URL and headers of the client's request, saved for fetching a custom error page.
 pub(crate) struct RequestHead {
     /// The absolute URL as the first `errors` middleware saw it.
     pub(crate) url: String,
-    /// The headers after all middlewares, which may have removed credentials.
+    /// The headers after all middlewares have run. Credentials that a middleware removed are therefore absent.
     pub(crate) headers: HeaderMap,
 }
 
 /// Sets these headers. An empty value removes the header.
 pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
     for (name, value) in desired {
-        // A route whose labels contain an invalid header rejects all requests, so parsing should not fail here.
+        // Parsing should not fail: a route with an invalid header label rejects requests before they get here.
         let (Ok(name), Ok(header)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes())) else {
             continue;
         };

@@ -1,4 +1,4 @@
-//! The backends of a route: load balancing between them, and waiting while none accepts connections.
+//! Balances requests across the backends of a route. If no backend accepts connections, a request waits and retries.
 
 use crate::backend::Backend;
 use crate::metrics::{Meter, Metrics, WaitingRequest};
@@ -12,12 +12,12 @@ use tokio::time::Instant;
 /// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
 /// middle of a replacement, and many applications need seconds until they listen.
 const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same timeout for a service that scales to zero, whose task may not have been created yet.
+/// Replaces `BACKEND_WAIT_TIMEOUT` for a service that scales to zero. Such a service may need to create a task first.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests that may wait for one service that scales to zero.
 const MAX_WAKING_REQUESTS: u64 = 1000;
-/// The bounds of the delay between a request's connection attempts. Each waiting request retries on its own, so the
-/// delay grows with the number of requests that were already waiting.
+/// The bounds of the delay between a request's connection attempts. Each waiting request retries independently. To
+/// reduce the total retry rate, a request uses a longer delay if many others are already waiting.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -36,7 +36,7 @@ pub(crate) struct BackendPool {
     pub(crate) can_sleep: bool,
 }
 
-/// A backend, and the task that currently has its address.
+/// A backend, with the request metrics and canary status of its task.
 #[derive(Clone)]
 pub(crate) struct PoolMember {
     pub(crate) backend: Arc<Backend>,
@@ -50,7 +50,8 @@ pub(crate) struct BackendWait<'a> {
     waiting: Option<WaitingRequest<'a>>,
 }
 
-/// Returns a number below 100. The sequence (SplitMix64) has no pattern that periodic requests could align with.
+/// Returns a pseudorandom number below 100, using SplitMix64. A plain counter could align with a periodic request
+/// pattern and bias the choice of canaries.
 fn next_percentile() -> u64 {
     static STATE: AtomicU64 = AtomicU64::new(0);
     let mut bits = STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
@@ -67,10 +68,10 @@ impl BackendPool {
     /// The backend with the fewest requests in flight comes first. Ties go to a local backend, then to the least
     /// recently used one.
     ///
-    /// During a canary deployment, `canary_percent` first decides whether the request prefers the canaries or the other
-    /// tasks, and load only orders the tasks within each group. Load alone would favor a task that fails fast, because
-    /// such a task always looks idle. Local backends get no preference during the deployment, so that every canary gets
-    /// requests.
+    /// During a canary deployment, `canary_percent` of the requests try the canaries first, and the rest try the other
+    /// tasks first. Load decides the order only within each group. Ordering by load alone would favor a task that fails
+    /// fast, because it always looks idle. Locality is ignored during the deployment, so that remote canaries get
+    /// requests too.
     pub(crate) fn candidates(&self, mut preferred: Option<usize>) -> impl Iterator<Item = &PoolMember> + Send {
         let wants_canary = self.canary_percent.is_some_and(|percent| next_percentile() < u64::from(percent));
         let mut remaining: Vec<&PoolMember> = self.members.iter().collect();

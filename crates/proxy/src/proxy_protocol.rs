@@ -5,13 +5,15 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The signature of a version 2 header. The fixed part of the header ends with the length of the rest.
+/// The signature of a version 2 header.
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
+/// The size of the fixed part of a version 2 header. Its last two bytes hold the length of the variable part.
 const FIXED_BYTES: usize = 16;
 /// The maximum length of a version 1 header.
 const MAX_V1_LINE_BYTES: usize = 107;
 
-/// Reads exactly the header and returns the client's address. Returns `None` for the load balancer's own connections.
+/// Reads the header, without consuming any data after it, and returns the client's address. Returns `None` if the
+/// header names no client, as in a load balancer's health check.
 pub(crate) async fn read_client_address(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
     let mut header = vec![0; SIGNATURE.len()];
     stream.read_exact(&mut header).await?;
@@ -32,7 +34,8 @@ pub(crate) async fn read_client_address(stream: &mut (impl AsyncRead + Unpin)) -
     Ok(header.proxied_address().map(|client| client.source.ip()))
 }
 
-/// Encodes a header for a task. The destination has only a port, because the proxy listens on all addresses.
+/// Encodes the header that the proxy sends to a backend. The destination IP address is left unspecified, because the
+/// proxy listens on all addresses.
 pub(crate) fn header(version: u8, client: SocketAddr, port: u16) -> io::Result<Vec<u8>> {
     let any: IpAddr = if client.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let header = ProxyHeader::with_address(ProxiedAddress::stream(client, SocketAddr::new(any, port)));

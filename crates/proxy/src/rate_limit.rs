@@ -8,14 +8,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The maximum number of tracked clients. Clients whose burst has refilled are evicted first.
+/// The maximum number of tracked clients. Clients with a full token bucket are evicted first.
 const MAX_CLIENTS: usize = 100_000;
 
-/// Stores, for each route and source network, the time at which the client's burst is fully refilled.
+/// A rate limiter with one token bucket per route and client network. Each bucket is stored as the time at which it
+/// will be full again.
 #[derive(Default)]
 pub(crate) struct RateLimiter(Mutex<BTreeMap<(String, IpAddr), Instant>>);
 
-/// Stores the number of requests in flight for each key that has any.
+/// Limits the number of requests in flight per key. A key is removed when its count reaches zero.
 #[derive(Clone, Default)]
 pub(crate) struct InFlightLimiter(Arc<Mutex<BTreeMap<String, u32>>>);
 

@@ -21,7 +21,7 @@ pub(crate) struct RequestGuards {
 }
 
 /// Records a request in the metrics and the access log. Dropping this value writes the log entry, and counts the
-/// request if it has not been counted yet. Requests that their client abandoned are therefore recorded too.
+/// request if it has not been counted yet. A request is therefore recorded even if the client disconnects early.
 #[derive(Default)]
 pub(crate) struct RequestRecord<'a> {
     pub(crate) guards: RequestGuards,
@@ -39,7 +39,7 @@ struct PendingEntry<'a> {
 // === impl RequestRecord ===
 
 impl<'a> RequestRecord<'a> {
-    /// Makes the record append an entry to the access log.
+    /// Enables access logging for this request. The entry is written on drop.
     pub(crate) fn enable_log(
         &mut self,
         log: &'a AccessLog,

@@ -1,9 +1,10 @@
-//! Scans an HTTP/1 byte stream for bytes in request targets that most servers accept but hyper rejects, such as quotes
-//! in a query. The caller percent-encodes them.
+//! Finds the bytes in HTTP/1 request targets that hyper would reject, such as quotes in a query. Most other servers
+//! accept these bytes, so the caller percent-encodes them before hyper parses the request.
 //!
 //! Encoding a byte of a body by mistake would move the start of the next request and allow request smuggling. The
-//! scanner therefore does not interpret framing headers itself: it stops after each request head until hyper has parsed
-//! the head and reported its [`BodyFraming`]. After unexpected input, the rest of the connection passes unchanged.
+//! scanner must therefore agree with hyper on where each body ends. Instead of interpreting the headers, it stops after
+//! each request head until hyper has parsed the head and reported its [`BodyFraming`]. After unexpected input, the rest
+//! of the connection passes unchanged.
 
 use http::header::UPGRADE;
 use http::{Method, Request};
@@ -14,7 +15,7 @@ use http_body::Body;
 pub(crate) enum BodyFraming {
     Length(u64),
     Chunked,
-    /// Another protocol may follow.
+    /// A CONNECT or upgrade request. The bytes that follow may not be HTTP.
     Opaque,
 }
 
@@ -28,7 +29,7 @@ pub(crate) enum RequestScanner {
     Query,
     /// In the rest of the request line, or in a header line.
     HeaderLine,
-    /// At the start of a line of the head, or after a carriage return there.
+    /// At the start of a header line, or in the empty line that ends the head.
     LineStart,
     /// After a head, waiting for its framing.
     HeadEnd,
@@ -77,8 +78,8 @@ impl RequestScanner {
         };
     }
 
-    /// Consumes the bytes that pass unchanged, and returns their number. Stops at the end of a head, and before a byte that the caller
-    /// must percent-encode.
+    /// Advances over the bytes that need no encoding, and returns their count. Stops at the end of a request head, or
+    /// before a byte that the caller must percent-encode.
     pub(crate) fn advance(&mut self, input: &[u8]) -> usize {
         let mut rest = input;
         while let Some((length, next)) = self.step(rest) {
@@ -87,7 +88,7 @@ impl RequestScanner {
         input.len() - rest.len()
     }
 
-    /// Returns how many bytes at the start of `input` pass, and the state after them.
+    /// Returns how many bytes at the start of `input` need no encoding, and the state after them.
     fn step(self, input: &[u8]) -> Option<(usize, RequestScanner)> {
         let byte = *input.first()?;
         let skip = |remaining: u64| usize::try_from(remaining).map_or(input.len(), |n| n.min(input.len()));

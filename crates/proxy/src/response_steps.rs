@@ -25,7 +25,7 @@ const ERROR_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 // === impl Forwarder ===
 
 impl Forwarder {
-    /// Applies the steps that the request has passed to its response, in reverse order.
+    /// Applies middlewares to the response, in reverse order. Only the steps that ran for the request apply.
     pub(crate) async fn finish_response(
         &self,
         snapshot: &RoutingSnapshot,
@@ -58,7 +58,8 @@ impl Forwarder {
         response.map(|body| ClientBody { encoder, ..body.into() })
     }
 
-    /// Requests an error page. It neither waits for a task nor wakes a service.
+    /// Requests an error page. Does not wait for a task to become ready, and does not scale the error page service up
+    /// from zero.
     async fn error_page(
         &self,
         snapshot: &RoutingSnapshot,

@@ -1,4 +1,4 @@
-//! The proxy's listeners and client connections.
+//! The [`Proxy`] server. It accepts client connections, performs TLS handshakes and passes requests to the forwarder.
 
 use crate::access_log::{AccessLog, AccessLogPage, AccessLogQuery};
 use crate::affinity::{ClientContext, PinnedConnections};
@@ -49,12 +49,14 @@ use tokio::time::{sleep, timeout};
 /// An error that ends a client connection.
 type ConnectionError = Box<dyn Error + Send + Sync>;
 
-/// Concurrent client connections. Each may need two of the process's 65,536 file descriptors.
+/// The maximum number of client connections. Each may need two of the process's 65,536 file descriptors.
 const MAX_CONNECTIONS: usize = 30_000;
-/// Concurrent connections from one source, which may be a whole office or a load balancer.
+/// The maximum number of connections from one source address. It is high because the source may be a whole office or a
+/// load balancer.
 const MAX_CONNECTIONS_PER_SOURCE: usize = 20_000;
-/// The timeout for a request head and between two requests. It must exceed the keep-alive timeout of load balancers, or
-/// they would send requests on closed connections.
+/// How long to wait for a request head, including the idle time since the previous request. This timeout must exceed
+/// the keep-alive timeout of any load balancer in front. Otherwise, the load balancer could send a request on a
+/// connection that the proxy has closed.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a connection may go without requests before it is closed, even if it has other traffic. Browsers keep
 /// HTTP/2 connections open indefinitely.
@@ -67,7 +69,7 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 const BACKEND_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the PROXY protocol header and for each phase of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent requests on one HTTP/2 connection.
+/// The maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
 /// The number of stalled uploads that one HTTP/2 client can have before its other uploads must wait. This limit bounds
 /// the memory that a client can occupy.
@@ -209,7 +211,8 @@ impl Proxy {
         self.connections.forwarder.metrics.take_sample()
     }
 
-    /// Resolves when a service has received its first waiting request since the previous call.
+    /// Resolves when requests start waiting for a task of a service. Resolves immediately if that has happened since
+    /// the previous call.
     pub async fn request_waiting(&self) {
         self.connections.forwarder.metrics.started_waiting.notified().await;
     }
@@ -228,7 +231,10 @@ impl Proxy {
                 accepted = seams::accept_with_retry("a client's connection", || entry_point.listener.accept_detached()) => accepted,
             };
             let Some(slot) = self.slots.try_acquire(remote.ip()) else {
-                tracing::warn!(%remote, "connection limit reached; closing the new connection");
+                tracing::warn!(
+                    %remote,
+                    "the proxy reached its total or per-client connection limit; closing the new connection"
+                );
                 continue;
             };
             let connections = self.connections.clone();
@@ -250,8 +256,8 @@ impl Proxy {
         }
     }
 
-    /// Stops accepting connections, and closes the open ones after their requests in flight. Aborts those that remain
-    /// after `limit`.
+    /// Stops accepting connections, and closes each open connection once its requests have finished. Connections that
+    /// are still open after `limit` are aborted.
     pub async fn stop(&self, limit: Duration) {
         let ConnectionContext { forwarder, clients, .. } = &self.connections;
         let (clients, tunnels) = (clients.shutdown(limit), forwarder.tunnels.shutdown(limit));
@@ -335,7 +341,7 @@ impl ConnectionContext {
         self.tls.select(options, hello).ok_or_else(|| "the requested host's route has invalid TLS options".into())
     }
 
-    /// Serves a connection of a TCP route. It continues during shutdown, until the drain timeout.
+    /// Serves a connection of a TCP route. During shutdown, the connection stays open until the drain timeout.
     async fn serve_tcp(
         &self,
         handshake: PendingHandshake,
@@ -351,7 +357,7 @@ impl ConnectionContext {
         record.set_route(service, &route.name);
         record.set_status(StatusCode::FORBIDDEN.as_u16());
         if !route.admits(address.ip()) {
-            return Err("the TCP route is closed, or does not allow this client".into());
+            return Err("the TCP route has label errors, is inactive, or does not allow the client's address".into());
         }
         let client = if route.is_passthrough {
             let PendingHandshake { stream, received, is_postgres, .. } = handshake;
@@ -372,7 +378,7 @@ impl ConnectionContext {
         builder.http1().max_headers(MAX_HEADERS).max_buf_size(MAX_HEAD_BYTES).preserve_header_case(true);
         builder.http2().timer(TokioTimer::new()).keep_alive_interval(HEADER_READ_TIMEOUT);
         builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD_BYTES as u32);
-        // An upload that a task does not read must not block the other uploads of the connection.
+        // If a backend stops reading one upload, the client's other uploads must still make progress.
         builder.http2().initial_stream_window_size(STREAM_WINDOW);
         builder.http2().initial_connection_window_size(connection_window(MAX_STALLED_UPLOADS));
         let (serving, stream) = (Arc::clone(&handler), ClientStream::new(stream, Arc::clone(&handler.stream)));

@@ -27,8 +27,8 @@ pub(crate) struct RoutingSnapshot {
     services: Vec<RoutedService>,
     /// All backends. They are carried over to the next snapshot with their connections.
     backends: BTreeMap<BackendKey, Arc<Backend>>,
-    /// Backends of earlier snapshots that get no new requests but still have some in flight. They are reused if their
-    /// task reappears.
+    /// Removed backends that still have requests in flight. They get no new requests. If a task reappears, its backend
+    /// is reused.
     draining: BTreeMap<BackendKey, Weak<Backend>>,
     /// The backends of each auth service.
     auth_services: BTreeMap<AuthService, BackendPool>,
@@ -66,9 +66,9 @@ struct RoutedService {
     port: u16,
     /// The backends for each port and protocol that the service's routes use.
     tasks: BTreeMap<(u16, Protocol), BackendPool>,
-    /// The combined backends of routes that other services share, by route name.
+    /// For each route that is shared with other services, the backends of all those services. Keyed by route name.
     shared: BTreeMap<String, BackendPool>,
-    /// The meters by route name.
+    /// The request metrics of each route, by route name.
     meters: BTreeMap<String, Box<Meter>>,
 }
 
@@ -165,7 +165,7 @@ impl Routes {
         }
         let labels: Vec<Labels> = labels.cloned().collect();
         let data: BTreeMap<&str, &str> = config.users_files.iter().map(|(id, f)| (id.as_str(), f.0.as_str())).collect();
-        // The managers report label errors to users.
+        // Label errors are not logged here, because the managers report them to users.
         let parsed_labels = routes::read_with_users(&labels, Some(&data));
         let destinations = |parsed: &ParsedLabels| {
             let tcp = parsed.tcp_routes.iter().map(Destination::from_tcp_route);
@@ -177,7 +177,7 @@ impl Routes {
         let error_backends = error_backends.map(|backend| (backend.service, backend.port, backend.protocol)).collect();
         let auth_services: BTreeSet<AuthService> =
             routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect();
-        // The managers report route conflicts to users.
+        // Route conflicts are also reported by the managers.
         let (table, conflicts) = RouteTable::new(parsed_labels);
         let users_files = config.users_files.clone();
         Arc::new(Routes { labels, users_files, table, destinations, auth_services, error_backends, conflicts })
@@ -224,9 +224,8 @@ impl RoutingSnapshot {
                 Resolution::Service(name) => config.services.iter().find(|service| service.name == *name),
                 Resolution::Failed => None,
                 Resolution::Unavailable => {
-                    // The manager runs an earlier release, which does not resolve the auth service's host. With such a
-                    // manager, the proxy can reach only the tasks of services that have routes, so search only those
-                    // services.
+                    // A manager of an earlier release does not map the auth host name to a service, so look it up here.
+                    // Search only services that have routes: with such a manager, the proxy cannot reach any others.
                     let candidates = config
                         .services
                         .iter()
@@ -334,8 +333,8 @@ impl RoutingSnapshot {
         let found = self.find(client.with_tls, route_request);
         let plain = client.is_behind_proxy.then(|| self.find(false, route_request)).flatten();
         // If a proxy in front of this one terminated TLS, the request counts as HTTPS although it arrived on port 80.
-        // Traefik would apply the routers of port 80 to it. Therefore use the plain HTTP route if that route is
-        // stricter, unless it redirects to HTTPS.
+        // Traefik would apply the plain HTTP route to such a request. To keep that route's restrictions, prefer it if
+        // it is stricter than the HTTPS route and does not redirect to HTTPS.
         let restricts =
             |plain: &Route, secure: &Route| plain.is_stricter_than(secure) && !plain.middlewares.requires_https();
         match (found, plain) {
@@ -344,7 +343,7 @@ impl RoutingSnapshot {
         }
     }
 
-    /// Returns true if the route on port 443 for a request is stricter than its route on port 80.
+    /// Returns true if the request also matches an HTTPS route that is stricter than its HTTP route, `plain`.
     pub(crate) fn is_stricter_with_tls(&self, plain: &Route, route_request: &RouteRequest<'_>) -> bool {
         self.routes.table.stricter_with_tls(plain, route_request).is_some()
     }

@@ -1,7 +1,7 @@
 //! The host, path and query of a request, as they are matched against routes and sent to the backend.
 //!
-//! Servers in front of and behind the proxy must interpret a request as the proxy does, so ambiguous requests are
-//! rejected.
+//! Ambiguous requests are rejected, because a load balancer or a backend might interpret them differently than the
+//! proxy does.
 
 use crate::headers::MatchedHeaders;
 use http::header::HOST;
@@ -23,8 +23,8 @@ pub(crate) struct RequestTarget {
     pub(crate) path: String,
     /// The path as a server with lenient decoding would read it. `None` if it equals `path`.
     lenient_path: Option<String>,
-    /// The path to send to the backend. The client's path is forwarded unchanged (RFC 9110, 7.7) unless it has `.` or
-    /// `..` segments, which could lead outside the paths that the route matches.
+    /// The path to send to the backend. The client's path is normally forwarded unchanged (RFC 9110, 7.7). A path with
+    /// `.` or `..` segments is normalized first, so that it cannot escape the route's path.
     backend_path: String,
     query: Option<String>,
 }
@@ -44,8 +44,8 @@ pub(crate) enum InvalidTarget {
 
 impl RequestTarget {
     pub(crate) fn parse<B>(request: &Request<B>) -> Result<RequestTarget, InvalidTarget> {
-        // `CONNECT host:port` requests a tunnel to any host. The HTTP/2 form for WebSockets (`:protocol`) is not
-        // advertised, so clients do not use it.
+        // Reject CONNECT, which requests a tunnel to an arbitrary host. HTTP/2 WebSockets also use CONNECT (with
+        // `:protocol`), but clients do not try that, because the proxy does not advertise support.
         if request.method() == Method::CONNECT {
             return Err(InvalidTarget::Tunnel);
         }
@@ -113,10 +113,10 @@ impl RequestTarget {
                 PathChange::Add(prefix) => self.backend_path.insert_str(0, prefix),
                 PathChange::Replace(rewrite) => {
                     // If the rewrite does not change the raw path, try the normalized path, which is what Traefik uses.
-                    // Otherwise, `//admin` would evade a rewrite of `/admin`.
+                    // Without this second attempt, `//admin` would evade a rewrite of `/admin`.
                     let normalized = || rewrite.apply(&routes::normal_path(&self.backend_path)?);
                     let Some(path) = rewrite.apply(&self.backend_path).or_else(normalized) else { continue };
-                    // Captured parts could combine into a dot segment.
+                    // Substituting the regex captures could create a `.` or `..` segment.
                     let path = if has_dot_segment(&path) { None } else { routes::normal_path(&path) }
                         .ok_or(InvalidTarget::Path)?;
                     let before = std::mem::replace(&mut self.backend_path, path);

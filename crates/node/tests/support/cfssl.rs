@@ -40,7 +40,7 @@ pub enum CaBehavior {
     OtherRoot,
     /// Issues a manager certificate for every request.
     Promotes,
-    /// Omits the managers' attestation.
+    /// Omits the attestation: the last subject alternative name, which proves that a manager made the request.
     Unattested,
     /// Cannot issue CA certificates, because its `CA` profile has no `ca_constraint`.
     Unconstrained,

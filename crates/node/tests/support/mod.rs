@@ -1,4 +1,5 @@
-//! Whole nodes in one process, on loopback addresses, each with an embedded engine.
+//! Test support for running complete nodes in one process, on loopback addresses. Each node uses the embedded engine,
+//! which simulates Docker.
 #![allow(unreachable_pub)]
 
 pub mod cfssl;
@@ -15,8 +16,8 @@ use std::time::Duration;
 use store::{Check, Kind, ProposeError, Snapshot, StoreClient, Transaction};
 use swarmlite_node::{Interfaces, ManagerThreads, Node, NodeConfig, NodeContext, OpenError, SledLogOpener};
 
-/// The timeout of `until`. It is generous, because a busy host is slow and every wait ends as soon as its condition
-/// holds.
+/// The timeout of `until`. It is long to allow for busy hosts. Passing tests are not slowed down, because a wait ends
+/// as soon as its condition holds.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Loopback(IpAddr);
@@ -121,19 +122,19 @@ impl Host {
     }
 
     pub async fn halt(&mut self) {
-        self.node.take().expect("it runs").shutdown().await;
+        self.node.take().expect("the node is running").shutdown().await;
     }
 
     pub fn node(&self) -> &Node {
-        self.node.as_ref().expect("it runs")
+        self.node.as_ref().expect("the node is running")
     }
 
     pub fn id(&self) -> NodeId {
-        self.node().local().node_id.expect("it is in a swarm")
+        self.node().local().node_id.expect("the node is in a swarm")
     }
 
     pub fn store(&self) -> Arc<dyn StoreClient> {
-        self.node().store().expect("it is a manager")
+        self.node().store().expect("the node is a manager")
     }
 
     pub async fn join(&self, to: &Host, token: &str) -> Result<(), SwarmError> {

@@ -1,4 +1,4 @@
-//! The daemon's side of the control socket for reading the access log and the traffic.
+//! A client for the proxy's control socket. The daemon uses it to read the access log and traffic samples.
 
 use super::server::CONTROL_TIMEOUT;
 use super::wire::{ProxyCommand, handshake};
@@ -39,7 +39,7 @@ impl AccessLogReader {
 /// Passes each traffic sample of the proxy to `report`. If several daemons share the proxy, only one receives samples.
 ///
 /// # Errors
-/// Fails when no proxy is running any longer.
+/// Fails if no proxy is running, or when the proxy closes the connection.
 pub async fn watch_traffic(socket: &Path, report: impl Fn(TrafficSample)) -> io::Result<Infallible> {
     let (mut stream, _) = handshake(socket).await?;
     loop {

@@ -1,5 +1,5 @@
-//! The proxy's listening sockets, either newly bound or taken over from the previous proxy with their pending
-//! connections.
+//! Opens the proxy's listening sockets, and passes them from an old proxy process to its replacement. Pending
+//! connections survive this handover.
 
 use network::TcpPort;
 use rustix::net::{
@@ -16,7 +16,8 @@ use tokio::net::{TcpListener, UnixStream};
 
 /// The listen backlog. The kernel may cap it.
 const BACKLOG: i32 = 4096;
-/// The idle time before TCP keepalive probes a client. A phone may have lost its network.
+/// How long a connection is idle before TCP keepalive probes start. The probes detect clients that disappeared without
+/// closing the connection, such as a phone that lost its network.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The maximum number of sockets in a handover.
 const MAX_PORTS: usize = 8;
@@ -58,7 +59,7 @@ pub fn duplicate(port: &TcpPort) -> io::Result<StdListener> {
 /// port.
 ///
 /// # Errors
-/// Fails if [`open`] would.
+/// Fails if the port cannot be bound. In that case, [`open`] would fail too.
 pub fn check(number: u16) -> io::Result<()> {
     let bound = bind(Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, number)));
     bound.or_else(|_| bind(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number)))).map(drop)
@@ -90,7 +91,7 @@ pub async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Result<()>
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {
-            return Err(io::Error::other("too many ports to hand over"));
+            return Err(io::Error::other("too many listening sockets to pass to the new proxy process"));
         }
         // File descriptors must accompany at least one byte of data.
         rustix::net::sendmsg(stream, &[IoSlice::new(&[1])], &mut control, SendFlags::empty()).map_err(io::Error::from)

@@ -1,4 +1,4 @@
-//! Drops the proxy process's privileges. It parses untrusted input, so it runs as `nobody`.
+//! Drops the proxy process's privileges. The proxy parses untrusted input, so it runs as `nobody`.
 
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{
@@ -10,8 +10,8 @@ use std::io;
 /// The conventional UID and GID of `nobody`.
 const NOBODY: u32 = 65534;
 
-/// Drops all privileges of this thread and the threads that it later starts, except `CAP_NET_ADMIN`, which is needed to
-/// mark packets for containers. Does nothing unless the process is root.
+/// Drops all privileges except `CAP_NET_ADMIN`, which the proxy needs to mark the packets that it sends to containers.
+/// The change applies to the calling thread and to threads that it spawns later. Does nothing unless run as root.
 ///
 /// # Errors
 /// Fails if the kernel rejects the change.
@@ -41,7 +41,7 @@ mod tests {
     fn only_cap_net_admin_is_kept() {
         let left = std::thread::spawn(|| {
             drop_privileges().unwrap();
-            // An unprivileged process has nothing to drop.
+            // A second call succeeds and does nothing.
             drop_privileges().unwrap();
             let user = std::thread::spawn(geteuid).join().unwrap();
             (user.as_raw(), capabilities(None).unwrap().permitted, std::fs::read("/etc/shadow").is_err())

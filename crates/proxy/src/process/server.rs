@@ -1,4 +1,7 @@
-//! Serves the routes and the control socket, hands the ports to a successor, and drains connections before exiting.
+//! The main loop of the proxy process. It serves the routes, and accepts commands from daemons on a control socket.
+//!
+//! In a takeover, a new proxy process receives the listening sockets of the old process. The old process then drains
+//! its connections and exits.
 
 use super::ports;
 use super::wire::{ProxyCommand, ResponseCounts, Welcome};
@@ -23,18 +26,18 @@ use tokio::time::{sleep, timeout};
 pub const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long existing connections may continue if no proxy takes over.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a control message in flight may take at shutdown.
+/// The timeout for exchanging a message on the control socket, including at shutdown.
 pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between traffic samples. When a service gets its first request that must wait for a task, the next
-/// sample is sent early, but at least `MIN_SAMPLE_INTERVAL` after the previous one.
+/// The interval between traffic samples. A sample is sent early when requests start waiting for a task of a service.
+/// Samples are always at least `MIN_SAMPLE_INTERVAL` apart.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The sockets and the initial configuration of a proxy process. The sockets are not yet registered with a Tokio
 /// runtime.
 pub struct ProxyProcess {
-    /// Identifies the proxy's build and ports. It is computed early, because an unprivileged process cannot read its
-    /// own executable.
+    /// Identifies the proxy's build and ports. It is computed before privileges are dropped, while the process can
+    /// still read its own executable.
     pub name: String,
     /// The port to which plain HTTP is redirected.
     pub https_port: u16,
@@ -63,7 +66,8 @@ struct ProxyState {
     next: parking_lot::Mutex<Option<UnixStream>>,
     /// The number of daemons that need this proxy.
     daemon_count: AtomicUsize,
-    /// Held by the connection that receives the traffic samples, so that only one node reports this proxy.
+    /// Locked by the daemon connection that receives the traffic samples. If several daemons share this proxy, only one
+    /// of them reports its traffic.
     reporter: Mutex<()>,
     exit: watch::Sender<Option<ProxyExit>>,
 }
@@ -133,8 +137,9 @@ impl ProxyProcess {
         entry_points.shutdown(CONTROL_TIMEOUT).await;
         others.spawn("follow next proxy", Arc::clone(&state).follow_next(others.clone()));
         let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
-        // After a takeover, this proxy relays container updates from its successor to its predecessor. It must
-        // therefore keep running until the predecessor exits, even if it has no connections left.
+        // An even older proxy may still be draining. It receives the new proxy's container updates through this
+        // process. After a takeover, therefore, wait for the older proxy to exit, even if this process has no
+        // connections left.
         let forwarded = timeout(limit, OptionFuture::from(forwarding.filter(|_| is_taken_over)));
         let ((), _elapsed) = tokio::join!(state.proxy.stop(limit), forwarded);
         others.stop();
@@ -262,8 +267,8 @@ impl ProxyState {
         Ok(())
     }
 
-    /// Sends the set of live containers to the previous proxy until it exits, so that it can abort requests to
-    /// containers that are gone.
+    /// Keeps sending the set of live containers to the previous proxy while it drains. That proxy uses the set to abort
+    /// requests to containers that are gone.
     async fn update_former(self: Arc<Self>, mut former: UnixStream) {
         loop {
             tokio::select! {

@@ -30,20 +30,21 @@ pub enum ProxyCommand {
     /// Replaces the whole configuration.
     #[serde(rename = "Tell")]
     Configure(Config),
-    /// Replaces only the set of live containers. This message is sent only to a proxy of the same build as the sender,
-    /// or to a proxy that has handed its ports to a successor. A proxy of a release that does not know this message
-    /// closes the connection after the handover, so it never receives the message.
+    /// Replaces only the set of live containers. Older releases cannot parse this message, but they never receive it. A
+    /// daemon sends it only to a proxy of its own build. A new proxy also sends it to the old proxy after `TakeOver`,
+    /// but an older release has closed the connection by then.
     Containers(Option<BTreeSet<IpAddr>>),
-    /// A node no longer serves routes.
+    /// Reports that the sending daemon no longer needs the proxy. The proxy exits if no other daemon needs it.
     Leave,
     /// Requests the [`ResponseCounts`].
     Count,
-    /// Requests the next [`model::TrafficSample`], which the proxy sends once it has traffic to report. From then on,
-    /// the connection carries only this message.
+    /// Requests the next [`model::TrafficSample`], which the proxy sends once it has traffic to report. After this
+    /// command, the daemon may send only `NextTraffic` on the same connection.
     NextTraffic,
     /// Requests an [`AccessLogPage`](crate::AccessLogPage).
     ReadAccessLog(AccessLogQuery),
-    /// A new proxy takes over. It receives the sockets and then a [`Config`].
+    /// Sent by a new proxy to replace the running proxy. The running proxy responds with its listening sockets and then
+    /// a [`Config`].
     TakeOver,
 }
 
