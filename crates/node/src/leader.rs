@@ -1,5 +1,5 @@
 //! The work that a manager does only as the leader: the control loops, failure detection, Raft membership, volume
-//! operations and the leader tasks.
+//! operations, and the background jobs in [`leader_tasks`].
 
 pub(crate) mod leader_tasks;
 pub(crate) mod task_runner;
@@ -42,8 +42,8 @@ pub(crate) struct LeaderParts {
     pub(crate) unresponsive: watch::Receiver<BTreeSet<NodeId>>,
     /// The metadata that nodes publish through gossip.
     pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
-    /// The dedicated runtime of the control loops. It keeps them from delaying Raft, because a pass over 100,000 tasks
-    /// takes as long as Raft's heartbeat interval.
+    /// The dedicated runtime of the control loops. A pass over 100,000 tasks takes as long as Raft's heartbeat
+    /// interval, so the loops would delay heartbeats if they shared Raft's thread.
     pub(crate) control: DedicatedRuntime,
     /// The measured load of the swarm.
     pub(crate) load: control::load::SharedLoad,
@@ -71,12 +71,12 @@ pub(crate) async fn run_while_leader(leader: LeaderParts) {
 }
 
 /// Acts as the leader of `term` until the future is dropped. This manager notices the end of its term only after a
-/// delay. Every decision therefore goes through [`LeaderStore`], which proposes it in this term or not at all.
+/// delay. Every decision therefore goes through [`LeaderStore`], which rejects proposals once `term` has ended.
 async fn lead(leader: &LeaderParts, term: u64) {
     // Before this leader decides anything, it must apply everything that earlier leaders committed. Those entries
     // precede this term's first entry, so waiting for a read index is enough.
     while let Err(reason) = catch_up(leader).await {
-        tracing::debug!(reason, "the new leader is not confirmed yet");
+        tracing::debug!(reason, "this manager was elected leader and is waiting for a majority to confirm it");
         tokio::time::sleep(STEP_RETRY_DELAY).await;
     }
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));

@@ -2,7 +2,7 @@
 //!
 //! **Owns** the composition: a node's parts, their start and stop order, joining and leaving a swarm, and the
 //! surrounding daemon with its child processes. It also owns the data directory, backups and recovery from quorum loss,
-//! because they need the store, Raft, the keys and the node's identity together.
+//! because each of these involves several components: the store, Raft, the keys and the node's identity.
 //!
 //! **Must never** contain logic that a single component could own, such as a decision about tasks.
 

@@ -50,7 +50,7 @@ use tonic::Status;
 
 /// How long a graceful stop may take to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for one report to the leader. A status report waits for its commit.
+/// The timeout for one report to the leader. For a task status report, this includes the time to commit it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Opens the Raft log in a directory: sled in production, a simulated disk in the simulation.
@@ -100,7 +100,7 @@ pub(crate) struct ManagerParts {
     pub(crate) unresponsive: watch::Receiver<BTreeSet<NodeId>>,
     /// The metadata that nodes publish through gossip.
     pub(crate) gossip_metadata: watch::Receiver<Arc<gossip::NodeMetadata>>,
-    /// Receives the set of nodes that take part in gossip.
+    /// The channel on which the manager publishes which nodes take part in gossip.
     pub(crate) members: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) raft: RaftConfig,
     pub(crate) store_bugs: StoreBugs,
@@ -422,8 +422,8 @@ impl OtherManagers<ExecCalls> for ManagerClient {
 /// Returns a counter that increases whenever the identity or the attestation key changes. Existing channels must then
 /// be replaced.
 ///
-/// A starting manager connects to other managers before it has read the attestation key from its log. It cannot verify
-/// their attestations on those connections, so it must reconnect once it has the key.
+/// The attestation key verifies that a peer's certificate was approved by a manager. A starting manager connects to its
+/// peers before it has read that key from its log. It must reconnect once it has the key, to verify them.
 fn channel_generations(
     mut identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     mut attestation_key: watch::Receiver<Option<model::AttestationKey>>,
@@ -531,9 +531,9 @@ mod tests {
         let key = ca::generate_attestation_key(&seams::real::OsRand);
         for (n, attestation_key) in [(1, key.clone()), (2, model::AttestationKey { required: true, ..key })] {
             channels.set_attestation_key(Some(attestation_key.clone()));
-            generation.wait_for(|now| *now == n).await.expect("counted");
+            generation.wait_for(|now| *now == n).await.expect("the counter task is running");
             channels.set_attestation_key(Some(attestation_key));
-            assert!(!generation.has_changed().expect("counted"), "the same key changes nothing");
+            assert!(!generation.has_changed().expect("the counter task is running"), "the same key changes nothing");
         }
         tasks.stop();
     }

@@ -126,8 +126,8 @@ impl Node {
                 unfinished_join: Mutex::default(),
             }),
         };
-        // An engine in swarm mode is not an error here, because a member must keep running its tasks after an upgrade
-        // or a restart.
+        // `init` and `join` fail if the engine is in Docker's own swarm mode. Only warn here, because an existing
+        // member must keep running its tasks after an upgrade or a restart.
         if join::engine_is_in_swarm_mode(node.context()).await {
             tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
         }
@@ -175,7 +175,8 @@ impl Node {
         Ok(Member::start(self.member_parts(membership, identity, keys), &self.inner.tasks).await?)
     }
 
-    /// Replaces addresses that the host has lost with the new ones from DHCP. Returns true if any changed.
+    /// Updates saved addresses that the host no longer has, for example after a new DHCP lease. Returns true if any
+    /// changed.
     fn refresh_addresses(&self, membership: &mut Membership, role: Role) -> bool {
         let interfaces = &*self.inner.context.interfaces;
         let found = |known, link: Option<&str>| addr::replacement_addr(known, link?, interfaces);
@@ -194,8 +195,8 @@ impl Node {
         listen.or(advertise).is_some()
     }
 
-    /// Warns about changed address settings, which have no effect because other nodes know this node by the addresses
-    /// that it joined with.
+    /// Warns if the daemon's address settings have changed since the node joined. Such changes are ignored, because
+    /// other nodes still use the original addresses.
     fn warn_about_changed_settings(&self, membership: &Membership) {
         let config = &self.inner.config;
         let Ok((listen, advertise)) = join::addresses(config, &self.inner.context, &config.listen_addr, "") else {
@@ -381,8 +382,8 @@ impl Node {
     /// Stores the membership that a manager has granted, and starts the member.
     async fn start_admitted(&self, admitted: join::JoinGrant) -> Result<Arc<Member>, SwarmError> {
         let join::JoinGrant { membership, identity, unlock_key, .. } = admitted;
-        // Check that the control port is free now, because the join cannot be withdrawn once the agent has opened a
-        // session.
+        // Check the control port before starting the agent. Once the agent has opened a session, a failed join can no
+        // longer be withdrawn.
         if identity.role == Role::Manager {
             let addr = membership.listen_addr;
             drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
@@ -400,8 +401,8 @@ impl Node {
         self.inner.unfinished_join.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns this node's secret for joins with `token`. A join that timed out may still have created the node and
-    /// used up the token, so a retry must identify itself as the same node.
+    /// Returns this node's secret for joins with `token`. A join that timed out may still have registered the node and
+    /// used up the token. A retry sends the same secret, which lets the managers recognize the node.
     fn join_secret(&self, token: &str) -> String {
         let mut joining = self.inner.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let known = joining.take().filter(|(of, _)| of == token);

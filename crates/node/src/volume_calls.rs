@@ -1,4 +1,4 @@
-//! Sends volume requests to agents through the exec relay.
+//! Sends volume requests to agents through the exec relay, which forwards a manager's calls to any node.
 
 use dispatcher::{ExecCalls, Relay, RelayedRequest};
 use futures::{Stream, StreamExt as _};
@@ -57,8 +57,8 @@ async fn read_result(
 /// Converts the failure of a call that did not reach the agent's volume handler.
 fn convert_failure(failure: Failure) -> VolumeFailure {
     match failure.status {
-        // An agent of an earlier release does not support volume requests. A manager of such a release relays them as
-        // empty requests, which has the same result.
+        // An agent of an earlier release does not support volume requests. A manager of such a release drops the
+        // request body when relaying, so even a current agent then responds with 501.
         501 => VolumeFailure::permanent(
             "the node, or the manager that it is connected to, runs a release that cannot move or back up volumes; upgrade Swarmlite there",
         ),

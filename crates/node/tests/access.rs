@@ -1,5 +1,7 @@
-//! External access to a node: limited join tokens, the API on a TCP port with the unmodified `docker` CLI, and the
-//! dashboard.
+//! Tests external access to a node: join tokens with a use limit or expiry, the API on a TCP port with the unmodified
+//! `docker` CLI, and the dashboard.
+//!
+//! A test named `attack_N_*` covers attack N in `docs/internals/security.md`.
 
 use crate::support::{self, Host, state};
 use api::{JoinOptions, Swarm as _, SwarmError};
@@ -50,8 +52,8 @@ async fn join(host: &Host, manager: &Host, token: &str) -> Result<(), SwarmError
 async fn join_token_enforces_limits_and_sets_labels() {
     let mut hosts = support::cluster(1, 0).await;
     let manager = hosts.remove(0);
-    // Wait until the leader has stored its first tunnel key. Any write of the cluster object prunes expired tokens, so
-    // that write could otherwise remove the expired token that this test creates.
+    // A new leader writes a key for encrypted networks to the cluster object, which also prunes expired tokens. Wait
+    // for that write, so that it cannot remove the expired token created below.
     let has_key = async || state(&manager).await.cluster()?.tunnel_keys.keys.first().map(drop);
     support::until("the leader to have made its first key", has_key).await;
     let (mut one, mut two) = (Host::start(240, 2).await, Host::start(240, 3).await);
@@ -146,7 +148,7 @@ async fn with_daemon(config: DaemonConfig, driver: impl Future<Output = ()>) {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready_tx, ready) = oneshot::channel();
     let when_ready = move || ready_tx.send(()).expect("the test waits");
-    let running = daemon::run(config, when_ready, async { stopped.await.expect("the test goes on") });
+    let running = daemon::run(config, when_ready, async { stopped.await.expect("a stop signal") });
     let driver = async {
         ready.await.expect("the daemon runs");
         driver.await;
@@ -210,8 +212,8 @@ async fn attack_29_tcp_api_requires_a_client_certificate() {
 
 /// Sends a browser's request to the dashboard.
 async fn send_request(pki: &Pki, addr: SocketAddr, head: &str) -> impl AsyncRead + Unpin {
-    let roots = seams::real::FileDisk.read(&pki.path("ca.pem")).await.expect("readable").expect("there");
-    let config = ca::web_client_config(&roots, Arc::new(seams::real::SystemClock)).expect("an authority");
+    let roots = seams::real::FileDisk.read(&pki.path("ca.pem")).await.expect("readable").expect("ca.pem exists");
+    let config = ca::web_client_config(&roots, Arc::new(seams::real::SystemClock)).expect("a valid CA");
     let stream = seams::real::TokioNet.connect(addr).await.expect("a port");
     let name = addr.ip().to_string().try_into().expect("an address");
     let mut stream = TlsConnector::from(config).connect(name, stream).await.expect("TLS");
@@ -293,7 +295,7 @@ async fn dashboard_requires_an_unrevoked_login() {
             call_socket("DELETE", "/swarmlite/logins/ann", "").await;
             let _end = following.read_to_end(&mut seen).await;
         };
-        tokio::time::timeout(Duration::from_secs(20), ending).await.expect("it ends");
+        tokio::time::timeout(Duration::from_secs(20), ending).await.expect("revoking the login ends the stream");
         assert_eq!(browse(&pki, addr, &follow).await.0, 401);
     })
     .await;
@@ -317,7 +319,7 @@ async fn attack_29_invalid_tls_files_prevent_startup() {
         let config = config(dir.path(), &ip, ApiAccess { tcp: Some(tcp), ..ApiAccess::default() });
         let socket = config.socket.clone();
         let error =
-            daemon::run(config, || panic!("it runs"), std::future::pending()).await.expect_err("refused").to_string();
+            daemon::run(config, || panic!("started"), std::future::pending()).await.expect_err("refused").to_string();
         assert!(error.contains(part), "{error}");
         assert!(!socket.exists(), "{part}");
     }
@@ -330,7 +332,7 @@ async fn unusable_state_leaves_no_socket() {
     let socket = config.socket.clone();
     let node_json = config.data_dir.join("node.json");
     seams::real::FileDisk.write_atomic(&node_json, "noise".into(), 0o600).await.expect("written");
-    let error = daemon::run(config, || panic!("it runs"), std::future::pending()).await.expect_err("refused");
+    let error = daemon::run(config, || panic!("started"), std::future::pending()).await.expect_err("refused");
     assert!(error.to_string().contains("data keys are missing"), "{error}");
     assert!(!socket.exists(), "a failed start leaves no socket");
 }

@@ -1,4 +1,7 @@
-//! Encryption at rest: data keys, autolock and unlocking.
+//! Tests encryption at rest. Data keys encrypt a node's files and are stored in its key file. With autolock, the
+//! swarm's unlock key encrypts the key file.
+//!
+//! A test named `attack_N_*` covers attack N in `docs/internals/security.md`.
 #![allow(clippy::disallowed_methods)] // reads the nodes' files directly
 
 use crate::support::{self, Host, new_net, until};
@@ -19,6 +22,7 @@ use std::time::Duration;
 use store::{Snapshot, Transaction};
 use swarmlite_node::{DiskKeys, FoundKeys, Layout, Node, NodeConfig, NodeContext};
 
+/// A string that the tests store as confidential data and then search for on disk.
 const MARKER: &str = "xyzzy-a-known-marker-xyzzy";
 
 impl Host {
@@ -118,7 +122,7 @@ async fn plant_marker(host: &Host) {
     })
     .await;
     let assignments = Layout::new(host.dir.path()).agent().join("assignments");
-    until("the agent to remember it", async || assignments.exists().then_some(())).await;
+    until("the agent to save its assignments", async || assignments.exists().then_some(())).await;
     // Gets the marker into a snapshot too: a new unlock key rotates the data key, and that rotation takes a snapshot.
     let was = state(host).await.cluster().expect("a cluster").clone();
     new_unlock_key(host, 9).await;
@@ -130,7 +134,7 @@ async fn plant_marker(host: &Host) {
             c.security.unlock_key = None;
         })
         .await;
-        until("it to be open again", async || (!host.is_locked_on_disk()).then_some(())).await;
+        until("the key file to be unlocked", async || (!host.is_locked_on_disk()).then_some(())).await;
     }
 }
 
@@ -159,7 +163,7 @@ async fn attack_25_autolock_leaves_no_plaintext() {
     let mut host = init_manager(new_net(), true).await;
     plant_marker(&host).await;
     let cluster = Cluster::clone(state(&host).await.cluster().expect("a cluster"));
-    assert!(host.is_locked_on_disk(), "it is locked from its first moment");
+    assert!(host.is_locked_on_disk(), "the key file is locked");
     host.halt().await;
     assert!(files(host.dir.path()).len() > 5, "{:?}", files(host.dir.path()));
     let token = cluster.join_tokens.manager.rsplit('-').next().expect("a secret").to_owned();
@@ -187,7 +191,7 @@ async fn attack_25_disk_is_unreadable_without_key_file() {
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
 
-    // With a missing key file, or another node's, the rest is unreadable, and the error says so.
+    // The node fails to start if its key file is missing or belongs to another node. The error names the cause.
     let other = init_manager(new_net(), false).await;
     let own = host.key_file();
     std::fs::write(layout.key_file(), other.key_file()).expect("it is written");
@@ -216,7 +220,7 @@ async fn locked_manager_resumes_after_unlock() {
     assert_eq!(host.node().init(InitOptions::default()).await, Err(SwarmError::AlreadyInSwarm));
     assert_eq!(host.local(), LocalState::Locked, "a wrong key changes nothing");
 
-    host.node().unlock(right).await.expect("the key fits");
+    host.node().unlock(right).await.expect("the key is correct");
     assert_eq!(host.local(), LocalState::Manager);
     assert_eq!(state(&host).await.cluster().expect("a cluster").spec.labels["marker"], MARKER);
     host.reboot().await;
@@ -238,12 +242,12 @@ async fn containers_keep_running_while_locked() {
     assert_eq!((tasks.len(), containers.len(), containers[0].2), (1, 1, ContainerPhase::Running));
     host.reboot().await;
     assert_eq!((host.local(), host.containers()), (LocalState::Locked, containers.clone()));
-    host.node().unlock(right).await.expect("the key fits");
+    host.node().unlock(right).await.expect("the key is correct");
     until("the node to be ready", async || {
         state(&host).await.nodes().all(|n| n.status.state == NodeState::Ready).then_some(())
     })
     .await;
-    // The agent works: it starts a second task, and the adopted one keeps running.
+    // Scale up to check the agent: it must start a second task and leave the first one running.
     let mut service = {
         let state = state(&host).await;
         Service::clone(state.services().next().expect("a service"))
@@ -292,8 +296,8 @@ async fn managers_follow_autolock_even_after_downtime() {
     second.boot().await;
     assert_eq!(second.local(), LocalState::Locked);
     assert_eq!(second.node().unlock(key(&new)).await, Err(SwarmError::WrongUnlockKey));
-    second.node().unlock(key(&old)).await.expect("its own key");
-    until("it to follow", async || second.key_file().contains("\"Generation\":2").then_some(())).await;
+    second.node().unlock(key(&old)).await.expect("the old key");
+    until("the new key to be applied", async || second.key_file().contains("\"Generation\":2").then_some(())).await;
     second.reboot().await;
     assert_eq!(second.node().unlock(key(&old)).await, Err(SwarmError::WrongUnlockKey));
     second.node().unlock(key(&new)).await.expect("the new key");
@@ -314,7 +318,7 @@ async fn managers_follow_autolock_even_after_downtime() {
     set_role(Role::Manager).await;
     until("the new manager to be locked", async || worker.is_locked_on_disk().then_some(())).await;
     set_role(Role::Worker).await;
-    until("the demoted manager to be open", async || (!worker.is_locked_on_disk()).then_some(())).await;
+    until("the demoted manager to be unlocked", async || (!worker.is_locked_on_disk()).then_some(())).await;
 
     change(&first, |c| {
         c.spec.autolock = false;
@@ -322,7 +326,7 @@ async fn managers_follow_autolock_even_after_downtime() {
     })
     .await;
     for host in [&first, &second, &third] {
-        until("the managers to be open", async || (!host.is_locked_on_disk()).then_some(())).await;
+        until("the managers to be unlocked", async || (!host.is_locked_on_disk()).then_some(())).await;
     }
 }
 
@@ -366,7 +370,7 @@ async fn data_key_rotation_survives_writes_and_restarts() {
         // A new unlock key rotates the data key. The restart interrupts that at an arbitrary point.
         let key_now = new_unlock_key(&hosts[0], generation).await;
         let generation_field = format!("\"Generation\":{generation}");
-        until("it to be locked anew", async || hosts[0].key_file().contains(&generation_field).then_some(())).await;
+        until("the new unlock key", async || hosts[0].key_file().contains(&generation_field).then_some(())).await;
         hosts[0].reboot().await;
         hosts[0].node().unlock(key(&key_now)).await.expect("the newest key");
         let labels = state(&hosts[0]).await.cluster().expect("a cluster").spec.labels.clone();
@@ -418,7 +422,7 @@ async fn rotation_reencrypts_old_snapshots() {
     };
     let disk = keys.encrypted_context(&manager.context()).env.disk;
     for file in old {
-        let read = disk.read(&file).await.expect("its key is there");
+        let read = disk.read(&file).await.expect("the snapshot can be decrypted");
         assert!(read.is_some(), "{} is kept", file.display());
     }
 }

@@ -1,6 +1,8 @@
 //! Privilege escalation attempts with a worker's certificate, modeled on CVE-2026-115539, a vulnerability outside
-//! Swarmlite. The attacker claims to be a manager in the call metadata, to the leader and to followers, including
-//! during a leader change.
+//! Swarmlite. The attacker sends gRPC metadata that claims the manager role. The tests call both the leader and the
+//! followers, including during a leader change.
+//!
+//! A test named `attack_N_*` covers attack N in `docs/internals/security.md`.
 
 use crate::support::{Host, cluster, state, until};
 use ca::{NodeKey, Peer};
@@ -41,7 +43,7 @@ fn claim<T>(mut request: Request<T>, manager: &NodeId) -> Request<T> {
         let key: AsciiMetadataKey = key.parse().expect("a key");
         request.metadata_mut().insert(key, value.parse().expect("a value"));
     }
-    let manager: MetadataValue<_> = manager.as_str().parse().expect("an id is a value");
+    let manager: MetadataValue<_> = manager.as_str().parse().expect("a node ID is valid metadata");
     request.metadata_mut().insert("tls-cert-common-name", manager);
     request
 }
@@ -51,7 +53,7 @@ async fn call(channel: Channel, path: &'static str, manager: &NodeId) -> Status 
     grpc.ready().await.expect("a connection");
     let request = claim(Request::new(()), manager);
     let response = grpc.unary::<(), (), _>(request, PathAndQuery::from_static(path), ProstCodec::default()).await;
-    response.err().unwrap_or_else(|| Status::ok("it was done"))
+    response.err().unwrap_or_else(|| Status::ok("the call succeeded"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,7 +77,7 @@ async fn renew(channels: &Channels, at: &Host, manager: &NodeId) -> Option<Peer>
     let response = client.renew_node_certificate(claim(Request::new(request), manager));
     let response = tokio::time::timeout(Duration::from_secs(10), response).await.ok()?.ok()?.into_inner();
     let chain = ca::Identity::new(response.certificate_pem, key.key_pem(), root_pem(at).await)
-        .expect("what a manager signs is a certificate of this cluster");
+        .expect("the renewed certificate chains to the cluster's root CA");
     assert_eq!(
         response.role,
         ca::role_ou(chain.role).trim_start_matches("swarm-"),
@@ -94,10 +96,10 @@ async fn attack_11_stale_leader_cannot_promote_a_worker() {
     let (worker, victim, manager) = (stolen_channels(&hosts[3]), hosts[3].id(), hosts[0].id());
     // The leader and the followers all issue a worker certificate.
     for at in &hosts[..3] {
-        let got = renew(&worker, at, &manager).await.expect("nothing is broken");
+        let got = renew(&worker, at, &manager).await.expect("the renewal succeeds");
         assert_eq!((got.node_id, got.role), (victim.clone(), Role::Worker), "at {}", at.ip);
     }
-    // Renews while the leader stops, through managers that still consider it the leader.
+    // Stop the leader while sending renewals to the followers, which may not have noticed yet.
     let (renewing, halting) = {
         let (founder, rest) = hosts.split_at_mut(1);
         let rest = &*rest;

@@ -1,5 +1,5 @@
-//! Automatic actions enabled by policy: a spare replaces a lost manager, and a joining node gets its share of the
-//! tasks.
+//! Tests two cluster policies. Autopilot replaces a lost manager by promoting a worker that is labeled as a spare.
+//! Rebalancing moves tasks to a node that has just joined.
 
 use crate::support::{Host, cluster, running, service, state, until, until_running};
 use api::Swarm as _;
@@ -75,15 +75,15 @@ async fn spare_replaces_a_lost_manager() {
         let voters: Vec<_> = view.managers.iter().filter(|(_, m)| m.voter).map(|(id, _)| id.clone()).collect();
         (view.managers.len() == 3 && voters.len() == 3 && voters.contains(&spare)).then_some(())
     };
-    until("the spare to vote and the lost one to be out", async || voters(&hosts).await).await;
+    until("the spare to replace the lost manager as a voter", async || voters(&hosts).await).await;
     assert_eq!(role(&hosts[0], &lost).await, Some(Role::Worker));
     assert_eq!(role(&hosts[0], &spare).await, Some(Role::Manager));
     let found = state(&hosts[0]).await;
-    assert!(found.nodes().all(|n| n.status.stands_in_for.is_none()), "nothing is left to do");
+    assert!(found.nodes().all(|n| n.status.stands_in_for.is_none()), "no replacement is in progress");
     until("the spare to serve reads", async || hosts[4].node().store().ok()?.current().await.ok()).await;
     // The lost manager returns as a worker.
     hosts[2].boot().await;
-    until("the lost one to be a worker", async || {
+    until("the lost manager to rejoin as a worker", async || {
         let found = state(&hosts[0]).await;
         let node = found.node(&lost)?;
         (node.status.state == NodeState::Ready && node.manager.is_none() && hosts[2].node().store().is_err())

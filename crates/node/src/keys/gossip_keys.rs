@@ -12,7 +12,8 @@ use tokio::sync::watch;
 /// The poll interval for key usage.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Publishes which keys this node has, and whether one has reached its usage limit, until the membership ends.
+/// Publishes the IDs of this node's gossip keys, and whether the key in use has reached its usage limit. Runs until the
+/// node stops or leaves the swarm.
 pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip: Gossip) {
     loop {
         let keys = membership.borrow_and_update().gossip_keys.clone();

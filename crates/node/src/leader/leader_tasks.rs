@@ -1,5 +1,5 @@
-//! The leader tasks: background jobs that only the leader runs, such as key and CA rotation. Each delegates its
-//! decision to a component, and [`crate::leader::task_runner`] carries it out.
+//! The leader tasks: background jobs that only the leader runs, such as key and CA rotation. Each task calls the
+//! `control` or `identity` crate to decide its next action. [`crate::leader::task_runner`] carries out that action.
 
 use crate::keys::gossip_keys::reported_keys;
 use crate::leader::task_runner::{DEFAULT_MIN_INTERVAL, LeaderTask, TaskAction, TaskInputs};
@@ -27,8 +27,8 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval of the autopilot. Polling is fast enough, because the autopilot acts only on managers that have
 /// been down for minutes.
 const AUTOPILOT_INTERVAL: Duration = Duration::from_secs(2);
-/// The poll interval of the task that creates the ingress network. Upgrading a manager changes the state, which wakes
-/// the task earlier.
+/// The poll interval of the task that creates the ingress network. The task waits until all managers are upgraded, and
+/// each upgrade wakes it before the interval ends.
 const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
@@ -75,7 +75,8 @@ const CA_ROTATION: LeaderTask = LeaderTask {
     },
 };
 
-/// Makes certificate attestations mandatory once every node has one.
+/// Makes certificate attestations mandatory once every node has one. An attestation proves that the swarm's managers
+/// approved the certificate.
 const ATTESTATIONS: LeaderTask = LeaderTask {
     name: "certificate attestations",
     min_interval: DEFAULT_MIN_INTERVAL,
@@ -99,8 +100,8 @@ const TUNNEL_KEYS: LeaderTask = LeaderTask {
 const AUTOPILOT: LeaderTask =
     LeaderTask { name: "autopilot", min_interval: AUTOPILOT_INTERVAL, warns: true, decide: replace_managers };
 
-/// Creates the ingress network in a swarm initialized by a release without networks, once all managers support them.
-/// Newer swarms have it from the start.
+/// Adds the ingress network to a swarm that was created before Swarmlite supported networks. Waits until all managers
+/// support networks. Newer swarms get the ingress network when they are created.
 const INGRESS: LeaderTask =
     LeaderTask { name: "ingress network", min_interval: DEFAULT_MIN_INTERVAL, warns: false, decide: create_ingress };
 
@@ -163,7 +164,8 @@ fn replace_managers(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -
 }
 
 fn create_ingress(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
-    let id = network::needs_initial_ingress(state).then(|| inputs.rand.id25().parse().expect("id25 makes ids"));
+    let id =
+        network::needs_initial_ingress(state).then(|| inputs.rand.id25().parse().expect("id25 returns a valid ID"));
     match id.and_then(|id| network::create_ingress_after_upgrade(state, id, now)) {
         Some(change) => TaskAction::Propose { change, done: "created the ingress network", step: None },
         None => TaskAction::Idle(INGRESS_INTERVAL),
@@ -172,7 +174,11 @@ fn create_ingress(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -> 
 
 fn release_attachments(state: &Snapshot, _: &TaskInputs<'_>, now: Timestamp) -> TaskAction {
     match attachment::prune(state, now) {
-        Some(change) => TaskAction::Propose { change, done: "released the addresses of a removed node", step: None },
+        Some(change) => TaskAction::Propose {
+            change,
+            done: "released the IP addresses of standalone containers on a removed node",
+            step: None,
+        },
         None => TaskAction::Idle(ATTACHMENTS_INTERVAL),
     }
 }

@@ -1,9 +1,10 @@
 //! Runs the leader tasks: the leader's background work other than the control loops, failure detection and Raft
 //! membership.
 //!
-//! A leader task only decides. This module does the rest for all of them: it re-evaluates a task after a change,
-//! proposes in the leader's term, retries and logs. A task's progress is stored in the state, so the next leader
-//! continues where this one stopped. [`crate::leader::leader_tasks`] lists the tasks.
+//! A [`LeaderTask`] reads the cluster state and returns a [`TaskAction`]. One such evaluation is a pass. The runner
+//! starts a pass after a change, proposes the resulting transaction to Raft, and retries on failure. A task's progress
+//! is stored in the cluster state, so the next leader continues where this one stopped. [`crate::leader::leader_tasks`]
+//! lists the tasks.
 
 use control::RaftGroup;
 use control::load::SharedLoad;
@@ -16,8 +17,8 @@ use store::{Changes, Event, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The minimum interval between two passes of most tasks. It limits CPU use in a large cluster. A pass may visit all
-/// nodes, and each node's report is a separate commit that would otherwise trigger another pass.
+/// The minimum interval between two passes of most tasks. It limits CPU use in a large cluster. Without it, every
+/// report from a node would trigger a pass, and each pass may visit all nodes.
 pub(crate) const DEFAULT_MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// The backoff after a failed proposal.
 const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(2) };
@@ -141,7 +142,7 @@ impl<'a> TaskRunner<'a> {
                 }
                 Err(error) => {
                     self.failures += 1;
-                    tracing::debug!(duty = task.name, %error, "failed to commit a leader task's step; retrying");
+                    tracing::debug!(duty = task.name, %error, "a background job failed to save a change; retrying");
                     RETRY_BACKOFF.delay(self.failures)
                 }
             },
@@ -197,7 +198,8 @@ mod tests {
         }
     }
 
-    /// Counts up to the requested value, one step at a time.
+    /// A task that increments a counter once per pass until it reaches a target. Two cluster fields serve as storage:
+    /// `subnet_size` is the counter and `data_path_port` is the target.
     const COUNTING: LeaderTask = LeaderTask {
         name: "counting",
         min_interval: DEFAULT_MIN_INTERVAL,
@@ -247,7 +249,7 @@ mod tests {
         };
         tokio::select! {
             biased;
-            () = TaskRunner::new(&COUNTING, &context).run() => unreachable!("it ends with the leader"),
+            () = TaskRunner::new(&COUNTING, &context).run() => unreachable!("the runner never returns"),
             () = test => {}
         }
     }

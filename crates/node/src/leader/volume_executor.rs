@@ -43,7 +43,7 @@ impl ManagerExecutor {
 
     fn cluster_id(&self) -> Result<ClusterId, VolumeFailure> {
         let id = self.source.client.local().cluster().map(|cluster| cluster.id.clone());
-        id.ok_or_else(|| VolumeFailure::transient("the leader has no state yet"))
+        id.ok_or_else(|| VolumeFailure::transient("the leader has not loaded the swarm state yet"))
     }
 }
 

@@ -159,7 +159,9 @@ impl Cluster for ClusterService {
         let peer = rpc::caller(&request)?;
         let pb::JoinRequest { raft_id, addr } = request.into_inner();
         if raft_id == 0 || addr.parse::<SocketAddr>().is_err() {
-            return Err(Status::invalid_argument(format!("`{addr}` is not an address, or the Raft id is zero")));
+            return Err(Status::invalid_argument(format!(
+                "cannot join as a manager: expected IP:PORT and a nonzero Raft ID, got `{addr}` and {raft_id}"
+            )));
         }
         let outcome = match self.ensure_leader() {
             Err(other) => Outcome::NotLeader(other),
@@ -199,8 +201,8 @@ impl Cluster for ClusterService {
     }
 }
 
-/// Accepts a report as the leader. A partitioned leader still considers itself the leader but cannot commit anything,
-/// so it rejects reports. Its own agent, and agents on its side of the partition, then move to a manager with a quorum.
+/// Accepts a report as the leader. A partitioned leader still considers itself the leader but cannot commit anything.
+/// It rejects reports, so that the agents on its side of the partition move to a manager with a quorum.
 pub(crate) async fn report_locally(
     raft: &Raft<TokioRuntime>,
     reports: &LeaderReports,

@@ -1,4 +1,5 @@
-//! Log compaction according to the cluster's spec: when to take a snapshot, and how many entries to keep behind it.
+//! Compacts the Raft log. The cluster's spec sets how often to take a snapshot, and how many entries from before the
+//! snapshot to keep for slow followers.
 
 use crate::storage::raft_store::RaftStore;
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, SNAPSHOT_INTERVAL_DEFAULT};
@@ -27,7 +28,7 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
         if is_due(interval, applied, snapshot.max(requested)) {
             requested = applied;
             if let Err(error) = raft.trigger_snapshot().await {
-                tracing::debug!(%error, "stopped taking snapshots");
+                tracing::debug!(%error, "failed to request a Raft snapshot; stopping log compaction");
                 return;
             }
         }
@@ -35,7 +36,7 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
         if through > purged {
             purged = through;
             if let Err(error) = raft.purge_log(through).await {
-                tracing::debug!(%error, "stopped purging the log");
+                tracing::debug!(%error, "failed to delete old Raft log entries; stopping log compaction");
                 return;
             }
         }

@@ -1,4 +1,5 @@
-//! Translates the API's requests for containers on other nodes into calls on the control port.
+//! Sends API requests to a node's agent over gRPC: container exec, inspect and stats, connectivity probes, and reads of
+//! the proxy's access log.
 
 use crate::manager::Manager;
 use api::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
@@ -43,7 +44,7 @@ pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Resul
 
 /// Asks the node's agent to probe its connectivity to other nodes.
 pub(crate) async fn probe(manager: &Manager, node: &NodeId, request: &ProbeRequest) -> Result<ProbeReport, ExecError> {
-    // Plain data always encodes.
+    // Serializing a `ProbeRequest` cannot fail.
     match call_once(manager, node, What::Probe(rmp_serde::to_vec_named(request).unwrap_or_default())).await? {
         Body::Probed(report) => persisted::decode(&report).map_err(|_| invalid_response()),
         _ => Err(invalid_response()),
@@ -76,7 +77,10 @@ fn tunnel(input: mpsc::Sender<pb::ManagerMessage>, output: Output) -> ExecTunnel
             ExecInput::Bytes(bytes) => manager_message::Body::Input(bytes.into()),
             ExecInput::End => manager_message::Body::InputEnd(pb::InputEnd {}),
         };
-        let gone = |_| ExecError { status: 410, message: "the command no longer accepts input".into() };
+        let gone = |_| ExecError {
+            status: 410,
+            message: "cannot send input to the command: its exec session has ended".into(),
+        };
         input.send(pb::ManagerMessage { body: Some(body) }).await.map_err(gone)?;
         Ok(input)
     });

@@ -15,7 +15,8 @@ pub struct ManagerThreads {
     /// Handles snapshots and backups. It has two threads, so that one snapshot can be read for a follower while the
     /// next is created.
     pub(crate) snapshots: DedicatedRuntime,
-    /// Runs the connections that carry volume and image data. Workers use it too.
+    /// Runs the connections that carry volume and image data. Unlike the other runtimes, it is also used on worker
+    /// nodes.
     pub(crate) transfers: DedicatedRuntime,
 }
 
@@ -29,8 +30,8 @@ impl ManagerThreads {
             workers: DedicatedRuntime::new("workers", processors),
             control: DedicatedRuntime::new("control", 1),
             snapshots: DedicatedRuntime::new("snapshots", 2),
-            // A leader that is also the sender or receiver of a transfer handles three connections: its own as a
-            // client, and two as the relay.
+            // A volume transfer uses up to three connections on the leader: two to relay the data, and one more if the
+            // leader itself is the sender or receiver.
             transfers: DedicatedRuntime::new("transfers", processors.min(3)),
         }
     }

@@ -1,5 +1,5 @@
-//! Receives usage reports, adds them to this manager's [`SharedLoad`], and passes them on to the other managers. At
-//! startup, a manager copies the usage history from the other managers.
+//! Receives the nodes' reports of resource usage and HTTP traffic, adds them to this manager's [`SharedLoad`], and
+//! passes them on to the other managers. At startup, a manager copies the usage history from the other managers.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,7 +26,7 @@ const MAX_REPORT_BYTES: usize = 1 << 20;
 const FULL_BATCH_BYTES: usize = 512 << 10;
 /// The size of a node ID and the framing of one report in a batch.
 const ENTRY_OVERHEAD_BYTES: usize = 40;
-/// The number of reports that can wait for the recorder. Further calls wait.
+/// The number of reports that can be queued for the [`Recorder`]. While the queue is full, gRPC calls wait.
 const QUEUE_CAPACITY: usize = 64;
 /// The minimum time between two reads of the change stream. It keeps a burst of commits from waking the thread once per
 /// commit.
@@ -69,7 +69,7 @@ struct Received {
     is_from_agent: bool,
 }
 
-/// The only writer of the load.
+/// Records reports and store changes in the [`SharedLoad`]. No other task writes to it.
 struct Recorder {
     load: SharedLoad,
     store: Arc<dyn StoreClient>,
@@ -217,7 +217,9 @@ impl Recorder {
             for (node, channel) in peers {
                 match self.copy_history(channel).await {
                     Ok(()) => _ = copied.insert(node),
-                    Err(error) => tracing::debug!(%node, "failed to copy the usage history: {error}"),
+                    Err(error) => {
+                        tracing::debug!(%node, "failed to copy the usage history from another manager: {error}")
+                    }
                 }
             }
             sleep(HISTORY_RETRY_DELAY).await;

@@ -1,5 +1,5 @@
-//! Renews the member's certificate when it ages or the managers request it, and switches the node to the role that the
-//! new certificate grants.
+//! Renews this node's certificate before it expires, or when the managers request a renewal. Switches the node to the
+//! role that the new certificate grants.
 
 use super::{Member, RETRY_DELAY};
 use crate::member::join::new_raft_id;
@@ -49,8 +49,8 @@ impl RenewalState {
 // === impl Member ===
 
 impl Member {
-    /// Updates the certificate and the trusted root CAs, as far as is possible now. Returns the delay until the next
-    /// check.
+    /// Updates the trusted root CAs, renews the certificate if it is due, and retries a failed manager start. Returns
+    /// the delay until the next check.
     pub(super) async fn maintain_certificate(
         self: &Arc<Self>,
         session_info: &SessionInfo,
@@ -96,7 +96,7 @@ impl Member {
         let (until, clock) = (ca::format_utc(until), ca::format_utc(now));
         match trigger {
             RenewalReason::Role | RenewalReason::Promotion => {
-                tracing::debug!(why = ?trigger, reason, "no new certificate yet")
+                tracing::debug!(why = ?trigger, reason, "failed to get a certificate for the new role; retrying")
             }
             _ => {
                 tracing::warn!(why = ?trigger, reason, until, clock, "failed to renew this node's certificate; retrying")
@@ -135,8 +135,8 @@ impl Member {
     async fn renew(self: &Arc<Self>, desired: &DesiredCertificate, state: &mut RenewalState) -> Result<(), String> {
         let renewed = self.request_renewal(desired).await?;
         self.adopt(renewed.identity, renewed.unlock_key, state).await?;
-        // Overwrites the version even with a lower one, because the response reflects the current state, which may have
-        // been restored from a backup.
+        // A renewal response is never stale, so accept its version even if it is lower. The version decreases when the
+        // swarm is restored from a backup.
         state.cluster_version = renewed.cluster_version;
         let identity = self.identity();
         state.renewal.renewed(&identity, &*self.context.env.rand);
@@ -165,8 +165,8 @@ impl Member {
         match (before, now) {
             (Role::Worker, Role::Manager) => {
                 self.identity.send_replace(Some(identity));
-                // Locks the data keys before a Raft log exists. If this fails, it is retried once the manager has read
-                // the state.
+                // Apply autolock to the disk encryption keys before the manager writes a Raft log. If this fails,
+                // `follow_autolock` retries once the manager has loaded the swarm state.
                 if unlock_key.is_some()
                     && let Err(reason) = self.apply_lock(unlock_key).await
                 {
@@ -180,8 +180,8 @@ impl Member {
             (Role::Manager, Role::Worker) => {
                 state.manager_is_missing = false;
                 self.stop_manager().await;
-                // Removes the log before publishing the new role, because a worker's data keys are not locked and the
-                // log contains the swarm's secrets.
+                // Publishing the worker role turns off autolock for this disk. The Raft log contains the swarm's
+                // secrets, so remove it first.
                 self.discard_raft_state().await;
                 self.identity.send_replace(Some(identity));
             }
@@ -192,8 +192,8 @@ impl Member {
         Ok(())
     }
 
-    /// Removes a Raft log left by a crash in the middle of a demotion. It would retain the swarm's secrets, and a later
-    /// promotion would resume from it.
+    /// Removes a Raft log left by a crash in the middle of a demotion. The log contains the swarm's secrets, and must
+    /// not be reused if the node is promoted again.
     pub(super) async fn finish_demotion(&self) {
         let left = self.context.env.disk.list(&self.layout.raft()).await;
         if left.is_ok_and(|files| !files.is_empty()) {

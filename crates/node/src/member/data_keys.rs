@@ -22,8 +22,8 @@ fn desired_unlock_key(state: &Snapshot) -> Option<Option<UnlockKey>> {
 // === impl Member ===
 
 impl Member {
-    /// Rotates the data key when it is old, and completes every rotation, including those that a crash interrupted. It
-    /// must not be canceled, because a write of the key file must not be abandoned halfway.
+    /// Rotates the data key when it is old, and completes every rotation, including those that a crash interrupted. Not
+    /// cancel safe: dropping the future could interrupt a write of the key file.
     pub(super) async fn maintain_data_keys(self: Arc<Self>) {
         let (mut changes, mut identity) = (self.keys.store().changes(), self.identity.subscribe());
         loop {
@@ -66,8 +66,9 @@ impl Member {
         Ok(self.data_key_max_age.saturating_sub(age).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL))
     }
 
-    /// Keeps the key file locked with the cluster's unlock key, or unlocked if there is none, including changes made
-    /// while this manager was offline. Like [`Member::maintain_data_keys`], it must not be canceled.
+    /// Keeps the key file in sync with the cluster's autolock setting. While autolock is on, the file is encrypted with
+    /// the unlock key. Changes made while this manager was offline are applied too. Like
+    /// [`Member::maintain_data_keys`], it must not be canceled.
     pub(super) async fn follow_autolock(self: Arc<Self>, manager: Arc<Manager>) {
         let (mut state, mut keys) = (manager.client.changes().of_cluster_and_nodes(), self.keys.store().changes());
         loop {
@@ -102,8 +103,8 @@ impl Member {
         }
     }
 
-    /// Returns the autolock setting to apply to the key file, in the form of [`desired_unlock_key`], or `None` if no
-    /// change is needed.
+    /// Returns the change that the key file needs: `Some(Some(key))` to lock it, `Some(None)` to unlock it, or `None`
+    /// for no change.
     async fn pending_lock_change(&self, manager: &Manager) -> Result<Option<Option<UnlockKey>>, String> {
         let Some(local) = desired_unlock_key(&manager.client.local()) else { return Ok(None) };
         if self.keys.matches_lock(local.as_ref()).await {

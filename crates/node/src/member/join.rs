@@ -50,11 +50,11 @@ pub(crate) struct JoinPlan {
 
 /// The result of a manager admitting this node.
 pub(crate) struct JoinGrant {
-    /// The manager that created the node.
+    /// The address of the manager that added this node to the swarm.
     pub(crate) admitted_by: SocketAddr,
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
-    /// The key that locks the node's data keys from the start.
+    /// The swarm's unlock key, if autolock applies to this node. It encrypts the node's disk encryption keys.
     pub(crate) unlock_key: Option<UnlockKey>,
 }
 
@@ -74,8 +74,8 @@ impl UnfinishedJoin {
         identity::withdraw(&context.env, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
             let id = &self.node_id;
             let advice = format!(
-                "failed to remove the unfinished node {id} from the swarm ({error}): if `swarmlite node ls` lists it, \
-                 run `swarmlite node rm --force {id}` on a manager"
+                "failed to remove node {id} from the swarm after its incomplete join ({error}): \
+                 if `swarmlite node ls` lists it, run `swarmlite node rm --force {id}` on a manager"
             );
             tracing::warn!("{advice}");
             advice
@@ -83,8 +83,8 @@ impl UnfinishedJoin {
     }
 }
 
-/// Returns whether the engine is in Docker's own swarm mode. Returns false if the engine does not respond, because the
-/// agent reports that failure.
+/// Returns whether the engine is in Docker's own swarm mode. Returns false if the engine does not respond. The agent
+/// reports an unresponsive engine separately.
 pub(crate) async fn engine_is_in_swarm_mode(context: &NodeContext) -> bool {
     matches!(tokio::time::timeout(ENGINE_TIMEOUT, context.engine.is_in_swarm_mode()).await, Ok(Ok(true)))
 }
@@ -148,8 +148,8 @@ fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, S
     given.transpose().map_err(invalid)
 }
 
-/// Resolves the managers in a join request. Each is an address, an interface or a host name, which may have several
-/// addresses.
+/// Resolves the managers in a join request. Each is given as an IP address, an interface name or a host name. A host
+/// name may resolve to several addresses.
 async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
     let mut found = Vec::new();
     for text in texts {
@@ -161,9 +161,9 @@ async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<
             SwarmError::Invalid(format!("`{text}` is not the address of a manager: specify HOST:PORT or IP:PORT"))
         })?;
         let addrs = match tokio::time::timeout(RESOLVE_TIMEOUT, context.env.net.resolve(host, port)).await {
-            Ok(Ok(addrs)) if addrs.is_empty() => Err("it has no address".into()),
+            Ok(Ok(addrs)) if addrs.is_empty() => Err("the name resolves to no IP address".into()),
             Ok(resolved) => resolved.map_err(|e| e.to_string()),
-            Err(_) => Err(format!("no answer within {RESOLVE_TIMEOUT:?}")),
+            Err(_) => Err(format!("the DNS lookup timed out after {RESOLVE_TIMEOUT:?}")),
         };
         let addrs = addrs.map_err(|reason| {
             SwarmError::Unavailable(format!(
@@ -199,8 +199,8 @@ pub(crate) async fn plan_init(
     }
     let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
     let rand = &*context.env.rand;
-    let cluster_id: ClusterId = rand.id25().parse().expect("id25 makes ids");
-    let node_id: NodeId = rand.id25().parse().expect("id25 makes ids");
+    let cluster_id: ClusterId = rand.id25().parse().expect("id25 returns a valid ID");
+    let node_id: NodeId = rand.id25().parse().expect("id25 returns a valid ID");
     let (root_ca, grants) = identity::generate_initial_root(&options.spec, &context.env).map_err(certificate_error)?;
     let mut key = [0; 32];
     rand.fill(&mut key);
@@ -273,7 +273,8 @@ pub(crate) async fn plan_join(
     let joiner = JoinCredentials::new(&options.join_token, secret, options.availability).map_err(certificate_error)?;
     let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
     let remotes = resolve_remotes(context, &options.remote_addrs).await?;
-    // Every role needs this port, so a conflict is reported before a manager creates a node.
+    // Both workers and managers need the gossip port. Check now that it is free, before a manager adds this node to the
+    // swarm.
     let addr = SocketAddr::new(listen_addr.ip(), config.gossip_port);
     let bound = context.env.net.bind_udp(addr).await;
     drop(bound.map_err(|e| internal(GossipError::Bind { addr, reason: e.to_string() }))?);

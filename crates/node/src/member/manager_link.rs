@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 /// manager is left.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// The interval for checking the wall clock, which may be adjusted.
+/// The longest sleep while waiting for a wall-clock deadline. The clock may be adjusted during the wait.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the address for reaching the manager in this process: the advertised address if this host has it, otherwise
@@ -42,7 +42,8 @@ fn local_manager_addr(membership: &Membership, interfaces: &dyn Interfaces) -> S
     }
 }
 
-/// Picks a manager for the agent: this node if it is one, otherwise a random one, avoiding those that failed recently.
+/// Connects the agent to a manager. A manager node prefers its own manager, and a worker picks at random. Managers that
+/// failed recently are avoided.
 pub(crate) struct ManagerLink {
     membership: watch::Receiver<Membership>,
     identity: watch::Receiver<Option<Arc<Identity>>>,
@@ -160,7 +161,8 @@ impl ManagerConnector for ManagerLink {
 
     fn image_peers(&self) -> Vec<Arc<dyn ImagePeer>> {
         let mut managers: Vec<SocketAddr> = self.membership.borrow().managers.iter().map(|m| m.addr).collect();
-        // The session's manager comes first. It is known to be reachable, and sessions are spread across the managers.
+        // Try the manager of the current session first, because it is known to be reachable. This also spreads the
+        // downloads, since nodes have their sessions with different managers.
         let current = *self.current.lock();
         managers.sort_by_key(|addr| Some(*addr) != current);
         managers
@@ -304,7 +306,7 @@ mod tests {
         // After a renewal, the session stays until shortly before the old certificate expires.
         identities.send_replace(Some(identity(&cluster, env.clock.unix_now())));
         assert!(tokio::time::timeout(minutes(23), link.outdated()).await.is_err());
-        tokio::time::timeout(minutes(5), link.outdated()).await.expect("before the hour is over");
+        tokio::time::timeout(minutes(5), link.outdated()).await.expect("reconnects before the old certificate expires");
         // The next session uses the new certificate.
         link.channel().await.unwrap();
         assert!(tokio::time::timeout(minutes(20), link.outdated()).await.is_err());

@@ -1,5 +1,5 @@
-//! A node as a member of a swarm. It always has an identity, gossip and an agent, and runs a manager while its
-//! certificate has that role.
+//! A node as a member of a swarm. Every [`Member`] has a TLS identity, a gossip endpoint and an agent. It also runs a
+//! manager while its certificate grants the manager role.
 
 mod certificate;
 mod data_keys;
@@ -87,7 +87,7 @@ pub struct Member {
     manager: RwLock<Option<Arc<Manager>>>,
     /// The duration of the last engine info call, or `None` if it failed.
     engine_latency: Mutex<Option<Duration>>,
-    /// For each node missing from gossip, when a caller first asked about it.
+    /// The time at which `gossip_liveness` first found each node missing from gossip.
     missing_since: Mutex<BTreeMap<NodeId, Instant>>,
     tasks: Tasks,
 }
@@ -196,7 +196,7 @@ impl Member {
         );
         tasks.spawn("publish gossip keys", gossip_keys::publish(member.membership.subscribe(), member.gossip.clone()));
         let (mut lost, gossip) = (member.context.networks.engine_lost.subscribe(), member.gossip.clone());
-        tasks.spawn("mute gossip without engine", async move {
+        tasks.spawn("mute gossip while the engine is down", async move {
             loop {
                 gossip.set_muted(*lost.borrow_and_update());
                 if lost.changed().await.is_err() {
@@ -247,7 +247,7 @@ impl Member {
     }
 
     pub(crate) fn identity(&self) -> Arc<Identity> {
-        self.identity.borrow().clone().expect("a member has an identity from its first moment")
+        self.identity.borrow().clone().expect("the identity is set when the member starts")
     }
 
     /// Returns whether gossip sees each of these nodes as alive. The result is `None` for a missing node that may have
@@ -354,7 +354,7 @@ impl Member {
         let leads = manager.raft.wait_view("to lead", INIT_TIMEOUT, |v| v.role == raft::Role::Leader);
         leads.await.map_err(internal)?;
         let mut tx = Transaction::new(Timestamp::from_unix(self.context.env.clock.unix_now()));
-        let id = self.context.env.rand.id25().parse().expect("id25 makes ids");
+        let id = self.context.env.rand.id25().parse().expect("id25 returns a valid ID");
         let created = network::initial_ingress(&new_cluster.cluster, id);
         let (cluster, ingress) = created.map_or_else(
             |reason| {

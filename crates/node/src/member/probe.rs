@@ -1,5 +1,5 @@
-//! Probes the connectivity from this node to others while listening for their probes. All nodes in a check do this at
-//! the same time, which reveals the blocked direction of each path.
+//! Probes the connectivity from this node to others while listening for their probes. All nodes in a connectivity check
+//! do this at the same time. Comparing their reports shows in which direction traffic is blocked.
 
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
@@ -85,7 +85,7 @@ impl Prober {
         let mut probes = self.gossip.probes();
         let mut received = BTreeSet::new();
         let send = async {
-            // Without a socket no probe is sent, which the other nodes report.
+            // If the bind fails, send nothing. The other nodes then report this node's probes as missing.
             let Ok(socket) = self.env.net.bind_udp(SocketAddr::new(listen_addr, 0)).await else { return };
             let datagram = gossip::probe(&text);
             for _ in 0..ROUNDS {

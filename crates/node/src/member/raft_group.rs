@@ -35,9 +35,9 @@ impl From<String> for JoinFailure {
 // === impl Member ===
 
 impl Member {
-    /// Asks to join the Raft group until that succeeds, then repeats the request periodically. The repetition is needed
-    /// because Raft does not notify a removed member. A node that was demoted and promoted again before it noticed
-    /// would otherwise wait for a leader forever.
+    /// Asks to join the Raft group until that succeeds, then repeats the request periodically. A quick demotion and
+    /// promotion can remove this node from the group without its knowledge, because Raft does not notify removed
+    /// members. Without the repeated request, the node would then wait for a leader forever.
     pub(super) async fn stay_in_group(self: Arc<Self>, manager: Arc<Manager>) {
         loop {
             let view = manager.raft.view();
@@ -45,7 +45,7 @@ impl Member {
             let wait = match joined {
                 Ok(()) => CONFIRM_INTERVAL,
                 Err(reason) => {
-                    tracing::debug!(reason, "no leader has confirmed that this manager is in the Raft group");
+                    tracing::debug!(reason, "failed to join the Raft group or to confirm membership in it; retrying");
                     RETRY_DELAY
                 }
             };

@@ -1,4 +1,5 @@
-//! Applies session updates: the list of managers, the gossip keys and the desired certificate.
+//! Applies the updates that a manager sends over the agent's session: the list of managers, the gossip keys and the
+//! desired certificate.
 
 use super::certificate::RenewalState;
 use super::{Member, seeds};
@@ -56,8 +57,9 @@ impl Member {
         }
     }
 
-    /// Saves the membership. The write completes even if the caller is dropped, and stopping the member waits for it.
-    /// Otherwise a late write could re-create the file after `leave` has removed it and the keys that decrypt it.
+    /// Saves the membership. The write completes even if the caller is dropped, and [`Member::stop`] waits for it. This
+    /// matters when the node leaves the swarm, which deletes the membership file and its encryption keys. A write after
+    /// that would leave a file that cannot be decrypted.
     pub(crate) async fn save(&self) {
         let (layout, disk) = (self.layout.clone(), self.context.env.disk.clone());
         let membership = self.membership.borrow().clone();

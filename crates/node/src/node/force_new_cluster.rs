@@ -1,4 +1,5 @@
-//! `init --force-new-cluster`: after quorum loss, one manager becomes a new cluster with its current state.
+//! `init --force-new-cluster`: after quorum loss, creates a single-manager cluster from this manager's state. The
+//! operation is first saved to disk as a [`ForceNewIntent`], so that it can be completed after a crash.
 
 use super::{Node, OpenError, State};
 use crate::addr;
@@ -68,8 +69,8 @@ impl Node {
     }
 
     /// Retries starting the member after a failure. A rollback is not possible at this point, because the new group may
-    /// already be on disk with a new Raft ID. If this fails too, the next daemon start produces a running cluster,
-    /// whether or not the saved intent was already carried out.
+    /// already be on disk with a new Raft ID. If the retry fails too, the next daemon start completes any remaining
+    /// steps.
     async fn finish(&self, keys: DiskKeys, failed: &OpenError) -> Result<NodeId, SwarmError> {
         match self.resume_with(keys).await {
             Ok(member) => {
@@ -87,8 +88,8 @@ impl Node {
         text
     }
 
-    /// Rejects an address that this host does not have, because it would be saved and no later start could bind it. An
-    /// address in use is accepted, because this manager may be the one using it and is about to release it.
+    /// Rejects an address that this host does not have. Once saved, such an address would make every later start fail.
+    /// `AddrInUse` is ignored, because this manager may still be listening on the address itself.
     async fn check_listen_addr(&self, listen_addr: SocketAddr) -> Result<(), SwarmError> {
         match self.inner.context.env.net.listen(listen_addr).await {
             Err(e) if e.kind() != io::ErrorKind::AddrInUse => {
@@ -173,7 +174,7 @@ mod tests {
         let elsewhere = InitOptions { listen_addr: "192.0.2.1:2377".into(), ..force() };
         let message = node.init(elsewhere).await.unwrap_err().to_string();
         assert!(message.contains("cannot listen on 192.0.2.1:2377"), "{message}");
-        assert_eq!(node.local().state, LocalState::Manager, "nothing has begun");
+        assert_eq!(node.local().state, LocalState::Manager, "a rejected address leaves the manager running");
 
         // A transient failure is retried automatically.
         disk.failures.store(1, Ordering::SeqCst);

@@ -1,4 +1,5 @@
-//! The two operations of a locked manager: unlocking and leaving.
+//! The two operations of a locked manager: unlocking and leaving. With autolock on, a restarted manager cannot read its
+//! disk until it receives the unlock key.
 
 use crate::context::NodeContext;
 use crate::member::join::internal;

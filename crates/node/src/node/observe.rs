@@ -1,4 +1,4 @@
-//! Access to a node's internal state.
+//! Accessors that let callers such as tests and the simulation observe a node's store, Raft state and session.
 
 use crate::node::Node;
 use raft::{RaftConfig, RaftView};

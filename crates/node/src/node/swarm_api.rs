@@ -25,7 +25,7 @@ use std::sync::Arc;
 use store::StoreClient;
 
 // Promise: join-wait
-const _: () = assert!(JOIN_TIMEOUT.as_secs() >= 20, "Docker's clients expect the daemon to wait 20 s");
+const _: () = assert!(JOIN_TIMEOUT.as_secs() >= 20, "Docker's clients expect a join timeout of at least 20 s");
 
 #[async_trait]
 impl Swarm for Node {
@@ -94,7 +94,7 @@ impl Swarm for Node {
 
     fn tls_info(&self) -> Option<TlsInfo> {
         let member = self.member()?;
-        // A manager knows the cluster's root CA. Any other node knows only which ones it trusts.
+        // A manager knows the cluster's root CA. Any other node knows only its own trusted root certificates.
         let state = member.manager().map(|m| m.client.local());
         let cluster = state.as_ref().and_then(|s| s.cluster());
         let (trusted, signing) = match cluster {

@@ -99,8 +99,9 @@ impl Node {
 
 // --- restore ---
 
-/// Restores a backup into an empty data directory. It creates a new manager with a certificate from the cluster's root
-/// CA, as the only member of a new Raft group with the backup's state. Start a daemon on the directory to run it.
+/// Restores a backup into an empty data directory. Creates a Raft group that holds the backup's state and has one new
+/// manager. The cluster's root CA issues that manager's certificate. To run the manager, start a daemon on the
+/// directory.
 ///
 /// # Errors
 /// [`RestoreError`]. The directory stays empty.
@@ -118,7 +119,7 @@ pub async fn restore(
     let member = Membership {
         format: MEMBERSHIP_FORMAT,
         cluster_id: backup.header.cluster_id.clone(),
-        node_id: context.env.rand.id25().parse().expect("id25 makes ids"),
+        node_id: context.env.rand.id25().parse().expect("id25 returns a valid ID"),
         raft_id: join::new_raft_id(&*context.env.rand),
         listen_addr,
         advertise_addr,
@@ -216,7 +217,7 @@ async fn write_data_dir(
     member.managers = vec![KnownManager { node_id: node_id.clone(), addr: member.advertise_addr }];
     member.gossip_keys = state.cluster().map(|c| c.gossip_keys.clone()).unwrap_or_default();
     member.raft_ticks = state.cluster().map(|c| c.spec.raft.ticks).unwrap_or_default();
-    // Written last, because its presence marks the directory as a member's.
+    // Write the membership file last. Once it exists, a daemon treats the directory as complete.
     member.save(layout, disk).await?;
     Ok(Restored { header, state, node_id, advertise_addr: member.advertise_addr })
 }

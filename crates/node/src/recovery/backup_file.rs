@@ -27,8 +27,8 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The maximum size of a backup: the largest snapshot that Raft sends (512 MiB), plus overhead.
 pub const BACKUP_BYTES_MAX: usize = (512 << 20) + (1 << 20);
-/// The associated data of the key check: an empty encrypted message in the header, used to tell a wrong key from a
-/// damaged file.
+/// The AEAD associated data for the header's `key_check`, which is an encrypted empty message. Decrypting that message
+/// first distinguishes a wrong key from a damaged file.
 const KEY_CHECK: &[u8] = b"backup key check";
 
 /// The key that encrypts a backup. `Debug` does not print it.
@@ -165,13 +165,13 @@ impl Backup {
     pub fn decrypt(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
         let (header, ciphertext) = BackupHeader::split(file)?;
         let check =
-            unhex(&header.key_check).ok_or_else(|| damaged("the key check value in its header is not valid hex"))?;
+            unhex(&header.key_check).ok_or_else(|| damaged("the KeyCheck field in its header is not valid hex"))?;
         match key.open(KEY_CHECK, check.into()) {
             Ok(_) => {}
             Err(DecryptError::AuthenticationFailed) => {
                 return Err(BackupError::WrongKey { cluster: header.cluster_id, created_at: header.created_at });
             }
-            Err(e) => return Err(damaged(format_args!("its key check is damaged: {e}"))),
+            Err(e) => return Err(damaged(format_args!("the KeyCheck field in its header is invalid: {e}"))),
         }
         let associated_data = file.slice(..file.len() - ciphertext.len());
         // The key check has passed, so a failure here means damage.
@@ -183,7 +183,7 @@ impl Backup {
         let state = store.snapshot();
         match state.cluster() {
             Some(cluster) if cluster.id == header.cluster_id => Ok(Backup { header, state }),
-            _ => Err(damaged("its state does not match the cluster ID in its header")),
+            _ => Err(damaged("its contents do not belong to the cluster named in its header")),
         }
     }
 }
@@ -207,7 +207,7 @@ impl BackupHeader {
         if file.len() > BACKUP_BYTES_MAX {
             return Err(damaged(format_args!("it is too large ({} bytes)", file.len())));
         }
-        let cut_off = || damaged("it is cut off");
+        let cut_off = || damaged("the file is truncated");
         let length = file[MAGIC.len()..].first_chunk::<4>().ok_or_else(cut_off)?;
         let length = u32::from_be_bytes(*length) as usize;
         let begin = MAGIC.len() + 4;
@@ -244,7 +244,8 @@ impl BackupSource {
     pub(crate) async fn create_backup(&self, key: &Key) -> Result<Bytes, SwarmError> {
         let state = self.client.current().await.map_err(|e| SwarmError::Unavailable(e.to_string()))?;
         let cluster = state.cluster();
-        let cluster = cluster.ok_or_else(|| SwarmError::Unavailable("this manager has no state yet".into()))?;
+        let cluster =
+            cluster.ok_or_else(|| SwarmError::Unavailable("this manager has not loaded the swarm state yet".into()))?;
         let env = &self.env;
         let term = self.views.borrow().term;
         let header = BackupHeader {
@@ -260,7 +261,10 @@ impl BackupSource {
         let (key, rand) = (key.clone(), Arc::clone(&env.rand));
         let file = self.threads.run(async move { Backup::encrypt(header, &state, &key, &*rand) }).await;
         if file.len() > BACKUP_BYTES_MAX {
-            return Err(SwarmError::Internal(format!("a backup of {} bytes is too large", file.len())));
+            return Err(SwarmError::Internal(format!(
+                "the backup is too large: {} bytes, and the limit is {BACKUP_BYTES_MAX}",
+                file.len()
+            )));
         }
         Ok(file)
     }

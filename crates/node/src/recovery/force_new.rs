@@ -1,5 +1,6 @@
-//! Creates a single-manager cluster from the remains of a larger one, after quorum loss (`init --force-new-cluster`) or
-//! from a backup. The state is kept, but the Raft group is new and contains only this node, under a new Raft ID.
+//! Creates a single-manager cluster from an existing cluster's state, either after quorum loss (`init
+//! --force-new-cluster`) or from a backup. The state is kept, but the Raft group is new and contains only this node,
+//! under a new Raft ID.
 //!
 //! A `--force-new-cluster` request is first recorded in a file ([`ForceNewIntent`]) and carried out when the node
 //! starts: either by the call that requested it, or by the next daemon start after a crash.
@@ -24,8 +25,8 @@ use store::{Snapshot, Store, Transaction};
 const KEY_IDS_AHEAD: u32 = 1 << 16;
 
 /// The status messages of nodes that have no session yet: a worker from a backup, and a manager of the old cluster.
-const RESTORED_NODE_MESSAGE: &str = "restored from a backup; no heartbeat received since";
-const FORMER_MANAGER_MESSAGE: &str = "manager of the previous cluster; no heartbeat received since";
+const RESTORED_NODE_MESSAGE: &str = "no heartbeat received since the swarm was restored from a backup";
+const FORMER_MANAGER_MESSAGE: &str = "demoted by a restore or --force-new-cluster; no heartbeat received since";
 
 /// An error from creating a new cluster from the old one's state.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +44,7 @@ pub enum ForceNewError {
     #[error("the Raft log and the snapshot hold no cluster: this manager had not received the cluster state yet")]
     NoCluster,
     /// The state rejected the required changes.
-    #[error("the state cannot be changed: {0}")]
+    #[error("failed to update the swarm state for the new cluster: {0}")]
     Conflict(#[from] store::Conflict),
 }
 
@@ -94,7 +95,8 @@ pub(crate) fn new_cluster_transaction(
     }
     let mut tx = Transaction::new(now);
     tx.update(cluster);
-    // This node is missing from the state only when a backup is restored. The node states in a backup may be stale.
+    // This node is missing from the state only when a backup is restored. A worker that was ready at the time of the
+    // backup may be down by now.
     let is_restored = state.node(&new_manager.node_id).is_none();
     for node in state.nodes().filter(|n| n.id != new_manager.node_id) {
         if node.spec.role == Role::Worker && node.manager.is_none() {
@@ -168,7 +170,7 @@ pub(crate) async fn write_new_group(
 // === impl ForceNewError ===
 
 impl ForceNewError {
-    /// Returns whether the disk certainly still holds the old group, because the commit point was not reached.
+    /// Returns true if the error is known to have occurred before the new Raft group was written to disk.
     pub(crate) fn left_disk_unchanged(&self) -> bool {
         match self {
             ForceNewError::Log(_) | ForceNewError::NoCluster | ForceNewError::Conflict(_) => true,
@@ -268,6 +270,7 @@ mod tests {
         let mut nodes =
             [node(1, Manager, Some(11)), node(2, Manager, Some(12)), node(3, Worker, None), node(4, Manager, None)];
         nodes[2].status.state = NodeState::Ready;
+        // Node 1 is in the state, as with `--force-new-cluster`. Node 9 is new, as with a restore.
         for (new_manager, count) in [(1, 4), (9, 5)] {
             let store = store(&nodes);
             let before = store.snapshot();

@@ -1,7 +1,7 @@
 //! Ends the volume operations that a recovered cluster must not resume.
 //!
-//! The old cluster may have kept running after this copy of its state was made. Resuming an operation could then
-//! activate outdated data, or delete a copy that has since become the current one.
+//! A cluster is recovered from a backup or with `--force-new-cluster`. In both cases its state may be outdated.
+//! Resuming an operation could then replace a volume's data with older data, or delete the volume's current copy.
 
 use model::{OperationKind, OperationOutcome, OperationPhase, Timestamp, VolumeOperation};
 use store::{Snapshot, Transaction};
@@ -15,8 +15,8 @@ use store::{Snapshot, Transaction};
 pub(super) fn end_unfinished(state: &Snapshot, is_restored: bool, now: Timestamp, tx: &mut Transaction) {
     for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
         if is_restored && operation.kind == OperationKind::StateBackup {
-            // A state backup in the repository always shows the operation that created it as unfinished. That operation
-            // did not fail, so remove it instead of recording a failure.
+            // A backup of the swarm state is taken while its own `StateBackup` operation is running. That operation
+            // appears unfinished after a restore although it did not fail, so remove it.
             tx.remove(operation.id.clone(), operation.meta.version);
         } else if let Some(ended) = end(operation, is_restored, now) {
             tx.update(ended);

@@ -1,5 +1,5 @@
-//! The node's data keys, and transparent encryption at rest. Everything written below the data directory is encrypted
-//! and decrypted without callers having to know.
+//! The node's data keys, and transparent encryption at rest. Data keys encrypt the files in the data directory and are
+//! stored in the key file. With autolock, the key file is locked: it is encrypted with the swarm's unlock key.
 
 use crate::context::NodeContext;
 use crate::manager::RaftLogOpener;
@@ -133,7 +133,7 @@ impl DiskKeys {
         &self.store
     }
 
-    /// Returns whether the key file is locked with the cluster's unlock key, or unlocked if there is none.
+    /// Returns whether the key file is locked with `unlock_key`. For `None`, returns whether it is unlocked.
     pub(crate) async fn matches_lock(&self, unlock_key: Option<&model::UnlockKey>) -> bool {
         self.store.is_locked_with(unlock_key.map(to_lock).as_ref()).await
     }
@@ -147,8 +147,8 @@ impl DiskKeys {
         self.store.relock(unlock_key.map(to_lock), now).await
     }
 
-    /// Unlocks the key file after a demotion. The removed Raft log may stay recoverable on disk for a while, so the
-    /// keys that encrypted it are retired while the file is still locked, and are never stored in plaintext.
+    /// Unlocks the key file after a demotion. The deleted Raft log may still be recoverable from the disk, so its keys
+    /// must never be written in plaintext. They are therefore replaced and deleted before the file is unlocked.
     pub(crate) async fn unlock_worker(&self, now: Duration, tasks: &Tasks) -> Result<(), RetireError> {
         // The key file holds a limited number of keys, and each retry of this function may add one. Retire the older
         // keys first, so that there is always room for the new key.
@@ -253,7 +253,7 @@ mod tests {
             ids.len() == 1 && ids[0] > 1,
             "the first key, which encrypted the log, is stored in plaintext: {ids:?}"
         );
-        let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &context).await else { panic!("it is open") };
+        let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &context).await else { panic!("not unlocked") };
         let read = keys.encrypted_context(&context).env.disk.read(&agent).await.unwrap();
         assert_eq!(read.as_deref(), Some(&b"mine"[..]));
     }

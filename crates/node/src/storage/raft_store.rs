@@ -18,12 +18,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 
-/// How long a write or a read waits for a leader. Docker waits 25 s, but its elections take 10 s and ours take about
-/// one.
+/// How long a write or a read waits for a leader. Docker waits 25 s, but its elections take 10 s and ours take about 1
+/// s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval for retrying while the view does not change.
+/// The delay before retrying a request, unless the leader changes sooner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-/// The timeout for the call that only opens a connection to another manager, which responds immediately or not at all.
+/// The timeout for the request that [`stay_connected`] sends. A reachable follower responds immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval for re-establishing lost connections to other managers.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
@@ -133,7 +133,7 @@ impl RaftStore {
     /// does not undo the commit.
     async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<u64, ProposeError> {
         if self.raft.wait_applied(index, time_left(deadline)).await.is_err() {
-            tracing::debug!(index, "committed, but not applied here in time");
+            tracing::debug!(index, "timed out waiting for this manager to apply a committed change");
         }
         Ok(index)
     }
@@ -180,8 +180,8 @@ impl RaftStore {
         response.unwrap_or_else(|| Err(ReadError::NoLeader { waited: started.elapsed() }))
     }
 
-    /// Returns a read index request that has not been sent yet, so its response covers every write acknowledged before
-    /// this call. All readers that arrive before the request is sent share it.
+    /// Returns the next read index request. The request is sent only after this call, so its response covers every
+    /// write acknowledged so far. All readers that arrive before the request is sent share it.
     fn shared_read_index(&self) -> SharedRead {
         let mut next = self.next_read.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(prepared) = next.as_ref() {
@@ -268,8 +268,8 @@ impl StoreClient for LeaderStore {
         match classify(outcome)? {
             Attempt::Committed(index) => Ok(index),
             Attempt::Unknown(reason) => Err(ProposeError::Unknown { reason }),
-            // Not `Deposed`, because the term may continue: the leadership transfer may fail, or the majority may
-            // respond again.
+            // The leader is rejecting proposals because it is transferring leadership or cannot reach a majority. It
+            // may still remain the leader, so do not return `Deposed`.
             Attempt::Retry => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
         }
     }
@@ -363,7 +363,7 @@ fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attemp
 fn conflict(bytes: &[u8]) -> ProposeError {
     match decode_conflict(bytes) {
         Some(conflict) => conflict.into(),
-        None => ProposeError::Unknown { reason: "the result is in a newer release's format".into() },
+        None => ProposeError::Unknown { reason: "invalid response from the leader; it may run a newer release".into() },
     }
 }
 

@@ -22,8 +22,8 @@ pub struct Membership {
     pub cluster_id: ClusterId,
     /// This node's ID.
     pub node_id: NodeId,
-    /// This node's Raft ID, generated when it joined and never used by another node. A worker keeps it until it is
-    /// promoted, and a demotion generates a new one.
+    /// This node's Raft ID, generated when it joined and never used by another node. A worker has one too, but uses it
+    /// only after a promotion. A demotion generates a new ID.
     pub raft_id: u64,
     /// The listen address.
     pub listen_addr: SocketAddr,

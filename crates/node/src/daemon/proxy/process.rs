@@ -1,4 +1,5 @@
-//! Starts the proxy process: locks its directory, and binds its sockets or takes them over from a running proxy.
+//! Starts the reverse proxy process that serves HTTP routes: locks its directory, and binds its sockets or takes them
+//! over from a running proxy.
 
 use super::POLL_INTERVAL;
 use crate::daemon::api_listener::{bind_socket, remove_socket};
@@ -61,14 +62,14 @@ pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, Da
         }
         Ok((mut former, _)) => {
             let (ports, config) = take_over(&mut former).await.map_err(failed)?;
-            // The old proxy is exiting but may still accept connections briefly, which would make the socket look in
-            // use.
+            // The old proxy may briefly keep accepting connections. Remove its socket file, or `bind_socket` would
+            // report that the socket is in use.
             remove_socket(&socket);
             (ports, config, Some(former.into_std().map_err(failed)?))
         }
         Err(_) => (Vec::new(), Config::default(), None),
     };
-    // Only root may connect, because a client decides where requests go.
+    // Only root may connect, because a client of the control socket can change the routes.
     let control: UnixListener = bind_socket(&socket, Some("0")).await?.into();
     let port = |number| {
         let known = before.iter().find(|port| ports::number(port).is_ok_and(|known| known == number));
@@ -130,7 +131,7 @@ mod tests {
         let tasks = Tasks::new();
         let open = async |https_port| {
             let options = ProxyOptions { dir: directory.path().to_owned(), http_port: 0, https_port };
-            let open = open_proxy(&options).await.unwrap().expect("it is another one");
+            let open = open_proxy(&options).await.unwrap().expect("no matching proxy is running");
             let stopped = tasks.clone();
             tasks.spawn_graceful("a proxy", async move {
                 open.serve(async move { stopped.stopped().await }).await.unwrap()
@@ -151,6 +152,7 @@ mod tests {
         let options =
             ProxyOptions { dir: directory.path().to_owned(), http_port: ports::number(&port).unwrap(), https_port: 0 };
         let listener = UnixListener::bind(&socket).unwrap();
+        // Three proxies replace each other in turn. The test simulates the first and the third; the second is real.
         let hand_over = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             frames::write(&mut stream, &Welcome { name: "the first one".into() }).await.unwrap();
@@ -160,13 +162,13 @@ mod tests {
             stream
         };
         let (open, mut first) = tokio::join!(open_proxy(&options), hand_over);
-        let open = open.unwrap().expect("it is another one");
+        let open = open.unwrap().expect("no matching proxy is running");
         let serving = async move { open.serve(pending()).await.unwrap() };
         let second = Tasks::new().spawn_graceful("the second one", serving);
         let (mut third, _) = handshake(&socket).await.unwrap();
         take_over(&mut third).await.unwrap();
-        // This limit exceeds any scheduling delay. It is below the drain timeout, so the test fails if the second proxy
-        // does not notice that the first has exited.
+        // The second proxy must exit as soon as the first does, without waiting for the drain timeout. Half of that
+        // timeout tells the two cases apart and still allows for scheduling delays.
         let limit = TAKEOVER_DRAIN_TIMEOUT / 2;
         // The second proxy is idle, but must keep running to forward all of these updates to the first.
         for number in 1..=100 {
