@@ -1,10 +1,10 @@
 //! Root CA rotation (SwarmKit ca/reconciler.go, controlapi/ca_rotation.go).
 //!
-//! A rotation starts with a new root that the old one cross-signs. From then on, the new root signs, nodes trust both,
-//! and every node renews its certificate. Once all nodes report a new certificate and trust in the new root, the old
-//! root is dropped, along with the join tokens that refer to it. All progress is in the store: in the cluster object
-//! and the node descriptions. The rotation waits for nodes that are down, so a node that will not return must be
-//! removed.
+//! A rotation starts with a new root that the old one cross-signs. From then on, the new root signs node certificates,
+//! nodes trust both roots, and every node renews its certificate. The rotation ends when every node reports that it has
+//! a new certificate and trusts the new root. The old root is then dropped, and the join tokens are regenerated. All
+//! progress is in the store: in the cluster object and the node descriptions. The rotation waits for nodes that are
+//! down, so a node that will not return must be removed.
 
 use crate::error::{CertificateError, internal};
 use crate::progress::RolloutProgress;
@@ -59,7 +59,7 @@ pub fn progress(state: &Snapshot, rand: &dyn Rand) -> RolloutProgress {
         RotationStep::Wait(pending) => {
             RolloutProgress::Waiting(format!("the root CA rotation is waiting for {}", PendingNodeList(&pending)))
         }
-        // A node that joins in the meantime already gets a certificate from the new root.
+        // It is safe for a node to join after this check, because the new root issues its certificate.
         RotationStep::Finish => {
             state.cluster().and_then(|c| finish(c, rand)).map_or(RolloutProgress::Idle, |cluster| {
                 RolloutProgress::Complete(
@@ -115,8 +115,10 @@ enum RotationPlan {
 
 /// Plans how to handle a request for a new root. If a rotation is in progress, the requested root becomes the
 /// rotation's new target, and nodes that switched to the previous target must switch again. Requesting the current root
-/// cancels the rotation. A request for the current root or the target root also updates that root's private key. If the
-/// request includes the key, the key is stored. Otherwise the stored key is removed, so that an external CA signs.
+/// cancels the rotation.
+///
+/// A request for the current root or the target root also updates that root's private key. If the request includes the
+/// key, the key is stored. If not, the stored key is removed, and an external CA must sign the certificates.
 fn plan_rotation(
     cluster: &Cluster,
     new_root: NewRoot,
@@ -163,16 +165,16 @@ fn update_key(root: &mut RootCa, requested: RootCa) -> bool {
     root.has_key() && !had_key
 }
 
-/// Removes the external CAs of the signing root. This is called when a user supplies that root's private key, which
-/// means that the managers should sign. Managers keep calling an external CA for as long as it is configured, even if
-/// it no longer exists.
+/// Removes the external CAs of the root that signs node certificates. This is called when a user supplies that root's
+/// private key so that the managers can sign locally. If an external CA stayed configured, the managers would keep
+/// calling it, even after it was shut down.
 fn remove_external_cas(cluster: &mut Cluster) {
     let gone = cluster.external_cas_of(cluster.signing_root());
     let gone: Vec<model::ExternalCa> = gone.into_iter().cloned().collect();
     cluster.spec.external_cas.retain(|ca| !gone.contains(ca));
 }
 
-/// Returns the cluster with a rotation to the cross-signed root `new` started.
+/// Returns a copy of `cluster` that is rotating to the root `new`.
 fn with_rotation(cluster: &Cluster, new: RootCa, cross_signed_pem: String, now: Duration) -> Cluster {
     let mut cluster = cluster.clone();
     let started_at = Timestamp::from_unix(now);
@@ -202,8 +204,8 @@ pub(crate) fn begin(
 fn finish(cluster: &Cluster, rand: &dyn Rand) -> Option<Cluster> {
     let mut cluster = cluster.clone();
     let old = std::mem::replace(&mut cluster.root_ca, cluster.security.root_rotation.take()?.new);
-    // An external CA without an explicit root certificate is assumed to sign for the current root. Such a CA has only
-    // the old root's key, so set its root certificate to the old root explicitly.
+    // An external CA without an explicit root certificate is assumed to sign for the current root. That assumption is
+    // now wrong, because the CA has only the old root's key. Pin the CA to the old root.
     for ca in cluster.spec.external_cas.iter_mut().filter(|ca| ca.ca_cert_pem.trim().is_empty()) {
         ca.ca_cert_pem.clone_from(&old.cert_pem);
     }
@@ -250,7 +252,7 @@ impl CertificateSigner {
     /// Checks that each root without a local key has a reachable external CA.
     ///
     /// # Errors
-    /// Returns [`CertificateError::Invalid`] if one has none.
+    /// Returns [`CertificateError::Invalid`] if such a root has no reachable external CA.
     pub async fn check_external_cas(&self, cluster: &Cluster) -> Result<(), CertificateError> {
         let next = cluster.security.root_rotation.as_ref().map(|r| (&r.new, "next"));
         for (root, which) in [Some((&cluster.root_ca, "current")), next].into_iter().flatten() {
@@ -301,10 +303,10 @@ impl fmt::Display for PendingNodeList<'_> {
         for (n, a) in self.0.iter().take(LISTED_NODES_MAX).enumerate() {
             let missing = match a.missing {
                 MissingItem::Report => "has not reported its certificate",
-                MissingItem::Certificate => "has no certificate from the new root yet",
-                MissingItem::Trust => "does not trust the new root yet",
+                MissingItem::Certificate => "has no certificate from the new root CA yet",
+                MissingItem::Trust => "does not trust the new root CA yet",
             };
-            let down = if a.state == NodeState::Ready { "" } else { ", is not ready: bring it back or remove it" };
+            let down = if a.state == NodeState::Ready { "" } else { " and is not ready: bring it back or remove it" };
             write!(f, "{} {} ({}) {missing}{down}", if n == 0 { "" } else { ";" }, a.hostname, a.node)?;
         }
         if self.0.len() > LISTED_NODES_MAX { write!(f, "; …") } else { Ok(()) }
@@ -422,7 +424,7 @@ mod tests {
         assert!(before.uses_external_ca());
         let during = begin(&before, NewRoot::Generated, NOW, &OsRand).unwrap();
         let after = finish(&during, &OsRand).unwrap();
-        assert!(!during.uses_external_ca() && !after.uses_external_ca(), "it has the old root's key only");
+        assert!(!during.uses_external_ca() && !after.uses_external_ca(), "the external CA lacks the new key");
         assert_eq!(after.external_cas_of(&before.root_ca).len(), 1, "it stays configured, pinned to the old root");
     }
 
@@ -430,7 +432,7 @@ mod tests {
     fn pending_nodes_are_listed() {
         let nodes: Vec<Node> = (1..=6).map(|n| node(n, None)).collect();
         let (_, during) = rotating();
-        let RotationStep::Wait(mut pending) = next_step(&state(&during, &nodes)) else { panic!("they are awaited") };
+        let RotationStep::Wait(mut pending) = next_step(&state(&during, &nodes)) else { panic!("expected Wait") };
         pending[0].state = NodeState::Down;
         let message = PendingNodeList(&pending).to_string();
         assert!(message.starts_with("6 of the nodes: host1 ("), "{message}");
@@ -481,9 +483,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// After each step in any sequence of started, canceled and finished rotations, the current roots verify both
-        /// new certificates and the certificate that a node held before that step. Finishing a rotation never locks out
-        /// a node that reported that it had switched to the new root.
+        /// Starts, cancels and finishes rotations in random order, and checks that no node is locked out. After each
+        /// step, the cluster must still trust the certificate of an existing node. During a rotation, that node must
+        /// also trust newly issued certificates.
         // Promise: root-between
         #[test]
         fn consecutive_states_trust_each_other(moves in prop::collection::vec(0..3_u8, 1..5)) {

@@ -20,8 +20,8 @@ use tonic::{Request, Response, Status};
 /// node gets the certificate from this manager's local state.
 const ROOT_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The timeout for reading the state during a renewal. A manager without quorum fails fast instead of using the longer
-/// timeout for external CAs.
+/// The timeout for reading the state during a renewal. It is short so that a manager without quorum fails quickly and
+/// the node can try another manager.
 const STATE_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves `NodeCa` on a manager. Clones share their state.
@@ -35,15 +35,15 @@ pub struct CaService {
     tasks: Tasks,
 }
 
-/// Guards a node that was created but has no certificate yet. Such a node would never connect and would block every
-/// operation that waits for all nodes. The guard therefore rolls the admission back on drop, including when the client
-/// disconnects.
+/// Rolls back an admission (the creation of a joining node's record) when dropped, for example because the client
+/// disconnected. A node that never receives its certificate cannot connect. If its record remained, it would block
+/// every operation that waits for all nodes.
 struct AdmissionGuard {
     rollback: Option<AdmissionRollback>,
     tasks: Tasks,
 }
 
-/// The response for a joining node, and the guard that rolls back if it is not delivered.
+/// The response for a joining node, and the guard that rolls the admission back if the response is not delivered.
 type IssuedResponse = (pb::IssueNodeCertificateResponse, AdmissionGuard);
 
 #[derive(Clone)]
@@ -52,8 +52,8 @@ struct AdmissionRollback {
     seams: Env,
     grant: JoinGrant,
     id: NodeId,
-    /// The log index of the admission. If the node has changed since, a retried join has taken it over, and it must not
-    /// be removed.
+    /// The log index of the admission. If the node's record has a later version, a retried join is using the record,
+    /// and the rollback must keep it.
     admitted_at: u64,
 }
 
@@ -114,7 +114,8 @@ impl CaService {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {
                 return Err(IssueFailure::Conflict);
             }
-            // A retry yields the same node, whether or not the proposal was committed.
+            // The node ID is derived from the join secret (`joiner`). A retry therefore yields the same node, whether
+            // or not the proposal was committed.
             Err(ProposeError::Unknown { .. }) if !request.joiner.is_empty() => return Err(IssueFailure::Conflict),
             outcome => outcome.map_err(not_committed),
         }?;
@@ -125,9 +126,9 @@ impl CaService {
         let (store, seams) = (self.store.clone(), self.seams.clone());
         let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
-        // Put the log index that created the node into the certificate, so that any replica that has applied this index
-        // knows the node. `cluster` is still current at that index, because the transaction commits only if the cluster
-        // object is unchanged.
+        // The certificate records the log index of the admission. Any manager that has applied this index knows the
+        // node. `cluster` is still current at that index, because the transaction commits only if the cluster object is
+        // unchanged.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {
@@ -169,7 +170,7 @@ impl CaService {
                 Ok(issued) => return Ok(issued),
             }
         }
-        Err(Status::aborted("the swarm changed while the node was joining, try again"))
+        Err(Status::aborted("the join conflicted with another swarm update, try again"))
     }
 
     fn now(&self) -> Timestamp {
@@ -251,8 +252,8 @@ impl NodeCa for CaService {
             self.pending.withdraw(&*self.store, &request.joiner, self.now()).await?;
             return Ok(Response::new(pb::IssueNodeCertificateResponse::default()));
         }
-        // Run to completion even if the client disconnects: the proposal may still be committed and must then be rolled
-        // back.
+        // Use a separate task, which keeps running if the client disconnects. The admission may be committed after the
+        // disconnect and must then be rolled back.
         let (response, receiver) = oneshot::channel();
         let service = self.clone();
         self.tasks.spawn("admission", async move {
@@ -290,7 +291,7 @@ pub(crate) async fn renew(
     // A demoted manager stops acting as a manager when it receives a worker certificate. Do not issue that certificate
     // until the node has left the Raft group.
     if node.spec.role == Role::Worker && node.manager.is_some() {
-        return Err(Status::failed_precondition("the node is still being removed from the Raft group, try again"));
+        return Err(Status::failed_precondition("the demoted node has not left the Raft group yet, try again"));
     }
     let csr = Csr::parse(csr_pem).map_err(|e| Status::invalid_argument(e.to_string()))?;
     let cluster = state.cluster().ok_or_else(being_prepared)?;
@@ -310,7 +311,7 @@ fn unlock_key(cluster: &Cluster, role: Role) -> Option<pb::UnlockKey> {
     Some(pb::UnlockKey { generation: key.generation, key: key.key.to_vec() })
 }
 
-/// Signs a certificate approved by the state at `state_index`, with the cluster's current signer.
+/// Signs a node certificate. `state_index` is the Raft log index of the state that authorized the request.
 async fn sign(
     signers: &CertificateSigner,
     cluster: &Cluster,
@@ -357,12 +358,12 @@ fn internal(e: impl std::error::Error) -> Status {
 
 fn not_committed(e: ProposeError) -> Status {
     match e {
-        ProposeError::Conflict(_) => Status::aborted("the swarm changed while the node was joining, try again"),
+        ProposeError::Conflict(_) => Status::aborted("the join conflicted with another swarm update, try again"),
         ProposeError::NoLeader { .. } | ProposeError::NotManager | ProposeError::Deposed { .. } => {
             Status::unavailable(e.to_string())
         }
         // The node object may or may not exist. This arm is reached only for a request without a join secret, so a
-        // retry gets a new node ID. The leftover node never connects and is harmless.
+        // retry gets a new node ID. The leftover node never connects.
         ProposeError::Unknown { .. } => Status::unavailable(e.to_string()),
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
     }

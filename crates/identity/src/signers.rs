@@ -23,8 +23,8 @@ use tonic::Status;
 pub(crate) const EXTERNAL_CA_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum length of the combined error message, which is sent in a response header.
 const ERROR_CHARS_MAX: usize = 1500;
-/// The maximum number of concurrent external signing requests. All nodes renew within seconds when the first external
-/// CA is configured.
+/// The maximum number of concurrent external signing requests. It limits the burst after the first external CA is
+/// configured, when all nodes renew their certificates within seconds.
 const CONCURRENT_REQUESTS_MAX: usize = 32;
 
 /// Signs certificates with the cluster's current signer. Clones share the concurrency limit.
@@ -87,7 +87,8 @@ impl CertificateSigner {
         CertificateSigner::new(seams, watch::channel(None).1)
     }
 
-    /// Signs a certificate approved by the state at `state_index`, and returns its PEM chain.
+    /// Signs a node certificate and returns its PEM chain. `state_index` is the Raft log index of the state that
+    /// authorized the request.
     ///
     /// # Errors
     /// Fails if no signer can sign it now.
@@ -127,7 +128,7 @@ impl CertificateSigner {
             Ok(permit) => Ok((guard, permit.map_err(local_error)?)),
             Err(_elapsed) => {
                 let text = format!(
-                    "{CONCURRENT_REQUESTS_MAX} other requests are already in progress on this manager, try again"
+                    "{CONCURRENT_REQUESTS_MAX} other signing requests are in progress on this manager, try again"
                 );
                 Err(SignError::External(text))
             }
@@ -187,7 +188,7 @@ impl CertificateSigner {
         let response = https::send(&*self.seams.net, tls, request).await.map_err(|reason| {
             match reason.starts_with(https::NO_TLS) {
                 true => {
-                    format!("{reason} (its server certificate must be issued by the root CA on whose behalf it signs)")
+                    format!("{reason} (the external CA's HTTPS certificate must be issued by the swarm's root CA)")
                 }
                 false => reason,
             }
@@ -223,7 +224,7 @@ mod tests {
         assert!(again.contains("for node 0000000000000000000000000 is already in progress"), "{again}");
         let timed_out = error_of(guard(99).await);
         assert!(
-            timed_out.contains("32 other requests are already in progress") && began.elapsed() >= EXTERNAL_CA_TIMEOUT,
+            timed_out.contains("32 other signing requests are in progress") && began.elapsed() >= EXTERNAL_CA_TIMEOUT,
             "{timed_out}"
         );
         permits.pop();

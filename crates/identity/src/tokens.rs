@@ -9,8 +9,8 @@ use store::{Check, Snapshot, Transaction};
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The number of attempts when the cluster object changes concurrently, most likely because many nodes join with the
-/// same token.
+/// The maximum number of attempts to commit a join or its rollback. An attempt fails if the cluster object changes
+/// concurrently, usually because many nodes join with the same token.
 pub(crate) const ATTEMPTS: u32 = 24;
 /// The maximum delay before a retry.
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
@@ -73,15 +73,18 @@ fn with_a_use_left(cluster: &Cluster) -> Cluster {
 }
 
 /// Derives the node ID from a joining node's secret, so that a retry after a lost response yields the same node.
-/// Returns `None` if there is no secret or the node was removed. Also returns `None` if the node has had a session,
-/// because it is then a member and must renew its certificate instead.
+/// Returns `None` if there is no secret or the node was removed. Also returns `None` if the node's agent has already
+/// connected to a manager. Such a node is a member and must renew its certificate instead.
 pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<NodeId>, Status> {
     if secret.is_empty() {
         return Ok(None);
     }
     if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&secret.len()) {
-        let text =
-            format!("the join secret must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {}", secret.len());
+        let text = format!(
+            "invalid join request: the secret that the joining node generated must have {SECRET_BYTES_MIN} to \
+             {SECRET_BYTES_MAX} bytes, not {}",
+            secret.len()
+        );
         return Err(Status::invalid_argument(text));
     }
     let removed = |id: &NodeId| state.cluster().is_some_and(|c| c.removed_nodes.contains_key(id));
@@ -105,8 +108,8 @@ pub(crate) fn source<T>(request: &tonic::Request<T>) -> IpAddr {
 }
 
 /// Builds the transaction that creates a node from a grant. The same transaction consumes one use of the token, so that
-/// two nodes cannot join on a single use. It commits only if the cluster object is unchanged, so that a token that was
-/// revoked or rotated in the meantime admits no node.
+/// two nodes cannot join on a single use. The transaction commits only if the cluster object is unchanged. The join
+/// therefore fails if the token was revoked or rotated after validation.
 pub(crate) fn admission_transaction(
     state: &Snapshot,
     cluster: &Cluster,
@@ -126,8 +129,8 @@ pub(crate) fn admission_transaction(
         None => tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version }),
         Some(token) => {
             let mut cluster = cluster.clone();
-            // Prune old tokens before consuming the use. If this join uses up the token, the token then stays in the
-            // list, and the next join fails with "no uses left" instead of the error for an unknown token.
+            // Prune old tokens first, so that this token stays in the list even if this join takes its last use. The
+            // next join then fails with "no uses left" instead of the error for an unknown token.
             cluster.security.prune_tokens(now);
             if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
                 *left = left.saturating_sub(1);
@@ -307,7 +310,7 @@ mod tests {
         let custom = fixture.token("made", |t| t.role = Role::Worker).await;
         for (token, role) in [(&tokens.worker, Role::Worker), (&custom, Role::Worker), (&tokens.manager, Role::Manager)]
         {
-            let id = fixture.join(1, token).await.expect("it joins");
+            let id = fixture.join(1, token).await.expect("the node joins");
             assert_eq!(fixture.node(&id).spec.role, role);
         }
     }
@@ -320,7 +323,7 @@ mod tests {
         let revoked = fixture.token("revoked", |_| {}).await;
         let expired = fixture.token("expired", |t| t.expires_at = Some(Timestamp(2))).await;
         let used_up = fixture.token("used", |t| t.uses_left = Some(0)).await;
-        fixture.join(1, &revoked).await.expect("it admits until it is revoked");
+        fixture.join(1, &revoked).await.expect("the token is not revoked yet");
         let rotated = ca::generate_join_tokens(&fixture.cluster().root_ca.cert_pem, &seams::real::OsRand);
         fixture
             .change(|c| {
@@ -338,7 +341,7 @@ mod tests {
             let (code, text) = rejection(fixture.join(1, token).await);
             assert!(code == Code::InvalidArgument && text.starts_with(part), "{text}");
         }
-        fixture.join(1, &rotated.worker).await.expect("the new one admits");
+        fixture.join(1, &rotated.worker).await.expect("the new token is accepted");
         assert_eq!(fixture.store.local().nodes().len(), 2);
     }
 
@@ -347,7 +350,7 @@ mod tests {
     async fn attack_04_replayed_join_creates_no_second_node() {
         let fixture = Fixture::new().await;
         let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
-        let id = fixture.join(1, &single).await.expect("it joins");
+        let id = fixture.join(1, &single).await.expect("the node joins");
         // Replay the same token, CSR and key.
         let (code, text) = rejection(fixture.join(1, &single).await);
         assert!(code == Code::InvalidArgument && text.contains("has no uses left"), "{text}");
@@ -360,25 +363,25 @@ mod tests {
     async fn retried_join_keeps_node_id_and_token_use() {
         let mut fixture = Fixture { secret: "j".repeat(25), ..Fixture::new().await };
         let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
-        let id = fixture.join(1, &single).await.expect("it joins");
+        let id = fixture.join(1, &single).await.expect("the node joins");
         assert_eq!(fixture.join(2, &single).await.expect("a retry after a lost response"), id);
-        assert_eq!(fixture.join(1, &fixture.cluster().join_tokens.worker).await.expect("by another token"), id);
+        assert_eq!(fixture.join(1, &fixture.cluster().join_tokens.worker).await.expect("another token works"), id);
         assert_eq!(
             (fixture.store.local().nodes().len(), fixture.cluster().security.tokens["single"].uses_left),
             (1, Some(0))
         );
-        // The used-up token is rejected with another secret, or once the node has become a member. An invalid token is
-        // rejected even with the right secret.
+        // Three joins must fail: the used-up token with another secret, an invalid token with the right secret, and the
+        // used-up token after the node has become a member.
         fixture.secret = "k".repeat(25);
         assert!(rejection(fixture.join(1, &single).await).1.contains("has no uses left"));
         fixture.secret = "j".repeat(25);
         assert_eq!(rejection(fixture.join(1, "x").await).1, WRONG);
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(Node { description: Some(Default::default()), ..fixture.node(&id) });
-        fixture.store.propose(tx).await.expect("it has a session");
+        fixture.store.propose(tx).await.expect("the node becomes a member");
         assert!(rejection(fixture.join(1, &single).await).1.contains("has no uses left"));
         let permanent = fixture.cluster().join_tokens.worker;
-        assert_ne!(fixture.join(1, &permanent).await.expect("it joins"), id);
+        assert_ne!(fixture.join(1, &permanent).await.expect("the node joins"), id);
         for secret in ["short".to_owned(), "l".repeat(1000)] {
             fixture.secret = secret;
             assert_eq!(rejection(fixture.join(1, &permanent).await).0, Code::InvalidArgument);
@@ -390,7 +393,7 @@ mod tests {
     async fn abandoned_join_rolls_back_unless_retried() {
         let fixture = Fixture { secret: "j".repeat(25), ..Fixture::new().await };
         let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
-        let id: NodeId = fixture.join(1, &single).await.expect("it joins").parse().expect("an id");
+        let id: NodeId = fixture.join(1, &single).await.expect("the node joins").parse().expect("an id");
         let state = fixture.store.local();
         let first = state.node(&id).expect("a node").meta.version;
         let grant = JoinGrant { role: Role::Worker, token_id: Some("single".into()), labels: Default::default() };
@@ -398,11 +401,11 @@ mod tests {
         fixture.change(|cluster| cluster.security.prune_tokens(Timestamp(2))).await;
         let rollback = rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2))
             .expect("a node to roll back");
-        assert_eq!(rollback.changes.len(), 2, "the node, and the token's use: {rollback:?}");
+        assert_eq!(rollback.changes.len(), 2, "must remove the node and refund the use: {rollback:?}");
         fixture.join(1, &single).await.expect("the join is retried");
         assert!(
             rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2)).is_none(),
-            "it is in use"
+            "a retried join must prevent the rollback"
         );
         let tx = rollback_transaction(&state, grant.token_id.as_ref(), &id, first, Timestamp(2))
             .expect("the stale state allows a rollback");
@@ -437,7 +440,7 @@ mod tests {
             })
             .await;
         fixture.token("over", |t| t.expires_at = Some(Timestamp(2))).await;
-        let id = fixture.join(1, &token).await.expect("it joins");
+        let id = fixture.join(1, &token).await.expect("the node joins");
         assert_eq!(fixture.node(&id).spec.labels, [("zone".to_owned(), "a".to_owned())].into());
         let left = fixture.cluster().security.tokens;
         assert_eq!(left["zone"].uses_left, Some(1));
@@ -445,7 +448,7 @@ mod tests {
         // A token with unlimited uses does not write the cluster object.
         let any = fixture.token("any", |_| {}).await;
         let version = fixture.cluster().meta.version;
-        fixture.join(1, &any).await.expect("it joins");
+        fixture.join(1, &any).await.expect("the node joins");
         assert_eq!(fixture.cluster().meta.version, version);
     }
 
@@ -456,7 +459,7 @@ mod tests {
         let used = fixture.token("used", |t| t.uses_left = Some(1)).await;
         let spent = fixture.token("spent", |t| t.uses_left = Some(0)).await;
         fixture.secret = "a".repeat(25);
-        fixture.join(1, &used).await.expect("it joins");
+        fixture.join(1, &used).await.expect("the node joins");
         fixture.join(1, &spent).await.expect("it joins again as the same node");
         for _ in 0..2 {
             fixture.withdraw(&spent).await;
@@ -472,14 +475,14 @@ mod tests {
         let mut fixture = Fixture::new().await;
         let token = fixture.cluster().join_tokens.worker;
         fixture.secret = "a".repeat(25);
-        let id = fixture.join(1, &token).await.expect("it joins");
+        let id = fixture.join(1, &token).await.expect("the node joins");
         for other in [String::new(), "b".repeat(25)] {
             fixture.secret = other;
             fixture.withdraw(&token).await;
         }
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(Node { description: Some(Default::default()), ..fixture.node(&id) });
-        fixture.store.propose(tx).await.expect("its first session");
+        fixture.store.propose(tx).await.expect("the node becomes a member");
         fixture.secret = "a".repeat(25);
         fixture.withdraw(&token).await;
         assert_eq!(fixture.store.local().nodes().len(), 1);
@@ -498,7 +501,7 @@ mod tests {
             } else {
                 fixture.join(1, &tokens.worker).await
             };
-            let id: NodeId = id.expect("it joins").parse().expect("an id");
+            let id: NodeId = id.expect("the node joins").parse().expect("an id");
             let version = fixture.store.local().node(&id).expect("the node").meta.version;
             let mut tx = Transaction::new(Timestamp(1));
             tx.remove(&id, version);

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use store::{ProposeError, Snapshot, StoreClient};
 use tonic::Status;
 
-/// Records which token admitted each node through this manager, until the node opens a session.
+/// Records the join token of each node that this manager admitted, until the node's agent first connects.
 ///
-/// A withdrawal refunds the use to the token recorded here, never to one that the request names. Otherwise, a caller
-/// could join with a worker token and withdraw to revive a used-up manager token. After a restart, or on another
-/// manager, the node is removed without a refund.
+/// A token may allow a limited number of uses. A withdrawal gives one use back to the token recorded here, and ignores
+/// the token in the request. Otherwise, a caller could join with a worker token and then name a used-up manager token
+/// in the withdrawal to make it valid again. The records are kept only in memory. A manager that has no record of the
+/// join removes the node without a refund.
 #[derive(Default)]
 pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
 
@@ -35,7 +36,8 @@ impl PendingJoins {
         pending.extend(used.map(|used| (node, used)));
     }
 
-    /// Removes the node that joined with `secret`. Does nothing if the node is gone, has had a session, or is in the Raft group.
+    /// Removes the node that joined with `secret`. Does nothing if the node is gone, has already connected, or is in
+    /// the Raft group.
     pub(crate) async fn withdraw(&self, store: &dyn StoreClient, secret: &str, now: Timestamp) -> Result<(), Status> {
         for _ in 0..tokens::ATTEMPTS {
             let state = store.current().await.map_err(|e| Status::unavailable(e.to_string()))?;
@@ -61,6 +63,6 @@ impl PendingJoins {
                 }
             }
         }
-        Err(Status::aborted("the swarm kept changing while the manager was undoing the failed join, try again"))
+        Err(Status::aborted("cannot remove the node after its failed join: too many concurrent updates, try again"))
     }
 }

@@ -1,4 +1,4 @@
-//! The chunks on one manager's disk, one file each.
+//! Stores the chunks of pushed images on one manager's disk. Each chunk is a file that is named after its digest.
 //!
 //! A push stores its chunks before the swarm has a record of the image. To protect them from garbage collection in the
 //! meantime, each chunk has a *lease*: a time before which it is not deleted.
@@ -64,7 +64,7 @@ impl ChunkStore {
         self.check_space(1).await?;
         self.disk.write_atomic(&self.dir.join(digest.hex()), data, 0o600).await.map_err(|e| self.failed("write", e))?;
         // Never shorten an existing lease. Background replication stores chunks without a lease, and a concurrent push
-        // may have stored the same chunk with one.
+        // may have stored the same chunk with a lease.
         let end = Instant::now() + lease;
         leases.entry(digest.clone()).and_modify(|known| *known = end.max(*known)).or_insert(end);
         self.schedule_check(end);

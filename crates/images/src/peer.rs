@@ -40,7 +40,7 @@ impl Downloader {
         self.with_failover(|peer| async move {
             let manifest = Manifest::decode(&verified_chunk(&*peer, &peer.resolve(image).await?).await?)?;
             if manifest.config != *image {
-                return Err(ImageError::Invalid(format!("the manifest does not belong to image {image}")));
+                return Err(ImageError::Invalid(format!("a manager sent the wrong manifest for image {image}")));
             }
             Ok(manifest)
         })

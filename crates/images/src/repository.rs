@@ -1,4 +1,7 @@
 //! One manager's copy of the pushed images: uploads, replication and garbage collection.
+//!
+//! Image data is stored on disk in chunks. An image is *recorded* once its metadata is committed to the Raft store.
+//! Until then, a *lease* (an expiry time) protects each of its chunks from garbage collection.
 
 use crate::chunk_store::ChunkStore;
 use crate::error::ImageError;
@@ -126,8 +129,8 @@ impl Repository {
         voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect()
     }
 
-    /// Returns an image of which `manager` has the only reachable copy. Returns `None` if there is no such image, or if
-    /// the swarm has no other manager.
+    /// Returns an image that is complete on `manager` but on no other reachable manager. Returns `None` if there is no
+    /// such image, or if the swarm has no other manager.
     pub async fn only_copy_on(&self, manager: &NodeId) -> Option<Digest> {
         let mut others = self.copies().await;
         let own = others.remove(manager).filter(|_| !others.is_empty())?;
@@ -225,7 +228,8 @@ impl Repository {
         self.chunks.missing(&self.chunks_of(manifest).await?, lease).await
     }
 
-    /// Returns the digests of a manifest and, if this manager has the manifest, of the chunks that it lists.
+    /// Returns the manifest's digest, followed by the digests of the chunks that it lists. If this manager lacks the
+    /// manifest, only the manifest's digest is returned.
     async fn chunks_of(&self, digest: &Digest) -> Result<Vec<Digest>, ImageError> {
         match self.manifest(digest).await {
             Ok(manifest) => Ok(std::iter::once(digest).chain(manifest.chunks()).cloned().collect()),

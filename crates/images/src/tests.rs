@@ -27,7 +27,7 @@ struct Swarm {
     reads: Mutex<usize>,
 }
 
-/// A manager that is unreachable, except that it responds to chunk requests with wrong data.
+/// A manager that returns wrong data for chunk requests and fails all other requests.
 struct BrokenPeer;
 
 #[async_trait]

@@ -1,4 +1,5 @@
-//! S32, S33 and S34: the allocation of addresses on swarm networks and of published ports.
+//! Checks how network addresses and published ports are allocated. The invariants are that addresses are unique (S32),
+//! that freed addresses are not reused too soon (S33), and that published ports are unique (S34).
 
 use crate::Violation;
 use ipnet::IpNet;
@@ -126,9 +127,9 @@ struct AddressHistory {
 
 impl AddressReuseChecker {
     /// S33: the addresses of a subnet are allocated round-robin, because a peer may still have a freed address cached.
-    /// An address may be reused only after at least half of the subnet's other addresses have been held. The check does
-    /// not require all of them to have been held: the planner may pick an address for a task and then fail to schedule
-    /// that task, in which case the address is skipped. `after` is the state after the commit.
+    /// Between two allocations of the same address, at least half of the subnet's other addresses must have been in
+    /// use. Requiring all of them would be too strict, because the leader skips an address if it fails to schedule the
+    /// task that was to get it. `after` is the state after the commit.
     // Promise: S33
     pub fn observe(&mut self, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut allocated = Vec::new();
@@ -169,7 +170,8 @@ impl AddressReuseChecker {
         self.0.get_mut(network).expect("it was just inserted").entry(address).or_default()
     }
 
-    /// Returns how many other addresses of the same subnet have not been held since `since`, and their total number.
+    /// Counts the other addresses in the subnet of `address`. Returns `(unused, total)`, where `unused` counts the
+    /// addresses that have been free ever since log index `since`.
     fn count_unused(&self, after: &Snapshot, network: &Network, address: IpAddr, since: u64) -> (usize, usize) {
         let subnet = network.subnets.iter().find(|s| s.subnet.contains(&address));
         let Some((subnet, histories)) = subnet.zip(self.0.get(&network.id)) else { return (0, 0) };

@@ -1,4 +1,4 @@
-//! S45: the guarantees of autoscaling.
+//! Checks the autoscaling invariant (S45). A *scaling step* is a change that the autoscaler makes to a replica count.
 
 use crate::Violation;
 use model::{AUTOSCALE_LABEL, Service, ServiceSpec, UpdateState};
@@ -25,7 +25,7 @@ fn fault(before: Option<&Service>, after: &Service) -> Option<String> {
     let before = before?;
     let from = before.spec.replicas()?;
     if after.progress.scaling == before.progress.scaling {
-        // An update may wake a sleeping service.
+        // An update may start one replica of a service that was scaled to zero.
         let is_kept = to == from.clamp(min, max) || (from, to) == (0, 1);
         return (!is_kept).then(|| format!("went from {from} to {to} replicas without a scaling step"));
     }

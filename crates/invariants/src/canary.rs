@@ -1,4 +1,4 @@
-//! S46: the old tasks of a canary deployment are kept until its promotion.
+//! Checks invariant S46: during a canary deployment, the old (*stable*) tasks are kept until the canary is promoted.
 
 use crate::Violation;
 use model::{Availability, NodeState, Service, ServiceId, SlotKey, Task, TaskState};
@@ -32,7 +32,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
             let is_surplus =
                 task.desired == TaskState::Remove && Some(slots.occupied.len() as u64) >= service.spec.replicas();
             // Stopping the task is allowed if another stable task still runs in its slot. An earlier update or
-            // rebalance may have left two there.
+            // rebalance may have left two tasks in one slot.
             if !is_surplus && !is_evicted(before, task) && !slots.running.contains(&slot) {
                 report(format!("stable task {id} was stopped before the promotion"));
             }

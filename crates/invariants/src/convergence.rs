@@ -1,4 +1,5 @@
-//! L4, L5, L9 and S30: the invariants of a converged cluster.
+//! Checks that a cluster has converged to its desired state, and that its task history is bounded. Codes such as L4
+//! (liveness) and S30 (safety) are invariant IDs.
 
 use crate::Violation;
 use crate::addresses::waits_despite_free_address;
@@ -21,7 +22,7 @@ pub struct Divergence {
     pub slot: Option<SlotKey>,
     /// A description of the difference.
     pub message: String,
-    /// Whether the user can see why it cannot converge (L9): the task is unschedulable and reports the reason.
+    /// Whether the user can see the cause (L9), for example in the status of an unschedulable task.
     pub explained: bool,
 }
 
@@ -81,7 +82,7 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
         let follows = |u: &&mut Divergence| u.message.ends_with("is outdated") || u.message == UPDATE_IN_PROGRESS;
         of_service.iter_mut().filter(follows).for_each(|u| u.explained = true);
     }
-    // The same applies to a job whose concurrency is used up by unschedulable tasks.
+    // Unschedulable tasks also explain a job's unfilled slots, because they count toward its concurrency limit.
     if service.spec.mode.is_job() && of_service.iter().any(|u| u.explained) {
         of_service.iter_mut().filter(|u| u.slot.is_none()).for_each(|u| u.explained = true);
     }
@@ -117,7 +118,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
             [task] if slot.run.is_some() => {
                 if task.status.state != TaskState::Complete {
                     report(
-                        format!("task {} is {}, of a job ({})", task.id, task.status.state, task.status.err),
+                        format!("job task {} is {} ({})", task.id, task.status.state, task.status.err),
                         is_explained(snapshot, task),
                     );
                 }
@@ -179,7 +180,8 @@ fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKe
     }
 }
 
-/// Returns true if the slot can get a new task: it is numbered, or its node is eligible.
+/// Returns true if the slot can get a new task. A replicated service's slot always can. A global service's slot needs
+/// an eligible node.
 fn is_fillable(snapshot: &Snapshot, service: &Service, slot: &SlotKey) -> bool {
     slot.node().is_none_or(|id| snapshot.node(id).is_some_and(|n| is_eligible(service, n)))
 }
@@ -233,12 +235,14 @@ fn may_end(tasks: &[&Arc<Task>]) -> bool {
     })
 }
 
-/// The number of finished tasks per slot that an update in progress needs: the previous task, the first failure, the
-/// last failure, the latest task by time, and the latest by log index. The last two differ after a clock was set back.
+/// The number of finished tasks that a slot may keep during an update. The updater needs the previous task, the first
+/// and last failed tasks, the newest task by timestamp, and the newest task by log index. Timestamps and log indexes
+/// can disagree if a clock was set back.
 const UPDATE_HISTORY_MAX: u64 = 5;
 
 /// S30: each slot keeps a bounded number of finished tasks. The bound is the cluster's history limit, or more if the
-/// restart policy or an update in progress needs more. This holds after the reaper has run, not at every commit.
+/// restart policy or an update in progress needs more. This holds after the task reaper has deleted old tasks, not at
+/// every commit.
 // Promise: S30
 pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
     let limit = snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);

@@ -1,4 +1,5 @@
-//! Checks that need the whole commit history: S10 (acknowledged writes and versions), and parts of S12, S22 and S25.
+//! Invariant checks based on the commit history. They detect lost or stale writes (S10), reused task IDs (S12), secrets
+//! on the wrong node (S22) and reused Raft IDs (S25).
 
 use crate::Violation;
 use model::{NodeId, PayloadId, TaskId};
@@ -69,7 +70,7 @@ impl HistoryChecker {
 
 impl HistoryChecker {
     /// S22: a node holds only the secret and config versions that were assigned to its tasks. `held` is what its agent
-    /// has in memory or has written to the host. A manager's store does not count.
+    /// has in memory or has written to the host. It excludes a manager's replicated store, which contains every secret.
     // Promise: S22
     pub fn check_held<'a>(&self, node: &NodeId, held: impl IntoIterator<Item = &'a PayloadId>) -> Vec<Violation> {
         let assigned = self.assigned.get(node);
@@ -82,8 +83,8 @@ impl HistoryChecker {
     }
 }
 
-/// S10: an applied transaction found every object at the version that it had read. `before` is the state that it was
-/// applied to.
+/// S10: a transaction is applied only if the objects that it read are unchanged (compare-and-swap). `before` is the
+/// state just before the transaction.
 // Promise: S10
 pub fn check_cas(before: &Snapshot, transaction: &Transaction, outcome: &Result<(), Conflict>) -> Vec<Violation> {
     let stale = transaction.checks.iter().find_map(|c| match c {

@@ -27,7 +27,7 @@ pub struct ObservedCall {
     pub caller: NodeId,
     /// The role in the certificate.
     pub certificate: Role,
-    /// The log index of the state that approved the certificate.
+    /// The Raft log index at which the certificate was issued.
     pub issued_from: u64,
     /// The access class of the RPC.
     pub access: AccessClass,
@@ -86,8 +86,8 @@ fn was_removed(state: &Snapshot, id: &NodeId) -> bool {
     state.cluster().is_some_and(|c| c.removed_nodes.contains_key(id))
 }
 
-/// Returns true for a manager, including a demoted one that is still in the Raft group, because it takes part in its
-/// own removal.
+/// Returns true if the node has a manager's rights. A demoted manager keeps them until it has left the Raft group,
+/// because it takes part in that membership change.
 fn acts_as_manager(node: &Node) -> bool {
     node.spec.role == Role::Manager || node.manager.is_some()
 }

@@ -1,8 +1,9 @@
 //! The system's invariants, as pure checks on snapshots and commits.
 //!
-//! **Owns** the invariants that are visible in the replicated state, under the numbers that the documentation uses: S4,
-//! S10, S12–S23, S25–S27, S30, S32–S34, S37–S39, S45 and S46 (safety), and L4, L5, L9 ([`check_converged`]) and L12
-//! ([`check_network_view`]) (liveness). The simulation runs them at every step, and the chaos tests at the end.
+//! **Owns** the invariants that are visible in the replicated state. Each has an ID, which the documentation also uses.
+//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39, S45 and S46. The liveness invariants are
+//! L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks at every step.
+//! The chaos tests run them at the end of a test.
 //!
 //! **Must never** depend on the control loops. It uses only `model` and `store`, so that a check cannot share a bug
 //! with a loop.
@@ -63,8 +64,8 @@ impl fmt::Display for Violation {
 }
 
 /// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19 and S20
-/// (placement), S21 and S46 (updates), S25 (removed nodes), S38 and S39 (volume operations), S45 (autoscaling) and S46
-/// (canaries). `before` and `after` are the states around it.
+/// (placement), S21 (updates), S25 (removed nodes), S38 and S39 (volume operations), S45 (autoscaling) and S46
+/// (canaries). `before` and `after` are the states before and after the commit.
 pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
     tasks::check_commit(before, commit, &mut violations);

@@ -1,4 +1,5 @@
-//! S18–S20: task placement.
+//! Checks the invariants of task placement: tasks run on suitable nodes (S18), their reservations fit the node (S19),
+//! and their host ports do not conflict (S20).
 
 use crate::Violation;
 use crate::volume_operations::may_await_move;
@@ -37,8 +38,8 @@ pub fn check_drained(
 }
 
 /// S18: no task should run on a node that has been unsuitable for `bound`. A node is unsuitable if it fails the task's
-/// constraints or has a platform that the image does not support. For a global task, every node other than the one that
-/// the task was created for is also unsuitable. A paused node keeps its tasks, and requirements that the service has
+/// constraints or has a platform that the image does not support. A task of a global service is created for one node,
+/// and all other nodes are unsuitable for it. A paused node keeps its tasks, and requirements that the service has
 /// since dropped are ignored.
 // Promise: S18
 pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
@@ -115,8 +116,8 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
         ("bytes of memory", |t| t.spec.reservations().memory_bytes, capacity.memory_bytes),
     ] {
         let held = slots.values().map(|s| s.held(placed, f)).fold(0, i64::saturating_add);
-        // Existing reservations may exceed the capacity of a node whose capacity has decreased. That is a violation
-        // only if this commit adds a task that reserves the resource.
+        // If a node's capacity has decreased, existing reservations may exceed it. That is a violation only if this
+        // commit adds a task that reserves the resource.
         if placed.iter().any(|t| f(t) > 0) && held > capacity {
             out.push(Violation::new(
                 "S19",
@@ -133,7 +134,7 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
 }
 
 /// S18: a service has no more tasks on a node than the `max_replicas` of its newly placed tasks. During an update that
-/// changes this limit, tasks with different limits may be placed together, and the larger one applies.
+/// changes this limit, tasks with different limits may be placed together, and the largest limit applies.
 fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let mut limits: BTreeMap<&ServiceId, u64> = BTreeMap::new();
     for task in placed {
@@ -212,8 +213,8 @@ struct SlotTasks<'a> {
 
 impl SlotTasks<'_> {
     /// Returns the amount of a resource that the slot holds after the tasks in `placed` were assigned. If one of those
-    /// tasks is in this slot, the slot's stopping tasks are ignored. They end before the placed task starts, and their
-    /// reservations may exceed the capacity of a node that has shrunk.
+    /// tasks is in this slot, the slot's stopping tasks are ignored. They end before the placed task starts. Counting
+    /// them could report a false violation on a node whose capacity has decreased.
     fn held(&self, placed: &[&Arc<Task>], f: impl Fn(&Arc<Task>) -> i64) -> i64 {
         let running = self.running.iter().map(|t| f(t)).fold(0, i64::saturating_add);
         if self.running.iter().any(|t| placed.iter().any(|p| p.id == t.id)) {
@@ -239,7 +240,7 @@ fn slots<'a>(snapshot: &'a Snapshot, node: &NodeId) -> BTreeMap<(&'a ServiceId, 
         let slot = slots.entry((&task.service_id, task.slot_key())).or_default();
         if task.should_run() { &mut slot.running } else { &mut slot.stopping }.push(task);
     }
-    // A standby starts only after the task that it replaces has stopped.
+    // A held-back task starts only after the task that it replaces has stopped. Count that old task as stopping.
     for slot in slots.values_mut().filter(|s| s.running.iter().any(|t| t.is_held_back())) {
         slot.stopping.extend(slot.running.extract_if(.., |t| !t.is_held_back()));
     }

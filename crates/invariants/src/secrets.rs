@@ -1,4 +1,4 @@
-//! S22 and S23: secrets and configs.
+//! Checks the invariants of secrets and configs: unused data is deleted (S22), and data that is in use exists (S23).
 
 use crate::Violation;
 use model::PayloadId;
@@ -23,8 +23,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     }
 }
 
-/// S22: a data version is kept only while it is current or in use, by a service that references it or by a task that
-/// may run. This holds after the control loops have run, not at every commit.
+/// S22: an old version of a secret or config is kept only while a service or an active task uses it. This holds after
+/// the control loops have run, not at every commit.
 // Promise: S22
 pub fn check_pruned(snapshot: &Snapshot) -> Vec<Violation> {
     let is_current = |id: &PayloadId| snapshot.dependency(&id.of).is_some_and(|d| d.data_version == id.version);

@@ -1,8 +1,9 @@
-//! S17: at most one task per slot should run.
+//! Checks invariant S17: at most one task should run in each slot (one replica of a service).
 //!
-//! Two are allowed in a start-first update, while a standby task is being prepared to replace an outdated one, and
-//! while a task moves to another node. Also, no task is started while another task of its slot is still stopping on a
-//! node that is up. A canary and the stable task of its slot are independent of each other.
+//! A second task is allowed in three cases: during a start-first update, during a move to another node, and as a
+//! *standby* (a replacement that is prepared but not started yet). In addition, a task must not start while its
+//! predecessor is still stopping on a node that is up. In a canary deployment, these rules apply separately to a slot's
+//! canary task and its stable task.
 
 use crate::Violation;
 use model::{Node, NodeState, Service, ServiceId, SlotKey, Task, TaskState, UpdateOrder};
@@ -15,8 +16,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services_with_tasks() {
         for (slot, desired) in desired_tasks_by_slot(snapshot, service) {
             let versions: BTreeSet<u64> = desired.iter().map(|t| t.spec_version).collect();
-            // A rebalancing move allows two tasks in a slot. Moves are recorded in the service, so if the service was
-            // removed, assume that a move was in progress.
+            // A rebalancing move allows two tasks in a slot. Only the service object records such a move. If the
+            // service was removed, a move cannot be ruled out, so allow two tasks.
             let is_moved = || snapshot.service(service).is_none_or(|s| is_moved(s, &desired));
             if desired.len() > 2 || desired.len() == 2 && versions.len() < 2 && !is_moved() {
                 out.push(too_many(service, &slot, &desired));

@@ -1,4 +1,4 @@
-//! S4: managers that applied the same log are in the same state.
+//! Checks invariant S4: managers that applied the same log are in the same state.
 
 use crate::Violation;
 use sha2::{Digest as _, Sha256};

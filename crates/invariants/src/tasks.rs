@@ -1,4 +1,6 @@
-//! S12–S16: the task lifecycle.
+//! Checks the invariants of the task lifecycle. A task keeps its identity (S12). Its state changes are valid (S13) and
+//! never go backward (S14). It has a node exactly when it has been assigned (S15). Its desired and observed states have
+//! permitted values (S16).
 
 use crate::Violation;
 use model::{NodeState, Task, TaskState};
@@ -67,7 +69,7 @@ fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
     from == to || from >= TaskState::Assigned || to <= TaskState::Assigned
 }
 
-/// S13: only the reaper deletes tasks, and only those that cannot be running.
+/// S13: a task may be deleted only if it has finished or has no live node.
 // Promise: S13
 fn check_removed(before: &Snapshot, task: &Task, out: &mut Vec<Violation>) {
     let node = task.node_id.as_ref().map(|id| before.node(id));

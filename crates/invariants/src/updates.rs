@@ -1,4 +1,4 @@
-//! S21: the guarantees of a rolling update.
+//! Checks the invariant for rolling updates and rollbacks (S21).
 
 use crate::Violation;
 use model::{
@@ -79,7 +79,7 @@ fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
 }
 
 /// Returns true if the task was stopped for a volume operation, or because its node became unsuitable, for example by
-/// shrinking.
+/// losing capacity.
 fn was_evicted(after: &Snapshot, task: &Task) -> bool {
     let stopped_task = after.task(&task.id).filter(|t| !t.should_run());
     stopped_task.is_some_and(|t| t.status.stop_reason().is_some())
@@ -90,7 +90,7 @@ fn is_running_as_desired(task: &Task) -> bool {
 }
 
 fn is_outdated(service: &Service, task: &Task) -> bool {
-    // Placement depends on the node and does not trigger an update.
+    // Ignore the placement rules here. `is_well_placed` checks them against the task's node.
     let without_placement = |spec: &TaskSpec| TaskSpec { placement: None, ..spec.clone() };
     task.spec_version < service.spec_version
         && !(without_placement(&task.spec).is_equivalent_to(&without_placement(&service.spec.task))
@@ -161,7 +161,7 @@ fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
     let begins = state(after).is_some_and(|(u, _)| u == UpdateState::RollbackStarted) && state(after) != state(before);
     let is_previous = before.previous_spec.as_ref().is_some_and(|p| {
         // Compare only what defines the tasks. Other fields of the spec may differ, as may the data versions of secrets
-        // and configs. S45 checks the count of an autoscaled service.
+        // and configs. The `autoscale` module checks the replica count of an autoscaled service.
         (p.mode == after.spec.mode || p.labels.contains_key(model::AUTOSCALE_LABEL))
             && p.task.matches_ignoring_data_versions(&after.spec.task)
             && p.endpoint == after.spec.endpoint

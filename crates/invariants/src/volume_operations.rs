@@ -1,5 +1,5 @@
-//! S38 and S39: a move, backup or restore never overlaps with another operation on the same volume, and no task starts
-//! while the operation holds the volume.
+//! Checks the invariants of volume operations, such as moves, backups and restores. No task starts while an operation
+//! holds one of its volumes (S38). Operations on the same volume never overlap (S39).
 
 use crate::Violation;
 use model::{
@@ -51,7 +51,7 @@ fn involves(operation: &VolumeOperation, node: &NodeId) -> bool {
     removes || operation.source.iter().chain(&operation.target).any(|involved| involved == node)
 }
 
-/// S38: a move succeeds only after every task that mounts its volumes on the source has ended.
+/// S38: a move succeeds only after all tasks that use the volumes on the source node have ended.
 // Promise: S38
 fn check_source_stopped(before: &Snapshot, operation: &VolumeOperation, out: &mut Vec<Violation>) {
     let tasks = operation.volumes.keys().flat_map(|volume| before.tasks_mounting(volume));
@@ -86,7 +86,8 @@ pub(crate) fn may_await_move(snapshot: &Snapshot, task: &Task, node: &Node) -> b
         && pinned.any(|mount| can_move || snapshot.operations_of(&mount.name).any(|o| is_leaving(o)))
 }
 
-/// Returns true if the service, or one that is linked to it through shared volumes, must not start without its data.
+/// Returns true if any service in a group must not start without its data. The group is `service` and all services that
+/// share volumes with it, directly or transitively.
 fn keeps_data(snapshot: &Snapshot, service: &Service, slot: u64) -> bool {
     let (mut pending, mut seen) = (vec![service], BTreeSet::from([&service.id]));
     while let Some(service) = pending.pop() {

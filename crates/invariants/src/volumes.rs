@@ -1,8 +1,9 @@
-//! S37: a task that must wait for the node that holds its local volume is never assigned to another node. Only a move
-//! or a restore changes that node, and the copy on the old node is not used again.
+//! Checks invariant S37: a task stays on the node that holds its local volume. If that node is lost, the task waits,
+//! unless its service has the `start-empty` policy. A move or a restore transfers the volume to another node. The copy
+//! on the old node is then stale and must not be used.
 //!
-//! The checker ignores the stored volume records and tracks where tasks ran, so it also detects a missing or wrong
-//! record.
+//! The checker derives each volume's location from where tasks ran, not from the swarm's volume records. It therefore
+//! also detects a misplacement caused by a missing or wrong record.
 
 use crate::Violation;
 use crate::volume_operations::succeeded;
@@ -37,10 +38,10 @@ struct DataLocation {
 }
 
 impl VolumeChecker {
-    /// S37: a task whose volume belongs to one slot is placed on the node where its service last ran with that volume,
-    /// even if the service was removed and created again in between. Another node is allowed only with the
-    /// `start-empty` policy, and only if the original node is lost. A service that mounts an existing volume for the
-    /// first time is placed on a node that already has it.
+    /// S37: a task is *pinned* if it is the only replica that uses its volume. A pinned task is placed on the node
+    /// where its service last used the volume, even if the service has since been removed and created again. Another
+    /// node is allowed only with the `start-empty` policy, and only if the original node is lost. A service that mounts
+    /// an existing volume for the first time is placed on a node that already has it.
     // Promise: S37
     pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut violations = Vec::new();

@@ -1,4 +1,5 @@
-//! Tests that violations of S25–S27 are detected.
+//! Tests the checks of the authorization invariants: removed and demoted nodes lose their rights (S25), a caller's
+//! claims about its identity have no effect (S26), and every RPC is in the authorization table (S27).
 
 use model::*;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ fn unauthorized_calls_are_violations() {
         ('r', manager, Raft, Some("S25"), 1),
         ('r', worker, Managers, Some("S25"), 1),
         ('m', manager, Unlisted, Some("S27"), 1),
-        // A lagging replica does not know a node that just joined, and must not deny it Raft access.
+        // A lagging replica does not know a node that just joined, but must still accept its Raft traffic.
         ('n', manager, Raft, None, 9),
         ('n', manager, Raft, Some("S25"), 1),
         ('w', manager, Raft, Some("S25"), 1),
@@ -94,7 +95,7 @@ fn unauthorized_calls_are_violations() {
             violated,
             "{caller} at {access:?} as {certificate:?}: {found:?}"
         );
-        assert!(check_call(&state, &call(false)).is_empty(), "a denial is always right");
+        assert!(check_call(&state, &call(false)).is_empty(), "a denial is never a violation");
     }
 }
 

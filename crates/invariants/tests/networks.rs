@@ -1,4 +1,5 @@
-//! Tests that violations of the network invariants are detected.
+//! Tests that violations of the network invariants are detected: duplicate addresses (S32), early address reuse (S33),
+//! duplicate published ports (S34), and a node's stale view of its networks (L12).
 
 use model::testing::{self, id};
 use model::*;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use store::{Change, Commit, Event, Object, Snapshot, Store, Transaction};
 use swarmlite_invariants::{AddressReuseChecker, NetworkView, check_network_view, check_state};
 
-/// A store with a network of six addresses, the first of which is the gateway, and an address reuse checker.
+/// A store and an address reuse checker. The store has one network, with the gateway .1 and the addresses .2 to .6.
 struct Fixture {
     store: Store,
     index: u64,
@@ -59,9 +60,8 @@ fn early_address_reuse_is_a_violation() {
     assert!(fixture.put([task(10, 2, Running).into()]).is_empty());
     assert!(fixture.put([task(10, 2, Failed).into()]).is_empty());
     assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "immediate reuse");
-    // An address may be reused once most other addresses have been held. Here, address 2 is reused after three others,
-    // all of which count: 3 was allocated before 2 was freed, 4 in the commit that frees 2, and 5 in the commit that
-    // reuses 2.
+    // An address may be reused once most other addresses have been held. Here, address .2 is reused after .3, .4 and
+    // .5. Address .5 counts even though it is allocated in the same commit as the reuse.
     let mut fixture = Fixture::new();
     fixture.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
     fixture.put([task(10, 2, Failed).into(), task(12, 4, Running).into()]);
@@ -79,7 +79,7 @@ fn duplicate_address_or_port_is_a_violation() {
     fixture.put([task(10, 2, TaskState::Running).into()]);
     assert_eq!(fixture.put([task(11, 2, TaskState::Assigned).into()]), ["S33", "S32"]);
     assert!(fixture.put([task(11, 3, TaskState::Assigned).into()]).is_empty());
-    assert_eq!(fixture.put([task(12, 1, TaskState::Assigned).into()]), ["S32"], "the gateway's");
+    assert_eq!(fixture.put([task(12, 1, TaskState::Assigned).into()]), ["S32"], "the gateway's address");
     let publishes = |name: &str, published_port| {
         let mut service = testing::service(name);
         service.endpoint.ports = vec![testing::port(published_port)];
@@ -127,6 +127,6 @@ fn stale_network_view_is_a_violation() {
     assert_eq!(violations(&fixture, &[], &[&record(10, true)]), 1, "it does not know its network");
     assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "it does not know the task");
     assert_eq!(violations(&fixture, &[&known.id], &[&record(10, false)]), 1, "it does not know that the task is ready");
-    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true), &record(11, false)]), 1, "one that is gone");
+    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true), &record(11, false)]), 1, "task 11 is gone");
     assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true)]), 0);
 }

@@ -1,7 +1,7 @@
 //! Tests that the checker detects violations of these invariants in `docs/internals/specification.md`:
 //!
 //! - S12: a task's identity never changes.
-//! - S22: secret and config data is kept only where and while it is in use.
+//! - S22: secret and config data reaches only the nodes that need it, and is deleted once it is unused.
 //! - S23: the secrets and configs that a service references exist, with their data.
 
 use model::*;
@@ -54,7 +54,7 @@ fn apply_commits(commits: Vec<Vec<Change>>) -> (Snapshot, Vec<&'static str>) {
         let before = store.snapshot();
         let transaction = Transaction { changes: commit, ..Transaction::default() };
         store.apply(n as u64 + 1, &transaction).unwrap();
-        let Some(Event::Commit(commit)) = changes.try_next() else { panic!("it changes something") };
+        let Some(Event::Commit(commit)) = changes.try_next() else { panic!("expected a commit") };
         violated = check_commit(&before, &commit, &store.snapshot()).iter().map(|v| v.invariant).collect();
     }
     (store.snapshot(), violated)
@@ -81,7 +81,7 @@ fn s23_detects_missing_secret_or_data() {
 fn s22_detects_unused_data() {
     let kept = |changes| check_pruned(&apply_commits(vec![changes]).0).len();
     let base = || vec![put(secret(2)), put(payload(1)), put(payload(2))];
-    assert_eq!(kept(base()), 1, "version 1");
+    assert_eq!(kept(base()), 1, "version 1 is unused");
     let with = |change| base().into_iter().chain([change]).collect();
     assert_eq!(kept(with(put(service(spec(Some(1), None))))), 0);
     assert_eq!(kept(with(put(service(spec(Some(2), None))))), 1);
@@ -100,7 +100,7 @@ fn s22_detects_unassigned_data_on_a_node() {
     let mut checker = HistoryChecker::new();
     let change = put(task(spec(Some(1), None), TaskState::Running));
     store.apply(1, &Transaction { changes: vec![change], ..Transaction::default() }).unwrap();
-    let Some(Event::Commit(commit)) = changes.try_next() else { panic!("it changes something") };
+    let Some(Event::Commit(commit)) = changes.try_next() else { panic!("expected a commit") };
     assert!(checker.observe(&commit).is_empty());
     assert!(checker.check_held(&id('n'), &[version(1)]).is_empty());
     assert_eq!(checker.check_held(&id('n'), &[version(1), version(2)]).len(), 1, "another version");

@@ -1,4 +1,5 @@
-//! Tests that S21 and S46 detect each broken update guarantee, without false positives.
+//! Tests the invariant checks for rolling updates (S21) and canary deployments (S46). They must report each violation
+//! and accept valid commits.
 
 use model::*;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ struct Fixture {
 }
 
 fn id<T: std::str::FromStr<Err = InvalidId>>(c: char) -> T {
-    c.to_string().repeat(25).parse().expect("a letter many times is an id")
+    c.to_string().repeat(25).parse().expect("a valid ID")
 }
 
 fn image(name: &str) -> Arc<TaskSpec> {
@@ -95,7 +96,7 @@ impl Fixture {
         let (before, mut stream) = (self.store.snapshot(), self.store.changes());
         self.index += 1;
         let transaction = Transaction { at: Timestamp(self.index), changes, ..Transaction::default() };
-        self.store.apply(self.index, &transaction).expect("nothing is checked");
+        self.store.apply(self.index, &transaction).expect("the transaction has no preconditions");
         let Some(Event::Commit(commit)) = stream.try_next() else { panic!("nothing was changed") };
         let all = check_commit(&before, &commit, &self.store.snapshot());
         all.into_iter().filter(|v| ["S21", "S46"].contains(&v.invariant)).map(|v| v.message).collect()
@@ -177,12 +178,12 @@ fn forced_replacements_are_not_violations() {
     };
     assert_eq!(on(|n| n.spec.availability = Availability::Drain), [""; 0], "drained");
     assert_eq!(on(|n| n.status.state = NodeState::Down), [""; 0], "down");
-    assert!(!on(|n| n.spec.availability = Availability::Pause).is_empty(), "a paused node keeps what it has");
+    assert!(!on(|n| n.spec.availability = Availability::Pause).is_empty(), "a paused node keeps its tasks");
     let failed = replaced_after(&|fixture| {
         let failed = (1..=4).map(|slot| put(task(slot, 1, TaskState::Failed)));
         assert_eq!(fixture.commit(failed.collect()), [""; 0]);
     });
-    assert_eq!(failed, [""; 0], "what failed is restarted");
+    assert_eq!(failed, [""; 0], "failed tasks may be replaced");
 }
 
 #[test]
@@ -195,8 +196,8 @@ fn evicted_task_does_not_count_as_an_update() {
     assert_eq!(fixture.commit(changes), [""; 0]);
 }
 
-/// A task with an equal spec is not outdated, whatever its version. A commit that also changes the service is not
-/// attributed to the update.
+/// Two kinds of replacement do not count toward the parallelism. In the first, the old task already matches the
+/// service's spec. In the second, the service's spec changes in the same commit.
 #[test]
 fn only_outdated_tasks_count() {
     let mut same = service(2);
@@ -218,7 +219,7 @@ fn rollback_must_restore_the_previous_spec() {
         let mut fixture = Fixture::new(service(2));
         let mut back = in_state(UpdateState::RollbackStarted);
         back.spec_version = 3;
-        back.update_status.as_mut().expect("it has one").spec_version = 3;
+        back.update_status.as_mut().expect("an update status").spec_version = 3;
         (back.spec.task, back.spec.mode, back.previous_spec) = (to, mode, None);
         fixture.commit(vec![put(back)])
     };

@@ -1,5 +1,6 @@
-//! Tests that each invariant detects its violations. The simulation and the control loops' property tests show that
-//! there are no false positives.
+//! Tests that each invariant check detects violations. IDs such as S12 and L4 name the invariants in
+//! `docs/internals/specification.md`. The simulation and the control loops' property tests show that there are no false
+//! positives.
 
 use model::*;
 use std::collections::BTreeMap;
@@ -180,8 +181,8 @@ fn task_must_wait_for_its_predecessor() {
     let ready = |t: &mut Task| t.desired = TaskState::Ready;
     let mut fixture = Fixture::new();
     fixture.put(with(task('t', TaskState::Running), stopping));
-    assert!(fixture.put(with(task('u', TaskState::Assigned), ready)).is_empty(), "it waits");
-    assert_eq!(fixture.put(task('u', TaskState::Assigned)), ["S17"], "it runs beside the other");
+    assert!(fixture.put(with(task('u', TaskState::Assigned), ready)).is_empty(), "the new task waits");
+    assert_eq!(fixture.put(task('u', TaskState::Assigned)), ["S17"], "the old task is still stopping");
     let mut fixture = Fixture::new();
     fixture.put(with(task('t', TaskState::Running), stopping));
     assert!(fixture.put(task('u', TaskState::Pending)).is_empty(), "without a node nothing runs");
@@ -215,7 +216,7 @@ fn second_task_in_a_slot_requires_start_first() {
     fixture.put(start_first);
     fixture.put(with(task('t', TaskState::Running), outdated));
     assert!(fixture.put(task('u', TaskState::Pending)).is_empty());
-    assert_eq!(fixture.put(task('v', TaskState::Pending)), ["S17"], "three");
+    assert_eq!(fixture.put(task('v', TaskState::Pending)), ["S17"], "a third task is never allowed");
 }
 
 fn ports() -> Vec<PortConfig> {
@@ -283,7 +284,7 @@ fn task_on_a_drained_node_is_a_violation() {
     let late = |fixture: &Fixture, now| {
         check_drained(&fixture.snapshot(), Timestamp(now), Duration::from_nanos(100), &BTreeMap::new())
     };
-    assert!(late(&fixture, 50).is_empty(), "not yet");
+    assert!(late(&fixture, 50).is_empty(), "still within the time limit");
     assert_eq!(late(&fixture, 500).len(), 1);
     fixture.change(vec![Change::Remove(id::<NodeId>('n').into())]);
     let removed = [(id('n'), Timestamp(1_000))].into();
@@ -320,7 +321,7 @@ fn task_on_an_unsuitable_node_is_a_violation() {
     let mut fixture = Fixture::new();
     fixture.put(labeled("ssd"));
     assert!(fixture.put(with_placement(constraints("node.labels.disk==ssd"))).is_empty());
-    assert!(fixture.put(labeled("hdd")).is_empty(), "the loops have not seen it yet");
+    assert!(fixture.put(labeled("hdd")).is_empty(), "the control loops get time to react");
     let late = |fixture: &Fixture, now| {
         check_node_suitability(&fixture.snapshot(), Timestamp(now), Duration::from_nanos(100)).len()
     };
@@ -358,11 +359,11 @@ fn sharing_generic_resources_is_a_violation() {
     let mut good = fixture();
     assert!(good.put(holds('t', 1, &[("gpu", 1), ("ssd", 2)], &[gpu("a"), ssd(2)])).is_empty());
     assert!(good.put(holds('u', 2, &[("gpu", 1)], &[gpu("b")])).is_empty());
-    assert_eq!(good.put(holds('v', 3, &[("ssd", 2)], &[ssd(2)])), ["S19"], "four of three");
+    assert_eq!(good.put(holds('v', 3, &[("ssd", 2)], &[ssd(2)])), ["S19"], "4 held, capacity 3");
     for (requested, assigned, case) in [
-        (&[("gpu", 2)][..], &[gpu("b")][..], "it was given too little"),
-        (&[("gpu", 1)], &[gpu("a")], "it is another's"),
-        (&[("gpu", 1)], &[gpu("c")], "there is none"),
+        (&[("gpu", 2)][..], &[gpu("b")][..], "fewer GPUs than requested"),
+        (&[("gpu", 1)], &[gpu("a")], "another task holds the GPU"),
+        (&[("gpu", 1)], &[gpu("c")], "the node has no such GPU"),
     ] {
         let mut fixture = fixture();
         fixture.put(holds('t', 1, &[("gpu", 1)], &[gpu("a")]));
@@ -373,8 +374,7 @@ fn sharing_generic_resources_is_a_violation() {
     fixture.put(holds('t', 1, &[("gpu", 1)], &[gpu("a")]));
     fixture.put(with(holds('t', 1, &[("gpu", 1)], &[gpu("a")]), |t| t.desired = TaskState::Shutdown));
     assert!(fixture.put(with(holds('u', 1, &[("gpu", 1)], &[gpu("a")]), |t| t.desired = TaskState::Ready)).is_empty());
-    // This also holds if the node's capacity has dropped below what the predecessor holds, as long as the successor's
-    // request fits.
+    // The node's capacity drops from 2 to 1 while the predecessor still holds 2. A successor that requests 1 fits.
     let mut fixture = Fixture::new();
     let has = |amount| {
         let mut node = node('n');
@@ -386,7 +386,7 @@ fn sharing_generic_resources_is_a_violation() {
     fixture.put(has(1));
     fixture.put(with(holds('t', 1, &[("ssd", 2)], &[ssd(2)]), |t| t.desired = TaskState::Shutdown));
     assert!(fixture.put(with(holds('u', 1, &[("ssd", 1)], &[ssd(1)]), |t| t.desired = TaskState::Ready)).is_empty());
-    assert_eq!(fixture.put(holds('v', 2, &[("ssd", 1)], &[ssd(1)])), ["S19"], "two of one");
+    assert_eq!(fixture.put(holds('v', 2, &[("ssd", 1)], &[ssd(1)])), ["S19"], "2 held, capacity 1");
 }
 
 // Promise: S8, S12

@@ -1,4 +1,5 @@
-//! SwarmKit's encryption at rest (`manager/encryption`, and `MaybeEncryptedRecord` in `api/types.proto`).
+//! Decrypts the Raft records that a Docker Swarm manager stores on disk (SwarmKit `manager/encryption`, and
+//! `MaybeEncryptedRecord` in `api/types.proto`).
 
 use crate::{ReadError, protobuf};
 use base64::Engine as _;
@@ -21,7 +22,7 @@ impl DataKeys {
     /// # Errors
     /// Fails if there is no valid header, or if the unlock key is missing or wrong.
     pub fn parse(pem: &str, unlock_key: Option<&Key>) -> Result<DataKeys, ReadError> {
-        let invalid = ReadError::Malformed("no valid raft-dek header");
+        let invalid = ReadError::Malformed("the raft-dek header with the Raft log's key is missing or invalid");
         let outer = DataKeys(unlock_key.into_iter().cloned().collect());
         let headers = pem.lines().filter_map(|line| line.split_once(':'));
         let mut keys = Vec::new();
@@ -43,7 +44,8 @@ impl DataKeys {
     }
 }
 
-/// Opens a NaCl secretbox: a Poly1305 tag, whose key is the start of the XSalsa20 key stream, and then the ciphertext.
+/// Verifies and decrypts a NaCl secretbox, which is a Poly1305 tag followed by the ciphertext. The first 32 bytes of
+/// the XSalsa20 key stream are the Poly1305 key.
 fn open_secretbox(key: &Key, nonce: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let (tag, ciphertext) = sealed.split_at_checked(16)?;
     let mut cipher = XSalsa20::new_from_slices(key.as_bytes(), nonce).ok()?;

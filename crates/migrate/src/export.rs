@@ -1,4 +1,4 @@
-//! The description of a Docker swarm, and the encrypted files that hold it.
+//! The state that `swarmlite migrate` exports from a Docker swarm, and the encrypted file format that stores it.
 
 use crate::ReadError;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub struct DockerSwarm {
     pub tasks: Vec<Task>,
     /// The registry logins of each service's current and previous spec, by service ID.
     pub logins: BTreeMap<String, [Secret; 2]>,
-    /// The contents of each engine, by node ID. It is empty if only a manager was read.
+    /// The contents of each engine, by node ID. It is empty if the export read only a manager's state.
     pub inventories: BTreeMap<String, Inventory>,
 }
 
@@ -97,6 +97,6 @@ pub fn encrypt(value: &impl Serialize, key: &Key, rand: &dyn seams::Rand) -> ser
 pub fn decrypt<T: DeserializeOwned>(file: &[u8], key: &Key) -> Result<T, ReadError> {
     let sealed = file.strip_prefix(MAGIC).ok_or(ReadError::Malformed("not written by `swarmlite migrate`"))?;
     let json = key.open(MAGIC, Bytes::copy_from_slice(sealed)).map_err(|_| ReadError::WrongKey)?;
-    // The parser's error may quote a secret.
-    serde_json::from_slice(&json).map_err(|_| ReadError::Malformed("written by another release"))
+    // Discard the parser's error, because it may quote a secret.
+    serde_json::from_slice(&json).map_err(|_| ReadError::Malformed("written by another Swarmlite version"))
 }

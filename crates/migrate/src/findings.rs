@@ -1,4 +1,4 @@
-//! Finds what prevents the migration of a swarm, and what is different afterward.
+//! Checks a Docker swarm before its migration to Swarmlite, and reports blockers, risks and changes in behavior.
 
 use crate::DockerSwarm;
 use crate::translate::{data_mounts, is_live, node_in_constraint};
@@ -49,7 +49,7 @@ impl Findings {
             findings.differences.push(format!("encrypted networks use {port}/udp: open it between the nodes first"));
         }
         if swarm.services.iter().any(|service| !service.endpoint.ports.is_empty()) {
-            findings.differences.push("published ports are also open over IPv6: check your firewall first".into());
+            findings.differences.push("published ports will also be open over IPv6: check your firewall first".into());
         }
         if swarm.uses_traefik() {
             findings.differences.push("the built-in proxy ignores Traefik labels, so Traefik keeps its routes".into());
@@ -86,20 +86,21 @@ impl Findings {
         if service.job_status.is_some() && live().any(|task| !matches!(task.status.state.as_str(), "new" | "pending")) {
             block("the job is running: wait until it has finished, or remove it");
         }
-        // In a global service, the slot is the node's ID.
+        // These template fields get new values in the migration. In a global service, `.Task.Slot` is the node ID.
         let is_global = service.spec.mode.global.is_some() || service.spec.mode.global_job.is_some();
         let changing = [".Node.ID", ".Task.ID", ".Task.Name"].into_iter().chain(is_global.then_some(".Task.Slot"));
         for field in changing {
             for mount in container.mounts.iter().filter(|m| m.source.contains("{{") && m.source.contains(field)) {
                 block(&format!(
-                    "mount source {} uses {field}, which the migration changes: copy the data to a fixed source name",
+                    "mount source {} would point to a different volume or path, because the migration changes \
+                     {field}: copy the data to a source with a fixed name, and mount that instead",
                     mount.source
                 ));
             }
         }
         let mut differ = |text: &str| self.differences.push(format!("service {name}: {text}"));
         if template.placement.iter().flat_map(|p| &p.constraints).any(|c| node_in_constraint(c).is_some()) {
-            differ("its node.id constraint gets the node's new ID; change it in your stack file too");
+            differ("its node.id constraint will be updated to the node's new ID; change it in your stack file too");
         }
         let mut ports = service.spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
         if ports.any(|port| port.publish_mode == "host" && port.published_port == 0) {
@@ -120,8 +121,8 @@ impl Findings {
             self.data.push(format!("service {name}: {} on {nodes}", mount.source));
             if can_move && mount.kind == "bind" {
                 self.warnings.push(format!(
-                    "service {name}: a task that keeps failing may move away from {}; unless the nodes share that \
-                     path, add a placement constraint first",
+                    "service {name}: a task that keeps failing may move to another node and leave its data behind in \
+                     bind mount {}; unless the nodes share that path, add a placement constraint first",
                     mount.source
                 ));
             }
@@ -133,7 +134,7 @@ impl Findings {
                 count => self.differences.push(format!(
                     "service {name}: it has no running task, and volume {volume} {}; before the service starts, \
                      constrain it to the node that has its data",
-                    if count == 0 { "was not located".into() } else { format!("exists on {places}") }
+                    if count == 0 { "was not found".into() } else { format!("exists on {places}") }
                 )),
             }
         }

@@ -3,8 +3,9 @@
 //! The file formats are etcd's (`snap` and `wal`). The field numbers of their content are those in SwarmKit's
 //! `api/snapshot.proto`, `raft.proto`, `objects.proto` and `specs.proto`.
 //!
-//! The API decides which objects exist, so removals need not be applied. The commit index is ignored too: a running
-//! manager writes it to disk only with the next entry, so the stored index is often behind the latest committed change.
+//! The reader does not apply removals, because the caller gets the list of existing objects from Docker's API. It also
+//! reads past the stored commit index, which is often out of date: a running manager writes that index to disk only
+//! when it appends the next entry.
 
 use crate::protobuf::{bytes, number, repeated, text};
 use crate::{DataKeys, ReadError};
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 /// The types of log records.
 const ENTRY_RECORD: u64 = 2;
 const CRC_RECORD: u64 = 4;
-/// The type of an entry that changes the store, as opposed to the list of managers.
+/// The type of an entry that changes the store. Other entry types change the Raft membership.
 const NORMAL_ENTRY: u64 = 0;
 /// The path from a service spec to its login: task, container, pull options, registry auth.
 const REGISTRY_AUTH: [u64; 4] = [2, 1, 10, 64];
@@ -95,10 +96,10 @@ impl Reader {
         if index <= self.snapshot_index {
             return Ok(());
         }
-        // A new leader overwrites the uncommitted end of the log by repeating an index.
+        // A repeated index means that a new leader replaced uncommitted entries. Discard the replaced entries.
         self.changes.split_off(&index);
         if self.changes.last_key_value().map_or(0, |(last, _)| *last) != index - 1 {
-            return Err(ReadError::Malformed("log entries are missing"));
+            return Err(ReadError::Malformed("Raft log entries are missing"));
         }
         let mut found = Credentials::default();
         if number(entry, &[1])? == NORMAL_ENTRY {

@@ -1,12 +1,13 @@
-//! Edits a copy of a Docker node's `worker/tasks.db`, so that the restored node starts its own tasks again.
+//! Edits a copy of a Docker node's `worker/tasks.db`. If the migration is rolled back, the edited copy makes the node
+//! restart the tasks that it ran before.
 //!
-//! Leaving a swarm deletes the containers. An agent that cannot find the container of a running task reports a failure,
-//! and the manager may put the replacement on any node, where a database would start on an empty volume. However, an
-//! agent trusts its stored status more than the manager's (SwarmKit `agent/worker.go`). If that status is `assigned`,
-//! it creates the container again, and the manager notices no interruption.
+//! Leaving a swarm deletes the containers. An agent that cannot find the container of a running task reports a failure.
+//! The manager may then put the replacement on another node, which lacks the task's volume data. To prevent this, the
+//! edit resets each task's stored status to `assigned`. The agent prefers that status to the manager's (SwarmKit
+//! `agent/worker.go`). It therefore creates the container again, and the manager notices no interruption.
 //!
-//! The file is a bbolt database with one bucket per task (`agent/storage.go`). Only its two meta pages have checksums,
-//! and the states have encodings of equal length, so they can be overwritten in place.
+//! The file is a bbolt database with one bucket per task (`agent/storage.go`). A task state can be overwritten in
+//! place, because the old and new values both take two bytes and data pages have no checksums.
 
 use crate::{ReadError, protobuf};
 use std::ops::Range;

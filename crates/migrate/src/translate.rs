@@ -18,10 +18,10 @@ const DOCKER_SNAPSHOT_INTERVAL: u64 = 10_000;
 const VXLAN_IDS: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 impl DockerSwarm {
-    /// Returns the settings of the new swarm. Zero stands for Swarmlite's default.
+    /// Returns the settings of the new swarm. A setting of zero selects Swarmlite's default.
     pub fn settings(&self) -> SwarmSpec {
         let mut spec = self.cluster.spec.clone();
-        // Docker stores the ticks, but does not use them.
+        // Reset the Raft tick settings, which Docker stores but does not use.
         (spec.raft.election_tick, spec.raft.heartbeat_tick, spec.ca_config.force_rotate) = (0, 0, 0);
         if spec.dispatcher.heartbeat_period == DOCKER_HEARTBEAT {
             spec.dispatcher.heartbeat_period = GoDuration(0);
@@ -147,8 +147,8 @@ impl DockerSwarm {
         spec
     }
 
-    /// Returns the latest tasks of each slot, which are imported into the new swarm, each with its state for the
-    /// import. The state is `shutdown` if the slot needs a new task, and otherwise the state in which the task ended.
+    /// Returns the latest tasks of each slot, and the state in which to import each task. The state is `shutdown` if
+    /// the slot needs a new task. If the slot has finished, the state is `complete` or `failed`.
     pub fn last_tasks<'a>(&'a self, service: &'a Service) -> Vec<(&'a Task, &'a str)> {
         let mode = &service.spec.mode;
         let iteration = service.job_status.as_ref().map(|job| job.job_iteration.index);
@@ -170,9 +170,9 @@ impl DockerSwarm {
             let has_ended = !tasks.iter().copied().any(is_live);
             match tasks[0].status.state.as_str() {
                 "complete" if has_ended => last.push((tasks[0], "complete")),
-                // Import earlier failed tasks too, because the restart policy counts them. Omit those that ran on a
-                // different node than the latest task, because the new swarm would infer that their nodes have the
-                // service's volume data.
+                // Import earlier failed tasks too, because the restart policy counts them. Keep only the tasks from the
+                // latest task's node, because the new swarm assumes that an imported task's node has the service's
+                // volume data.
                 "failed" if has_ended => {
                     let attempts = tasks.iter().filter(|t| t.status.state == "failed" && t.node_id == tasks[0].node_id);
                     last.extend(attempts.map(|task| (*task, "failed")));

@@ -1,7 +1,8 @@
-//! Tests of the file readers and the translation.
+//! Tests reading Docker Swarm's state files and translating a Docker swarm into Swarmlite requests.
 //!
-//! Docker Engine 20.10 wrote the files in `data`, for a throwaway swarm with one running task. The swarm had the secret
-//! `first` (`plain.*`), and then got autolock and the secret `second` (`locked.*`). The logs' trailing zeros are cut off.
+//! Docker Engine 20.10 wrote the files in `data`, for a throwaway swarm with one running task. The `plain.*` files
+//! contain the secret `first`. The `locked.*` files were saved later, after enabling autolock and adding the secret
+//! `second`. The logs' trailing zeros are cut off.
 
 use seal::{Key, KeyFormat};
 use serde_json::{Value, json};
@@ -58,7 +59,7 @@ fn rewinding_changes_only_two_states() {
     assert!(task_db::rewind(&mut database[..8192]).is_err());
 }
 
-/// Returns a swarm with a service that mounts a volume. Each task is a slot, a node, a desired state and a state.
+/// Returns a swarm with a service that mounts a volume. Each task is `(slot, node, desired state, observed state)`.
 fn swarm(mode: Value, volume: &str, tasks: &[(u64, &str, &str, &str)]) -> DockerSwarm {
     let tasks = tasks.iter().enumerate().map(|(age, (slot, node, desired, state))| {
         json!({"ServiceID": "s", "Slot": slot, "NodeID": node, "DesiredState": desired,
@@ -139,7 +140,7 @@ fn unconstrained_bind_mount_causes_a_warning() {
     swarm.nodes =
         serde_json::from_value(json!([{"ID": "a", "Description": {"Hostname": "one"}}, {"ID": "b"}])).unwrap();
     swarm.services[0].spec.task_template.container_spec.as_mut().unwrap().mounts[0].kind = "bind".into();
-    assert!(Findings::of(&swarm).warnings.concat().contains("may move away from /srv"));
+    assert!(Findings::of(&swarm).warnings.concat().contains("behind in bind mount /srv"));
     swarm.services[0].spec.task_template.placement.get_or_insert_default().constraints.push("node.id==a".into());
     assert!(Findings::of(&swarm).warnings.is_empty());
 }

@@ -24,8 +24,8 @@ pub struct Acme {
     pub account: Option<AcmeAccount>,
     /// Pending orders by host. A host whose certificate does not need renewal has no entry.
     pub orders: BTreeMap<String, CertificateOrder>,
-    /// The records that may exist at the DNS provider. A record is listed before it is created and until it is removed,
-    /// so that any leader can remove it.
+    /// The records that may exist at the DNS provider. The leader adds a record to this list before creating it at the
+    /// provider, and keeps it here until it is deleted there. A new leader can therefore finish the cleanup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_records: Vec<ChallengeRecord>,
 }

@@ -3,7 +3,8 @@
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The notification state, from which a new leader continues. Empty unless the swarm has a webhook.
+/// The alerts and their delivery status, stored so that a new leader can resume delivery. Empty unless the swarm has a
+/// webhook.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertState {

@@ -85,7 +85,7 @@ pub struct BackupStatus {
     pub schedule: String,
     /// The time at which that schedule took effect.
     pub scheduled_since: Timestamp,
-    /// A backup was started for every scheduled time up to this one.
+    /// The time up to which all scheduled backups have been started.
     pub scheduled_until: Timestamp,
 }
 

@@ -14,7 +14,7 @@ pub struct CanaryDeployment {
     pub stable_version: u64,
     /// The canaries that have not been told to stop.
     pub tasks: BTreeSet<TaskId>,
-    /// When all canaries of the current spec were first running.
+    /// The first time at which all canaries of the current spec were running.
     pub running_since: Option<Timestamp>,
     /// Whether the deployment ended without a promotion. The leader removes the record after it has
     /// requested the shutdown of the canaries.
@@ -22,7 +22,7 @@ pub struct CanaryDeployment {
 }
 
 impl Service {
-    /// Returns true if one of the service's tasks belongs to an update that has not been promoted.
+    /// Returns true if `task`, a task of this service, belongs to an update that has not been promoted.
     pub fn is_canary(&self, task: &Task) -> bool {
         self.progress.canary.as_ref().is_some_and(|canary| task.spec_version > canary.stable_version)
     }

@@ -1,4 +1,4 @@
-//! The cluster object, of which every store has exactly one.
+//! The cluster object, which holds a swarm's settings, root CA, join tokens and keys. Each swarm has exactly one.
 
 use crate::{Acme, ClusterId, Meta, NodeId, Role, Timestamp, Vni, limits};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub struct Cluster {
     pub subnet_size: u32,
     /// UDP port of the data path.
     pub data_path_port: u16,
-    /// The most recently allocated VNI. Creating a network advances it.
+    /// The most recently allocated VXLAN network identifier (VNI). Creating a network advances it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest_vni: Option<Vni>,
     /// Whether the ingress network was ever created. If users remove it, it is not re-created automatically.
@@ -69,9 +69,9 @@ pub struct ClusterSecurity {
     pub unlock_key: Option<UnlockKey>,
     /// When the primary gossip key became primary. `Timestamp(0)` stands for the cluster's creation time.
     pub gossip_key_since: Timestamp,
-    /// The progress of gossip key rotation, beyond what the order of [`Cluster::gossip_keys`] shows.
+    /// The progress of the rotation of [`Cluster::gossip_keys`].
     pub gossip_rotation: GossipRotation,
-    /// The key for attestations in certificates. `None` as long as only managers can sign certificates.
+    /// The key for attestations in certificates. `None` until an external CA is configured.
     #[serde(rename = "grants")]
     pub attestation: Option<AttestationKey>,
 }
@@ -116,8 +116,8 @@ pub struct TunnelKeys {
 /// The history that managers need to validate issued certificates, in addition to the node objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CertificateHistory {
-    /// The log index before each node's promotion. A manager certificate issued at or before this index predates the
-    /// promotion and grants no manager access, even though the node is a manager again.
+    /// The log index before each node's promotion. Certificates issued at or before this index grant no manager access.
+    /// This keeps a demoted node's old manager certificate invalid if the node is promoted again.
     pub promoted_after: BTreeMap<NodeId, u64>,
     /// The Raft IDs of former members and their nodes, oldest first. An ID is never assigned to another node.
     pub retired_raft_ids: Vec<(u64, NodeId)>,
@@ -330,8 +330,8 @@ pub struct ClusterSpec {
     /// created, and a label overrides it.
     #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
     pub initial_on_node_loss: crate::OnNodeLoss,
-    /// Whether image cleanup and log rotation are on unless a policy says otherwise. It is set when the swarm is
-    /// created, so that an upgrade never starts to delete images or logs.
+    /// Whether image cleanup and log rotation are on by default. It is false for swarms that were created before these
+    /// features existed, so that an upgrade never starts to delete images or logs.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub limits_disk_use: bool,
 }

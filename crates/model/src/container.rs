@@ -1,4 +1,4 @@
-//! The container that each task of a service runs.
+//! The specification of a task's container: its image, command, mounts, health check and security options.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -64,7 +64,8 @@ pub struct ContainerSpec {
     pub oom_score_adj: i64,
     /// Security options.
     pub privileges: Option<Privileges>,
-    /// Host access beyond what Docker allows a service. Parsed from service labels and subject to the cluster policy.
+    /// Host access that Docker does not offer to services. Parsed from service labels and subject to the cluster
+    /// policy.
     pub host_access: HostAccess,
     /// Whether the digest in `image` is the ID of a pushed [`crate::Image`], which nodes download from the managers.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]

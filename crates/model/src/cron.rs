@@ -1,4 +1,4 @@
-//! Scheduled (cron) jobs.
+//! The settings and stored progress of scheduled (cron) jobs.
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -41,20 +41,20 @@ pub enum Concurrency {
 /// The progress of a schedule. Only the control loops write it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CronState {
-    /// All scheduled times up to this one have been run or skipped.
+    /// The time up to which all scheduled runs have been started or skipped.
     pub considered_until: Timestamp,
     /// The number of runs skipped since the service was created, because they were too late or the previous run had not
     /// finished.
     pub left_out: u64,
     /// The most recently started run ([`crate::JobRun::iteration`]). `None` before the first.
     pub started: Option<u64>,
-    /// The schedule and time zone that this state refers to. A new schedule must not trigger runs for times before it
-    /// was set.
+    /// The schedule and time zone that this state refers to. They are stored to detect a new schedule, which must not
+    /// trigger runs for past times.
     pub followed: String,
     /// The last observed [`crate::TaskSpec::force_update`]. Increasing it requests an immediate run.
     pub forced: u64,
-    /// The required number of completions of each open run (0 for a global job), by iteration. The open runs are the
-    /// most recently started run and the earlier runs that were unfinished when it started. The number is stored per
+    /// Maps each open run's iteration to the number of tasks that must complete (0 for a global job). The latest run is
+    /// always open. An earlier run is open if it was unfinished when the latest run started. The number is stored per
     /// run, because a service update affects only future runs. Empty before the first run.
     pub open: BTreeMap<u64, u64>,
 }

@@ -2,8 +2,8 @@
 //!
 //! The rules follow cron(8). If both the day of the month and the day of the week are restricted, a date needs to match
 //! only one of them. When daylight saving skips a scheduled time, the run is delayed by the length of the gap. When a
-//! scheduled time occurs twice, the job runs once. An hourly schedule (its hour field starts with `*`) follows elapsed
-//! hours instead.
+//! scheduled time occurs twice, the job runs once. A schedule whose hour field starts with `*` is an exception: it does
+//! not make up for a skipped time, and it runs at both occurrences of a repeated time.
 
 use super::TimeZoneName;
 use crate::Timestamp;
@@ -13,8 +13,8 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Span, ToSpan as _};
 use std::time::Duration;
 
-/// The number of days searched for the next run. February 29 can be eight years away, and decades away on a given
-/// weekday.
+/// The number of days searched for the next run. A schedule that requires February 29 to fall on a given weekday may
+/// not run for decades.
 const DAYS_MAX: usize = 366 * 45;
 /// The maximum length of a schedule.
 const BYTES_MAX: usize = 256;
@@ -33,7 +33,7 @@ pub struct Schedule {
     months: u64,
     /// 0 is Sunday.
     weekdays: u64,
-    /// Whether the hour field begins with `*`, which makes the schedule follow elapsed hours across clock changes.
+    /// Whether the hour field begins with `*`. See the module documentation for the effect on clock changes.
     every_hour: bool,
     /// Whether a date needs to match only one of the two day fields. True if neither field begins with `*`.
     either_day: bool,
@@ -106,8 +106,8 @@ impl Schedule {
         let seconds = i64::try_from(after.0 / 1_000_000_000).ok()?;
         let local = zone.to_datetime(jiff::Timestamp::from_second(seconds).ok()?);
         let begin = local.checked_sub(SET_BACK_MAX_HOURS.hours()).ok()?;
-        // The first match in local time is not always the earliest instant: when clocks are set back, some times of an
-        // earlier hour occur after those of a later hour.
+        // The first match in local time is not always the earliest instant. For example, when clocks are set back from
+        // 03:00 to 02:00, the second 02:15 comes after the first 02:45.
         let mut first: Option<(DateTime, Timestamp)> = None;
         for time in self.times_from(begin) {
             if first.is_some_and(|(found, _)| time.checked_sub(SET_BACK_MAX_HOURS.hours()).is_ok_and(|t| t > found)) {
