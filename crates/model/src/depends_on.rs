@@ -64,7 +64,7 @@ impl Service {
             .flatten()
     }
 
-    /// Returns the revision that precedes an update that is waiting for dependencies.
+    /// If an update is waiting for dependencies, returns the revision from before that update.
     pub fn revision_before_pending_change(&self) -> Option<&ServiceRevision> {
         self.progress.waits.as_ref()?.before.as_deref()
     }

@@ -16,7 +16,7 @@ pub trait NameTable {
     /// A service or container that has a name.
     type Target;
 
-    /// The network's name, which a client may append to any other name.
+    /// The network's name, which a client may use as a suffix, as in `web.NETWORK`.
     fn network_name(&self) -> &str;
 
     /// Returns the targets called `name`, each with its stack. `name` is lowercase and has no `tasks.` prefix.
@@ -34,9 +34,11 @@ pub struct Resolution<T> {
     pub targets: Vec<T>,
 }
 
-/// Resolves a lowercase name for a client that belongs to `stack` and is on `networks`, in the order of its spec.
+/// Resolves a lowercase name for a client container that belongs to `stack`. `networks` lists the client's networks in
+/// the order in which its spec names them.
 ///
-/// Targets in the client's own stack take precedence on every network. Otherwise the first network that has the name wins.
+/// The first match in the client's own stack wins, even if an earlier network has a match outside that stack. If the
+/// client's stack has no match, the first network that has the name wins.
 pub fn resolve_name<N: NameTable>(name: &str, stack: Option<&str>, networks: &[N]) -> Option<Resolution<N::Target>> {
     let is_own = |other: Option<&str>| stack.is_none() || other == stack;
     let mut foreign = None;

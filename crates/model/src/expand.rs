@@ -26,7 +26,7 @@ impl ContainerSpec {
         templates.into_iter().any(|template| template.values().any(&predicate))
     }
 
-    /// Returns the spec with its templates expanded.
+    /// Returns the spec with its templates expanded. `value` looks up each value that a template references.
     ///
     /// # Errors
     /// Fails on the first field that has an invalid template or for which `value` fails.
@@ -108,7 +108,11 @@ fn with_size_limit(
     move |reference| {
         let text = value(reference)?;
         remaining = remaining.checked_sub(text.len()).ok_or_else(|| {
-            format!("the container's templates expand to more than {} bytes", limits::EXPANDED_BYTES_MAX)
+            format!(
+                "the templates in the service's environment variables, mounts and host name expand to more than {} \
+                 bytes in total; use fewer or shorter values",
+                limits::EXPANDED_BYTES_MAX
+            )
         })?;
         Ok(text)
     }
@@ -185,7 +189,7 @@ mod tests {
     #[test]
     fn spec_without_templates_is_borrowed() {
         let plain = spec("h", &["A=}}", "B={ {"]);
-        let expanded = plain.expanded(|_| Err("asked".into())).unwrap();
+        let expanded = plain.expanded(|_| Err("unexpected lookup".into())).unwrap();
         assert!(matches!(expanded, Cow::Borrowed(_)));
     }
 

@@ -23,7 +23,8 @@ pub enum InvalidGenericResource {
     },
     /// There are too many kinds or names.
     #[error(
-        "could not parse GenericResource: more than {} kinds, or {} names of a kind",
+        "could not parse GenericResource: too many generic resources: specify at most {} resource kinds, and at most \
+         {} named resources per kind",
         limits::GENERIC_KINDS_MAX,
         limits::GENERIC_NAMES_MAX
     )]

@@ -24,7 +24,7 @@ pub struct InvalidDigest(String);
 /// The record of an image that was pushed to the swarm. The managers store the image's data outside the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// The digest of the image's configuration. It covers the content of all layers, however they are compressed.
+    /// The digest of the image's configuration. It depends on the content of all layers, but not on their compression.
     pub id: Digest,
     /// The version and timestamps.
     pub meta: Meta,
@@ -88,8 +88,8 @@ impl ContainerSpec {
     }
 }
 
-/// Returns a key that is the same for all spellings of an image reference: the digest or image ID if the reference has
-/// one, and otherwise the name and tag in Docker's short form.
+/// Returns a key that is the same for all spellings of an image reference. If the reference has a digest or image ID,
+/// that is the key. Otherwise the key is the name and tag in Docker's short form.
 pub fn image_key(reference: &str) -> String {
     if let Some((_, digest)) = reference.split_once('@') {
         return digest.to_owned();

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 /// The maximum encoded size of a transaction (SwarmKit's `MaxTransactionBytes`).
 pub const TRANSACTION_BYTES_MAX: usize = 1536 * 1024;
-/// The state size above which user changes that enlarge it are rejected. A manager accepts snapshots of up to 512 MiB.
-/// The difference is reserved for the swarm's own writes: joining nodes, replacement tasks and task history.
+/// The size limit of the cluster state. A user's change is rejected if it would grow the state beyond this size. A
+/// manager accepts snapshots of up to 512 MiB. The remaining 128 MiB are reserved for the swarm's own writes: joining
+/// nodes, replacement tasks and task history.
 pub const STATE_BYTES_MAX: u64 = 384 << 20;
-/// How much an update of an existing object, such as a label or a renewed certificate, may add even when the state is
-/// full.
+/// The number of bytes that an update of an existing object may add even if the state has reached [`STATE_BYTES_MAX`].
+/// This allows small changes, such as adding a label or renewing a certificate.
 pub const STATE_GROWTH_ALLOWANCE_BYTES: u64 = 64 << 10;
 /// The maximum number of changes in a transaction. SwarmKit splits at 200, but a service of 1,000 replicas should take
 /// one commit.
@@ -19,14 +20,14 @@ pub const RPC_MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub const SESSION_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of an HTTP request body that Swarmlite parses itself.
 pub const API_BODY_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of array elements and object members in such a body. A million empty values fit the byte limit
-/// but take 100 times as much memory once parsed.
+/// The maximum number of array elements and object members in a JSON request body. A million empty values fit the byte
+/// limit but take 100 times as much memory once parsed.
 pub const API_BODY_VALUES_MAX: usize = 100_000;
 /// The maximum number of user-created join tokens. They are stored in the cluster object, which is rewritten on every
 /// change.
 pub const JOIN_TOKENS_MAX: usize = 256;
-/// The number of used-up tokens that are kept. It exceeds the expected number of concurrent joins with single-use
-/// tokens.
+/// The number of join tokens that are kept after their last allowed use, so that a joining node can still retry. Fewer
+/// nodes than this are expected to join concurrently with single-use tokens.
 pub const USED_TOKENS_KEPT: usize = 32;
 /// The maximum number of dashboard logins. They are also stored in the cluster object.
 pub const LOGINS_MAX: usize = 256;
@@ -43,8 +44,8 @@ pub const EXTERNAL_CA_BYTES_MAX: usize = 16 << 10;
 /// memory.
 pub const NODES_MAX: usize = 10_000;
 /// The maximum number of removed nodes that are recorded until their certificates expire. Above the limit, the records
-/// that expire first are dropped. A node whose record was dropped is still rejected: managers treat a node as removed
-/// if their state is newer than its certificate and does not contain the node.
+/// that expire first are dropped. A node whose record was dropped is still rejected. A manager infers the removal from
+/// two facts: the cluster state is newer than the node's certificate, and the state does not contain the node.
 pub const REMOVED_NODES_MAX: usize = 1_000;
 /// The maximum length of a service name, which is a DNS label.
 pub const SERVICE_NAME_CHARS_MAX: usize = 63;
@@ -66,8 +67,8 @@ pub const KEPT_FOR_SLOW_FOLLOWERS_MAX: u64 = 100_000;
 /// timeout, and 0.75 s is long enough for a satellite link (0.6 s). With a much longer interval, a healthy manager
 /// would be considered unreachable.
 pub const HEARTBEAT_TICK_MAX: u32 = 5;
-/// The maximum Raft election tick. With 50 ticks, replacing a lost leader takes up to 4 s, or 8 s if an ineligible
-/// member campaigns first. Both are shorter than the 10 s that a write waits before it times out.
+/// The maximum Raft election tick. With 50 ticks, replacing a lost leader takes up to 4 s, or 8 s if the first
+/// candidate cannot win the election. Both are shorter than the 10 s that a write waits before it times out.
 pub const ELECTION_TICK_MAX: u32 = 50;
 /// The default number of finished tasks kept per slot (SwarmKit manager.go).
 pub const TASK_HISTORY_DEFAULT: i64 = 5;
@@ -111,7 +112,8 @@ pub const DEVICES_MAX: usize = 64;
 pub const ROUTES_MAX: usize = 64;
 /// The maximum number of services that a service depends on.
 pub const DEPENDS_ON_MAX: usize = 64;
-/// The maximum number of finished runs of a scheduled job whose tasks are kept. Each run has one task per completion.
+/// The maximum number of finished runs in a scheduled job's task history. Each run has one task per required
+/// completion.
 pub const CRON_HISTORY_MAX: u32 = 100;
 /// The maximum total size of the separators that a template's `join` calls insert. Without this limit, joining 100,000
 /// empty values with a 500 KB separator would produce 50 GB.
@@ -125,24 +127,24 @@ pub const SHUTDOWN_DELAY_DEFAULT: Duration = Duration::from_millis(500);
 pub const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(600);
 /// The default time that an updated task must run to count as successful (SwarmKit api/defaults).
 pub const UPDATE_MONITOR_DEFAULT: Duration = Duration::from_secs(5);
-/// If an update's delay is at least as long as its monitor period, the update monitors its last tasks for the delay
-/// plus this extra time (SwarmKit orchestrator/update).
+/// Extra monitoring time at the end of an update. If the update's delay is at least as long as its monitor period, the
+/// last tasks are monitored for the delay plus this time (SwarmKit orchestrator/update).
 pub const UPDATE_MONITOR_BEYOND_DELAY: Duration = Duration::from_secs(1);
 /// How long an update waits for its first tasks to be scheduled. Docker waits indefinitely.
 pub const UPDATE_SCHEDULING_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long after the end of its stop grace period a container is assumed to have been killed. This allows time for the
-/// stop request to reach the node, and for the engine to kill the container.
+/// A container is assumed to have been killed once its stop grace period and this margin have passed. This allows time
+/// for the stop request to reach the node, and for the engine to kill the container.
 pub const KILL_MARGIN: Duration = Duration::from_secs(5);
 /// How long a start-first task waits for other tasks to free capacity before the update falls back to stop-first. It
 /// equals the default stop grace period, after which stopping tasks are usually gone.
 pub const START_FIRST_CAPACITY_TIMEOUT: Duration = STOP_GRACE_PERIOD_DEFAULT;
-/// The number of failures of a service version on a node after which the scheduler prefers other nodes (SwarmKit
+/// Once a version of a service has failed this many times on a node, the scheduler prefers other nodes (SwarmKit
 /// scheduler/nodeinfo.go).
 pub const NODE_FAILURES_MAX: usize = 5;
-/// The period within which those failures are counted.
+/// The period within which failures count toward [`NODE_FAILURES_MAX`].
 pub const NODE_FAILURE_WINDOW: Duration = Duration::from_secs(300);
-/// The number of former members' Raft IDs that are recorded. IDs are 64 random bits and do not collide by chance, so
-/// the record only blocks deliberate reuse while other members may still know the ID.
+/// The maximum number of recorded Raft IDs of former managers. The record prevents deliberate reuse of an ID that other
+/// managers may still remember. Accidental reuse is not a concern, because IDs are 64 random bits.
 pub const RETIRED_RAFT_IDS_MAX: usize = 512;
 /// How long a node must be down before its tasks are marked orphaned (SwarmKit `defaultNodeDownPeriod`).
 pub const NODE_ORPHAN_PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -157,7 +159,7 @@ pub const DEPENDENCY_NAME_CHARS_MAX: usize = 64;
 /// has no limit.
 pub const DEPENDENCIES_PER_SERVICE_MAX: usize = 256;
 /// The maximum number of versions of a secret or config that tasks use at one time. A further update must wait until
-/// one is released.
+/// one of the versions is no longer in use.
 pub const DATA_VERSIONS_MAX: usize = 16;
 /// The maximum length of a secret or config target path.
 pub const TARGET_PATH_BYTES_MAX: usize = 1024;
@@ -166,8 +168,8 @@ pub const FILE_NAME_BYTES_MAX: usize = 255;
 /// The maximum number of records kept for unused volumes, which no service or task mounts. The leader deletes the
 /// oldest ones first.
 pub const UNUSED_VOLUMES_MAX: usize = 10_000;
-/// The maximum number of copies in a volume's record, and of services per copy. Above it, the leader deletes the
-/// entries whose services no longer exist.
+/// Limits two lists in a volume's record: the copies of the volume on different nodes, and the services that used each
+/// copy. If a list exceeds the limit, the leader deletes the entries whose services no longer exist.
 pub const VOLUME_HISTORY_MAX: usize = 16;
 
 const _: () =

@@ -37,8 +37,8 @@ impl Listeners {
         !self.ports.contains(&port) && !may_be_truncated
     }
 
-    /// Returns the port for a route without an explicit or published port: 80, or else the image's only exposed port. Returns `None` if
-    /// the container listens on neither.
+    /// Returns the port for a route without an explicit or published port. This is 80 if the container listens on it,
+    /// and otherwise the image's only exposed port. Returns `None` if the container listens on neither.
     pub fn default_route_port(&self) -> Option<u16> {
         [Self::HTTP_PORT].into_iter().chain(self.exposed_port).find(|port| !self.lacks(*port))
     }

@@ -33,14 +33,15 @@ impl Timestamp {
 /// The version and timestamps of an object, maintained by the store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Meta {
-    /// The log index of the object's last change; Docker's `Version.Index`. Set by the store at apply; zero before.
+    /// The Raft log index of the object's last change (Docker's `Version.Index`). The store sets it when it applies the
+    /// change. Zero if the object is not stored yet.
     pub version: u64,
     /// When the object was created, by the clock of the manager that proposed it.
     pub created_at: Timestamp,
     /// When the object was last changed, by the clock of the manager that proposed the change.
     pub updated_at: Timestamp,
-    /// The log index of the last change to the user-specified part of the object, or zero if that equals `version`. Set
-    /// by the store at apply.
+    /// The log index of the last change to the user-specified part of the object. Zero means that this index equals
+    /// `version`. The store sets it when it applies a change.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "stated")]
     pub user_change_index: u64,

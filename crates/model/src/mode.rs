@@ -43,8 +43,8 @@ pub enum SlotId {
     Node(NodeId),
 }
 
-/// The orchestration state of a service, apart from its tasks. Service changes and the control loops write it; users
-/// cannot set it directly.
+/// The orchestration state of a service, apart from its tasks. The managers update it when they change or reconcile the
+/// service. Users cannot set it directly.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ServiceProgress {
     /// The current run, if the service is a job.
@@ -55,8 +55,8 @@ pub struct ServiceProgress {
     pub rebalance: Option<Rebalance>,
     /// A node triggers a rebalance only if it became schedulable after this time.
     pub joins_considered: Timestamp,
-    /// Whether the address of a `forwardauth` middleware resolves to this service, in which case the proxies must be
-    /// able to reach its tasks.
+    /// Whether an HTTP route uses this service to authenticate requests (the `forwardauth` middleware). If so, the HTTP
+    /// proxies must be able to reach the service's tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_authenticator: bool,
     /// The latest change, if it is waiting for the service's dependencies.

@@ -200,7 +200,8 @@ pub struct EndpointRecord {
     pub aliases: Vec<String>,
     /// The container's addresses on the network.
     pub addresses: Vec<IpAddr>,
-    /// The task's port for routes without an explicit or published port, if known.
+    /// The container port that an HTTP route uses if the service neither configures nor publishes a port. `None` if
+    /// unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_route_port: Option<u16>,
     /// The container's node.
@@ -215,7 +216,7 @@ pub struct EndpointRecord {
     /// Whether the task is in the `starting` state and is not about to stop. Its container may not run yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_starting: bool,
-    /// Whether the task is starting, and its container runs but is not healthy yet.
+    /// Whether the task is in the `starting` state with a running container that is not healthy yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_health_check: bool,
     /// The position of the network in the task's spec, which is the order in which names are looked up.
@@ -235,7 +236,8 @@ pub struct NodeRecord {
     pub data_path: IpAddr,
 }
 
-/// The keys of an encrypted network, sent to the nodes that are on it. The first key encrypts.
+/// The keys of an encrypted network, sent to the nodes that are on it. Nodes encrypt outgoing traffic with the first
+/// key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysRecord {
     /// The network.
@@ -293,7 +295,8 @@ impl NetworkSpec {
     }
 }
 
-/// Returns the UDP port for encrypted networks. The kernel's VXLAN device occupies the data path port itself.
+/// Returns the UDP port for encrypted networks: the data path port plus one. They cannot use the data path port,
+/// because the kernel's VXLAN device is bound to it.
 pub fn encrypted_port(data_path_port: u16) -> u16 {
     data_path_port.saturating_add(1)
 }

@@ -103,7 +103,7 @@ pub struct NodeTls {
     pub issuer_subject_der: Vec<u8>,
     /// Public key of that root, DER (SubjectPublicKeyInfo).
     pub issuer_public_key_der: Vec<u8>,
-    /// Whether the certificate has a manager attestation.
+    /// Whether the certificate has an attestation: proof that the swarm's managers authorized the certificate.
     #[serde(rename = "granted")]
     pub attested: bool,
     /// The certificate's issue and expiry times. `None` if not reported.
@@ -156,8 +156,8 @@ pub struct NodeStatus {
     pub since: Timestamp,
     /// When the node last became schedulable, by becoming ready or active. Zero if not recorded.
     pub takes_tasks_since: Timestamp,
-    /// The lost manager that autopilot promoted this node to replace. Cleared once the lost node is no longer a
-    /// manager.
+    /// If autopilot promoted this node to replace a lost manager, the ID of that manager. Cleared once the lost node is
+    /// no longer a manager.
     pub stands_in_for: Option<NodeId>,
 }
 
@@ -237,8 +237,8 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
     }
 
-    /// Returns true if the node's release supports standby tasks: as leader, it does not start a standby task while the
-    /// task to be replaced is still running.
+    /// Returns true if the node's release supports standby tasks. A standby task is a replacement task that is created
+    /// in advance. The leader must not start it while the old task is still running.
     pub fn supports_standby_tasks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
     }
@@ -249,7 +249,7 @@ impl Node {
     }
 
     /// Returns the address at which the node receives overlay traffic. Managers that run the previous release do not
-    /// store the address that the node reports. This then falls back to the address from which the node opened its
+    /// store the address that the node reports. If no address is stored, returns the source address of the node's
     /// session, which is usually the same.
     pub fn data_path(&self) -> Option<IpAddr> {
         let reported = self.description.as_ref().and_then(|d| d.data_path);

@@ -35,7 +35,8 @@ pub fn are_same_ports(a: &[PortConfig], b: &[PortConfig]) -> bool {
 impl TaskSpec {
     /// Returns true if both specs describe the same task.
     pub fn is_equivalent_to(&self, other: &TaskSpec) -> bool {
-        // Fast path: most updates change the image or `force_update`, which needs no normalization.
+        // Fast path: most updates change the image or `force_update`, which can be detected without normalizing the
+        // whole spec.
         self == other
             || self.force_update == other.force_update
                 && normalize_image(self.image_reference()) == normalize_image(other.image_reference())
@@ -75,8 +76,8 @@ fn resources(mut r: ResourceRequirements) -> ResourceRequirements {
     r
 }
 
-/// Normalizes a container spec. An image can set its own stop signal, init process or health check, but only nodes can
-/// inspect the image, so the engine's defaults are assumed.
+/// Normalizes a container spec. An unset stop signal, init setting or health check is assumed to have the engine's
+/// default. The image may override that default, but managers cannot inspect images.
 fn normalize_container(mut c: ContainerSpec) -> ContainerSpec {
     c.image = normalize_image(&c.image);
     let signal = if c.stop_signal.is_empty() { "TERM".into() } else { c.stop_signal.to_ascii_uppercase() };
@@ -112,7 +113,8 @@ fn capability(name: &str) -> String {
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }
 
-/// Normalizes a health check. Without a test, the image's check applies, and its timings are unknown here.
+/// Normalizes a health check. If `test` is empty, the image's health check applies. Its timings are unknown here, so no
+/// defaults are filled in.
 fn normalize_healthcheck(mut h: Healthcheck) -> Healthcheck {
     let non_zero = |own: Option<Duration>| own.filter(|d| !d.is_zero());
     if h.test.first().is_some_and(|t| t == "NONE") {

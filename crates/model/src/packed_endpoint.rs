@@ -1,5 +1,6 @@
-//! The in-memory form of an [`EndpointRecord`]. A node holds one for every container on its networks, both in the
-//! daemon and in the data path process, so this type determines its memory usage in a large swarm.
+//! A compact in-memory form of [`EndpointRecord`], which describes one container on one network. A node holds a record
+//! for every container on its networks, both in the daemon and in the separate data path process. In a large swarm, the
+//! size of these records therefore determines the node's memory usage.
 
 use crate::{EndpointRecord, NetworkId, NodeId, ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,8 @@ const SEPARATOR: u8 = 0xff;
 static GROUPS: Mutex<Interner<EndpointGroup>> = Mutex::new(Interner::new());
 static NODES: Mutex<Interner<(NodeId, IpAddr)>> = Mutex::new(Interner::new());
 
-/// An immutable [`EndpointRecord`] in two allocations instead of nine. It is cheap to clone, serializes as the record,
-/// and dereferences to the fields that it shares with other endpoints.
+/// An immutable [`EndpointRecord`] in two allocations instead of nine. It is cheap to clone and serializes exactly like
+/// an `EndpointRecord`. It dereferences to [`EndpointGroup`], which holds the fields shared with other endpoints.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "EndpointRecord", into = "EndpointRecord")]
 pub struct PackedEndpoint(Arc<Fields>);

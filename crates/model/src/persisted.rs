@@ -7,22 +7,22 @@ use serde::Deserialize;
 pub const FORMAT: u32 = 3;
 
 /// The first format with networks. State without networks is written in format 1, which older managers can read. No
-/// network is created while the swarm has such a manager ([`crate::Node::supports_networks`]).
+/// network is created while any manager can read only format 1 ([`crate::Node::supports_networks`]).
 pub const FORMAT_WITH_NETWORKS: u32 = 2;
 
-/// The first format in which a slot can have a standby task alongside its running one. An older leader would start the
-/// standby immediately, so updates create none while the swarm has such a manager
-/// ([`crate::Node::supports_standby_tasks`]).
+/// The first format with standby tasks: replacement tasks that are created in advance and wait for the old task to
+/// stop. A leader of an older release would start a standby task immediately. Updates therefore create standby tasks
+/// only if all managers support this format ([`crate::Node::supports_standby_tasks`]).
 pub const FORMAT_WITH_STANDBY_TASKS: u32 = 3;
 
 /// The first format in which a published port can be bound to host addresses ([`crate::PortConfig::host_ips`]).
 pub const FORMAT_WITH_HOST_IPS: u32 = 3;
 
-/// The first format whose agents can start tasks in subnets that were added to the ingress network.
+/// An agent that supports at least this format can start tasks in subnets that were added to the ingress network.
 pub const FORMAT_WITH_INGRESS_GROWTH: u32 = 3;
 
-/// The first format with records of volumes and pushed images. None are written while a manager cannot read them
-/// ([`crate::Node::supports_volumes`]).
+/// The first format with records of volumes and pushed images. These records are written only if all managers can read
+/// them ([`crate::Node::supports_volumes`]).
 pub const FORMAT_WITH_VOLUMES: u32 = 3;
 
 /// The maximum nesting depth of arrays and maps. The deepest object has about 15 levels. The decoder is recursive, so
@@ -55,6 +55,7 @@ mod tests {
         bytes
     }
 
+    /// Covers attack 15 in docs/internals/security.md.
     // Promise: store-nesting
     #[test]
     fn attack_15_deep_nesting_is_rejected() {
@@ -69,7 +70,7 @@ mod tests {
 
     /// These types run the same validation for user input and for stored data. Stricter validation would stop managers
     /// from loading their existing state, snapshots and log, so a string that any release accepted must be accepted
-    /// forever. Never remove an entry from this table. Reject new user input in the API instead.
+    /// forever. Never remove an entry from this table. To restrict user input, add a check to the API instead.
     // Promise: store-old
     #[test]
     fn strings_accepted_by_any_release_still_decode() {

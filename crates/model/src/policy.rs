@@ -1,5 +1,5 @@
-//! Cluster policies: automatic behavior and the host access that services may have. Everything is off or denied by
-//! default.
+//! Cluster policies: automatic behavior and the host access that services may have. Rebalancing and autopilot are off
+//! by default, and host access is denied.
 
 use crate::{AcmePolicy, Constraint, DockerSocket, HostAccess, Node};
 use ipnet::IpNet;
@@ -43,14 +43,14 @@ pub struct RoutePolicy {
     /// HTTP proxies in front of the nodes whose forwarding headers are trusted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<IpNet>,
-    /// Hosts that only services with a certain label may route.
+    /// Host names that are reserved for the routes of services with a certain label.
     pub reserved: Vec<ReservedHost>,
     /// The settings that replace Traefik's own configuration.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub traefik: routes::RouteSettings,
 }
 
-/// A host that only services with a certain label may route.
+/// A reserved host name. A service may use it in a route only if the service has the given label.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error(
     "the host {host} is reserved for services with the label {label}={value}; see the swarm label swarmlite.route.reserved"

@@ -4,9 +4,9 @@ use crate::{PortConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl ServiceSpec {
-    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. Ports that request a specific
-    /// published number take precedence: an entry with such a number is never paired with a port that lets the swarm
-    /// choose the number.
+    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A port either requests a
+    /// specific published number or lets the swarm choose one. If any port requests an entry's number, the entry can be
+    /// paired only with that port.
     pub fn match_mesh_ports<'a>(
         &'a self,
         allocated: &'a [PortConfig],

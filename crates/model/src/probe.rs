@@ -1,6 +1,6 @@
 //! Requests and reports of the connectivity check between nodes. All nodes are probed concurrently: each sends packets
-//! to its peers and reports which peers it received packets from. These types are never stored, but are sent in the
-//! persisted format.
+//! to its peers and reports which peers it received packets from. These types are never stored. They are sent as
+//! MessagePack, the same encoding as the stored state.
 
 use crate::NodeId;
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub struct ProbePeer {
 pub struct ProbeReport {
     /// The node's clock at the end of the probe, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// The managers that the node tried to reach, each with the error if that failed.
+    /// The result of connecting to each manager: `None` on success, and otherwise the error.
     pub control: BTreeMap<NodeId, Option<String>>,
     /// The peers whose gossip the node receives. `None` if it does not gossip.
     pub gossip: Option<BTreeSet<NodeId>>,

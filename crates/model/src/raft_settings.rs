@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct RaftSettings {
     /// The number of older snapshots that a manager keeps as backups.
     pub keep_old_snapshots: u64,
-    /// The number of log entries kept although the newest snapshot covers them. A follower that lags by no more than
-    /// this can catch up without a snapshot.
+    /// The number of old log entries to keep when the log is compacted after a snapshot. A follower that lags by no
+    /// more than this can catch up without a snapshot.
     pub log_entries_for_slow_followers: u64,
     /// The heartbeat and election timing.
     pub ticks: RaftTicks,
@@ -36,14 +36,10 @@ pub enum InvalidRaftSettings {
     )]
     OldSnapshots(u64),
     /// Too many retained log entries.
-    #[error(
-        "Raft.LogEntriesForSlowFollowers is {0}: a manager keeps at most {KEPT_FOR_SLOW_FOLLOWERS_MAX} log entries behind a snapshot"
-    )]
+    #[error("Raft.LogEntriesForSlowFollowers is {0}: it must be at most {KEPT_FOR_SLOW_FOLLOWERS_MAX}")]
     SlowFollowers(u64),
     /// The heartbeat tick is out of range.
-    #[error(
-        "Raft.HeartbeatTick is {0}: it must be at least 1 and at most {HEARTBEAT_TICK_MAX}, which covers any network latency on Earth"
-    )]
+    #[error("Raft.HeartbeatTick is {0}: it must be at least 1 and at most {HEARTBEAT_TICK_MAX}")]
     Heartbeat(i64),
     /// The election tick is out of range.
     #[error(
@@ -113,8 +109,8 @@ impl RaftTicks {
         }
     }
 
-    /// Clamps ticks that come from a file or another node. A value of 0 selects the default. Managers without a cluster
-    /// send 0.
+    /// Clamps ticks that come from a file or another node. A value of 0 selects the default. A manager sends 0 if it
+    /// has no cluster settings yet.
     pub fn clamped(heartbeat: u32, election: u32) -> RaftTicks {
         let or_default = |ticks: u32, default: u32| if ticks == 0 { default } else { ticks };
         let default = RaftTicks::default();

@@ -1,4 +1,6 @@
 //! A service's references to secrets and configs, and their target paths in the container.
+//!
+//! A *dependency* is a secret or a config. Its data can be updated, and each version of the data is a *payload*.
 
 use crate::text::checked_text;
 use crate::{
@@ -50,7 +52,7 @@ pub struct DataSelection {
 pub enum ConfigTarget {
     /// A file in the container.
     File(FileTarget),
-    /// Used by the engine (a credential spec), without a file.
+    /// The engine uses the config as a credential spec. The container gets no file.
     Runtime,
 }
 
@@ -78,8 +80,8 @@ pub struct FileMode(u32);
 pub struct InvalidFileMode(pub u32);
 
 /// The target path of a secret or config, as the user specified it. It is absolute, or relative to `/run/secrets`
-/// (secrets) or `/` (configs). It cannot escape its base: no component is empty, `.` or `..`, and it has no control
-/// characters.
+/// (secrets) or `/` (configs). It cannot escape that base directory, because empty, `.` and `..` components are
+/// rejected. Control characters are also rejected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TargetPath(String);
 checked_text!(TargetPath, 0);
@@ -303,9 +305,9 @@ impl ContainerSpec {
             }
             for mount in &self.mounts {
                 let target = mount.target.trim_end_matches('/');
-                // Protect the path at which the file is mounted: the secrets directory for a file inside it, and
-                // otherwise the file's own path. Another mount at that path would hide the file, and a mount below it
-                // would have no mount point.
+                // A file in the secrets directory is mounted as part of that directory. Any other file is mounted at
+                // its own path. Another mount at the same path would hide the file, and a mount below that path would
+                // have no mount point.
                 let protected = if is_below(path, SECRETS_DIR) { SECRETS_DIR } else { path };
                 if target == protected || is_below(target, protected) {
                     return Err(file.overlap_error(format!("the mount at '{}'", mount.target)));
@@ -315,7 +317,8 @@ impl ContainerSpec {
         Ok(())
     }
 
-    /// Copies each reference's data version from the same reference in `from`, and clears it if there is none.
+    /// Copies each reference's data version from the same reference in `from`. If `from` has no such reference, the
+    /// version is cleared.
     pub fn copy_data_selections(&mut self, from: &ContainerSpec) {
         let mut selections: BTreeMap<DependencyId, &DataSelection> = BTreeMap::new();
         for grant in from.dependency_refs() {
@@ -375,8 +378,8 @@ impl DependencyFile<'_> {
     }
 }
 
-/// Returns the reason why this absolute path cannot be a target, if any. Kernel file systems must not be covered, and
-/// the secrets directory cannot be a file.
+/// Returns the reason why this absolute path cannot be a target, if any. A target must not hide part of `/proc` or
+/// `/sys`, or replace the secrets directory with a file.
 fn reserved_reason(path: &str) -> Option<&'static str> {
     let under = |dir: &str| path == dir || is_below(path, dir);
     if under("/proc") || under("/sys") {

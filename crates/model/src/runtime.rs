@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The runtime of a service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant)] // nearly all are containers, and tasks share one spec
+#[allow(clippy::large_enum_variant)] // the large variant is the common one, and tasks share one spec
 pub enum Runtime {
     /// A container.
     Container(ContainerSpec),
@@ -24,7 +24,7 @@ pub struct PluginSpec {
     pub name: String,
     /// The reference in a registry.
     pub remote: String,
-    /// The granted privileges. The engine installs the plugin only if they match exactly those that it requests.
+    /// The granted privileges. The engine installs the plugin only if the plugin requests exactly these privileges.
     pub privileges: Vec<PluginPrivilege>,
     /// Whether to install the plugin without enabling it.
     pub disabled: bool,
@@ -167,7 +167,8 @@ impl TaskSpec {
         self.dependency_refs().map(|g| g.id)
     }
 
-    /// Returns the selected payloads, omitting references for which the control loops have not selected a version yet.
+    /// Returns the IDs of the secret and config data versions that the task receives. A reference is omitted if no
+    /// version has been selected for it yet.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> + '_ {
         self.dependency_refs().filter_map(|g| g.payload())
     }
@@ -185,7 +186,8 @@ impl TaskSpec {
 
 // === Persisted format ===
 
-/// The persisted form of a task spec. Every release expects `container`, so a plugin is stored with an empty one.
+/// The persisted form of a task spec. Every release requires the `container` field, so a plugin's task spec is stored
+/// with an empty container spec.
 #[derive(Deserialize)]
 pub(crate) struct StoredTaskSpec {
     container: ContainerSpec,

@@ -1,6 +1,6 @@
 //! Measurements that nodes send to managers: resource usage and HTTP traffic. They never enter the Raft log.
 //!
-//! A node can send any number, so all arithmetic on samples saturates.
+//! The values that a node sends are untrusted and may be arbitrarily large, so all arithmetic on samples saturates.
 
 use crate::{ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub struct UsageReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResourceSample {
-    /// CPU usage in billionths of a core, the unit of reservations.
+    /// CPU usage in billionths of a core. CPU reservations use the same unit.
     pub nano_cpus: u64,
     /// Memory usage, excluding the inactive file cache.
     pub memory_bytes: u64,
@@ -79,10 +79,10 @@ pub struct RequestCounts {
     pub requests: u64,
     /// The number of responses with a 5xx status.
     pub errors: u64,
-    /// The times until the response headers.
+    /// The latencies, measured from each request to its response headers.
     pub latency: LatencyHistogram,
-    /// The time that requests spent in flight, including unfinished ones. Divided by the length of the interval, it is
-    /// the average number of requests in flight.
+    /// The total time that requests spent in flight, including unfinished requests. Divide it by the length of the
+    /// interval to get the average number of requests in flight.
     pub in_flight_micros: u64,
 }
 

@@ -15,6 +15,6 @@ pub struct ScalingStep {
     pub from: u64,
     /// The new replica count.
     pub to: u64,
-    /// The reason, as events and `service why` show it.
+    /// The reason for the change. It appears in events and in the output of `swarmlite service why`.
     pub reason: String,
 }

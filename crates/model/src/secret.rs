@@ -1,8 +1,8 @@
 //! Secrets and configs: small files that the cluster stores and delivers to the services that reference them.
 //!
-//! They differ only in confidentiality and maximum size. Their data is stored separately, as one immutable [`Payload`]
-//! per version. A label change therefore does not rewrite the data, and an in-place update does not need both versions
-//! in one transaction.
+//! *Dependency* is the common term for both. They differ only in confidentiality and maximum size. Their data is stored
+//! separately, as one immutable [`Payload`] per version. A label change therefore does not rewrite the data. When the
+//! data is updated, the transaction needs to hold only the new version.
 
 use crate::text::checked_text;
 use crate::{ConfigId, InvalidId, Meta, SecretId, limits};
@@ -77,7 +77,8 @@ pub enum DependencyId {
     Config(ConfigId),
 }
 
-/// The name of a secret or config: 1 to 64 of `a-z A-Z 0-9 - _ .`, the first and the last a letter or a digit.
+/// The name of a secret or config: 1 to 64 characters from `a-z A-Z 0-9 - _ .`. It must start and end with a letter or
+/// digit.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DependencyName(Arc<str>);
 checked_text!(DependencyName, 0);
@@ -179,7 +180,7 @@ impl DependencySpec {
     /// key.
     pub const CERTIFICATE: &str = "swarmlite.certificate";
 
-    /// Returns true if route nodes serve this secret as a TLS certificate.
+    /// Returns true if the swarm's HTTP proxy serves this secret as a TLS certificate.
     pub fn is_certificate(&self) -> bool {
         self.labels.contains_key(DependencySpec::CERTIFICATE)
     }

@@ -91,15 +91,16 @@ pub struct ServiceSpec {
     pub cron: Option<CronSpec>,
     /// The restart backoff. Parsed from labels.
     pub backoff: Backoff,
-    /// Whether a node prefers its own ready tasks for connections to a published port. Parsed from labels.
+    /// Whether a node prefers to forward connections on a published port to ready tasks on the same node. Parsed from
+    /// labels.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_local: bool,
     /// How long a task keeps running between its removal from load balancing and its stop signal. `None` means
     /// [`limits::SHUTDOWN_DELAY_DEFAULT`]. Parsed from labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_delay: Option<Duration>,
-    /// The services that this one depends on. Its creation and updates wait until each meets its condition. Parsed from
-    /// labels.
+    /// The services that this service depends on. Creating or updating this service waits until each dependency meets
+    /// its condition. Parsed from labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub after: BTreeMap<ServiceName, DependencyCondition>,
     /// The HTTP routes. Parsed from labels.
@@ -247,10 +248,10 @@ pub enum FailureAction {
 /// The order in which an update stops and starts tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum UpdateOrder {
-    /// The old one stops before the new one starts.
+    /// The old task stops before the new task starts.
     #[default]
     StopFirst,
-    /// The new one runs before the old one stops.
+    /// The new task runs before the old task stops.
     StartFirst,
 }
 
@@ -294,9 +295,9 @@ pub struct PortConfig {
 
 /// The persisted form of a [`PortConfig`].
 ///
-/// Older releases drop unknown fields, so they would ignore `host_ips` and open the port on every address. A port with
-/// `host_ips` therefore stores its numbers in `bound` and sets the top-level numbers to 0. An older node then sees a
-/// port that is not published and has no target.
+/// Older releases drop unknown fields, so they would ignore `host_ips` and open the port on every address. To prevent
+/// this, a port with `host_ips` stores its target and published port numbers in `bound`. The top-level `target_port`
+/// and `published_port` are 0, so an older node does not publish the port.
 #[derive(Serialize, Deserialize)]
 struct StoredPort {
     name: String,
@@ -440,8 +441,8 @@ impl UpdateState {
 // === impl Service ===
 
 impl Service {
-    /// Returns true if the service's tasks must be on the ingress network, because the service has a published port or
-    /// a route, or because a `forwardauth` middleware refers to it.
+    /// Returns true if the service's tasks must be on the ingress network. This applies if the service has a port in
+    /// the routing mesh, has an HTTP route, or authenticates requests for a route (the `forwardauth` middleware).
     pub fn needs_ingress(&self) -> bool {
         self.spec.is_exposed_via_ingress() || self.progress.is_authenticator
     }
@@ -475,7 +476,7 @@ impl TaskSpec {
         self.is_equivalent_to(&with_same_data)
     }
 
-    /// Copies the data version of each secret and config from `from`, and clears it if `from` has none.
+    /// Copies the data version of each secret and config from `from`. A version is cleared if `from` does not have it.
     pub fn copy_data_selections(&mut self, from: &TaskSpec) {
         if let (Some(container), Some(from)) = (self.container_mut(), from.container()) {
             container.copy_data_selections(from);
@@ -523,8 +524,9 @@ impl ServiceSpec {
         candidate == *other
     }
 
-    /// Copies the data versions of secrets and configs from `old` if the tasks are otherwise unchanged, so that scaling
-    /// or new registry credentials do not replace tasks. Call it on a user-submitted spec, which has no versions.
+    /// Copies the data versions of secrets and configs from `old` into a user-submitted spec, which has no versions.
+    /// This prevents scaling or new registry credentials from replacing tasks. Does nothing if the task template has
+    /// changed in any other way.
     pub fn keep_data_versions(&mut self, old: &ServiceSpec) {
         if self.task.payloads().next().is_some() {
             return;

@@ -1,7 +1,8 @@
 //! Tasks, their states, and the component that may make each transition.
 //!
-//! A task has a desired state ([`Task::desired`]) and an observed state ([`TaskStatus::state`]). Both only ever
-//! increase. Only the leader's control loops write the desired state. The observed state is written as follows:
+//! A task has a desired state ([`Task::desired`]) and an observed state ([`TaskStatus::state`]). Both only move
+//! forward, in the order of [`TaskState`]. Only the leader's control loops write the desired state. The observed state
+//! is written as follows:
 //!
 //! | State | Writer |
 //! |---|---|
@@ -50,8 +51,8 @@ pub struct Task {
     /// The addresses on swarm networks. Set together with the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<Attachment>,
-    /// The volumes whose data must already be on the node. The node does not create the container while one of them is
-    /// missing, because the engine would create an empty volume. Set together with the node.
+    /// The volumes whose data must already be on the node. If one of them is missing, the node does not create the
+    /// container, because the engine would create an empty volume in its place. Set together with the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_volumes: Vec<crate::VolumeName>,
     /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
@@ -59,8 +60,8 @@ pub struct Task {
     /// The time at which the desired state becomes `Running`, if this is a replacement task that waits for its restart
     /// delay.
     pub run_after: Option<Timestamp>,
-    /// The number of consecutive short-lived failed tasks in this slot before this one. The restart backoff grows with
-    /// it. Immutable.
+    /// The number of preceding tasks in this slot that failed in a row, each shortly after it started. The restart
+    /// backoff grows with this number. Immutable.
     pub failures: u32,
     /// The observed state.
     pub status: TaskStatus,
@@ -98,13 +99,14 @@ pub struct TaskStatus {
     /// The error message, or empty if there is none.
     pub err: String,
     /// When the task reached `Running`, by its node's clock, or `None` if it never did. It is kept after the task ends,
-    /// so that an update can tell whether it failed within the monitor period.
+    /// so that an update can tell whether the task failed within the monitor period.
     pub running_at: Option<Timestamp>,
     /// The container, once it exists.
     pub container: Option<ContainerStatus>,
     /// Ports the engine published (host mode).
     pub ports: Vec<PortStatus>,
-    /// The ports on which the container listens. Known only while a task with routes runs.
+    /// The ports on which the container listens. Known only while the task is running, and only if its service has HTTP
+    /// routes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Box<crate::Listeners>>,
 }
@@ -121,7 +123,7 @@ pub struct ContainerStatus {
     /// Paths in the container at which anonymous volumes are mounted, sorted. The next task does not get their data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub anonymous_volumes: Vec<String>,
-    /// Named volumes that the node's engine does not keep on its disk, such as an NFS volume made with `docker volume create`.
+    /// Named volumes whose data is not on the node's disk, such as an NFS volume made with `docker volume create`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub non_local_volumes: Vec<String>,
 }
@@ -137,11 +139,11 @@ pub struct PortStatus {
     pub published_port: u16,
 }
 
-/// The reason why the control loops stopped a healthy task. It is recorded because the cluster's state may no longer
-/// show the cause.
+/// The reason why the control loops stopped a healthy task. It is recorded in the task because the cause may be gone
+/// from the cluster state by the time the task has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
-    /// The node no longer meets the task's requirements, for example after a label change or with less memory.
+    /// The node no longer meets the task's requirements, for example because its labels changed or it has less memory.
     NodeUnsuitable,
     /// A move, backup or restore needs the task's volume. The task is replaced regardless of its restart policy.
     VolumeOperation,
@@ -291,7 +293,7 @@ impl Task {
         SlotKey { run: self.job_iteration, slot: place }
     }
 
-    /// Returns true if the task should run, now or after its restart delay, or run to completion.
+    /// Returns true if the task is meant to run. This includes job tasks, and tasks that are waiting to be started.
     pub fn should_run(&self) -> bool {
         self.desired <= TaskState::Complete
     }

@@ -1,9 +1,9 @@
 //! Templates in secrets, configs and some container fields: the subset of Go's text/template that Docker Swarm
 //! templates use.
 //!
-//! It supports service, node and task values, the container's environment, the task's other secrets and configs,
-//! conditionals, and a few functions. Loops, variables and definitions are rejected when the object is created, instead
-//! of failing a task later.
+//! A template can reference service, node and task values, the container's environment, and the task's other secrets
+//! and configs. It can also use conditionals and a few functions. As in Go, the text between `{{` and `}}` is an
+//! *action*. Loops, variables and definitions are rejected when the object is created, instead of failing a task later.
 
 mod expr;
 

@@ -66,7 +66,8 @@ impl From<&Node> for TemplateContext {
 // === impl Task ===
 
 impl Task {
-    /// Returns the container's host name on `node`. Returns `None` if the engine chooses it or it is invalid.
+    /// Returns the container's host name on `node`. Returns `None` if the spec sets no host name or the name is
+    /// invalid.
     pub fn hostname_on(&self, node: &Node) -> Option<String> {
         // Fast path: most tasks have no host name, and a network can have 100,000 tasks.
         let container = self.spec.container().filter(|container| !container.hostname.is_empty())?;

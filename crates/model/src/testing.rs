@@ -1,5 +1,5 @@
 //! Sample objects for the tests of this and other crates. Each is valid as it is. A test overrides only the fields that
-//! it cares about (`Task { slot: 2, ..testing::task() }`), so adding a field does not affect it.
+//! it cares about (`Task { slot: 2, ..testing::task() }`), so a new field does not break existing tests.
 //!
 //! Crates enable the `testing` feature in `[dev-dependencies]`. Released binaries do not include it.
 
@@ -74,7 +74,7 @@ pub fn service(name: &str) -> Service {
         id: id_of(name),
         meta: Meta::default(),
         spec: ServiceSpec {
-            name: name.parse().expect("a service's name"),
+            name: name.parse().expect("the service name is valid"),
             labels: Default::default(),
             task: Arc::new(TaskSpec::default()),
             mode: Mode::Replicated { replicas: 1 },
@@ -127,15 +127,15 @@ pub fn task() -> Task {
 /// A network with the subnet 10.0.1.0/24.
 pub fn network(name: &str) -> Network {
     let subnet = Subnet {
-        subnet: "10.0.1.0/24".parse().expect("a subnet"),
+        subnet: "10.0.1.0/24".parse().expect("the subnet is valid"),
         range: None,
-        gateway: "10.0.1.1".parse().expect("an address"),
+        gateway: "10.0.1.1".parse().expect("the gateway address is valid"),
         reserved: Vec::new(),
     };
     Network {
         id: id_of(name),
         meta: Meta::default(),
-        spec: NetworkSpec::named(name.parse().expect("a network's name")),
+        spec: NetworkSpec::named(name.parse().expect("the network name is valid")),
         vni: Vni::FIRST,
         subnets: vec![subnet],
     }
@@ -152,7 +152,7 @@ pub fn config(name: &str) -> Config {
 }
 
 fn dependency(name: &str) -> DependencySpec {
-    let name = name.parse().expect("a secret's or config's name");
+    let name = name.parse().expect("the secret or config name is valid");
     DependencySpec { name, labels: Default::default(), templating: None }
 }
 

@@ -10,8 +10,8 @@ pub type HostPort = (Protocol, u16);
 ///
 /// The slot holds the larger of two amounts:
 ///
-/// - The sum of the requests of the tasks that should run, because those tasks can run concurrently.
-/// - The largest request of a stopping task. It is not added to the sum, because stopping tasks end before their
+/// - The total reservation of the tasks that should run. These tasks can run concurrently.
+/// - The largest reservation of a stopping task. It is not added to the total, because stopping tasks end before their
 ///   replacements start.
 ///
 /// A held-back task (desired state `Ready`) starts only after all other tasks in its slot have stopped, so it is
@@ -106,8 +106,8 @@ impl SlotUsage {
         running.shared_with(stopping)
     }
 
-    /// Combines this usage with `stopping`, the usage of tasks that end before the tasks of `self` start. The two
-    /// groups never run concurrently, so the result has the maximum of each resource.
+    /// Combines this usage with the usage of stopping tasks. The tasks in `stopping` end before the tasks in `self`
+    /// start, so the result is the maximum of each resource, not the sum.
     pub fn shared_with(mut self, stopping: SlotUsage) -> SlotUsage {
         self.resources.nano_cpus = self.resources.nano_cpus.max(stopping.resources.nano_cpus);
         self.resources.memory_bytes = self.resources.memory_bytes.max(stopping.resources.memory_bytes);
@@ -134,7 +134,7 @@ impl NodeUsage {
         self.active
     }
 
-    /// Returns the unreserved part of a node's capacity. It is negative if the node has shrunk below its reservations.
+    /// Returns the unreserved part of a node's capacity. It is negative if the reservations exceed the capacity.
     pub fn remaining(&self, capacity: Resources) -> Resources {
         let left = |capacity: i64, held: i128| {
             let left = i128::from(capacity) - held;

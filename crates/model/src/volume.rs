@@ -66,8 +66,8 @@ pub struct VolumeCopy {
     pub engine_id: String,
     /// The creation time of the first task that used this copy.
     pub since: Timestamp,
-    /// The services whose current data is in this copy, including removed ones. Empty for a stale copy, which a
-    /// failover, a move or a restore left behind.
+    /// The services whose current data is in this copy, including services that have been removed. Empty if the copy is
+    /// stale after a failover, move or restore.
     pub services: BTreeSet<ServiceName>,
 }
 
@@ -137,7 +137,7 @@ impl Volume {
 // === impl VolumeCopy ===
 
 impl VolumeCopy {
-    /// Returns true if the node reports the host name and the engine that this copy has on record.
+    /// Returns true if the node's host name and engine ID equal those recorded in this copy.
     pub fn matches_host(&self, node: &Node) -> bool {
         node.description.as_ref().is_some_and(|d| d.hostname == self.hostname && d.engine.id == self.engine_id)
     }
@@ -229,8 +229,8 @@ impl TaskSpec {
 }
 
 impl Task {
-    /// The task's named local volumes, except those whose name depends on the node or on the task's id, and those that
-    /// the node reported as non-local.
+    /// Returns the task's named local volumes. A volume is omitted if its name depends on the node or the task ID, or
+    /// if the node reported it as non-local.
     pub fn local_mounts(&self) -> impl Iterator<Item = LocalMount> {
         let labels = self.inherited.as_ref().map(|i| &i.service_labels);
         let (service_id, service_name) = (&self.service_id, &self.service_name);
@@ -266,14 +266,14 @@ impl NameContext<'_> {
         }
         let template = Template::parse(mount.source.as_bytes()).ok()?;
         let name = self.expand(&template)?;
-        // A conditional can use `.Task.Slot` and still give many slots the same name, so compare the expansions for two
-        // slots.
+        // A reference to `.Task.Slot` does not prove that the name is unique to this slot: with a conditional, many
+        // slots can get the same name. Expand the template for another slot and compare the names.
         let per_slot = NameContext { slot: u64::MAX, ..self }.expand(&template).is_none_or(|other| other != name);
         Some(LocalMount { name: name.parse().ok()?, per_slot, read_only })
     }
 
-    /// Expands the template as [`crate::TemplateContext::value`] does. Returns `None` if that needs the node or the
-    /// task ID.
+    /// Expands the template as [`crate::TemplateContext::value`] does. Returns `None` if the template depends on the
+    /// node or the task ID.
     fn expand(self, template: &Template) -> Option<String> {
         let label = |key: &String| self.labels.and_then(|labels| labels.get(key)).cloned();
         let value = |value: &TemplateValue| match value {
@@ -281,7 +281,7 @@ impl NameContext<'_> {
             TemplateValue::ServiceName => Some(self.service_name.to_string()),
             TemplateValue::ServiceLabel(key) => Some(label(key).unwrap_or_default()),
             TemplateValue::RequiredServiceLabel(key) => label(key),
-            // Slot 0 expands to the node's id.
+            // For slot 0, `.Task.Slot` expands to the node ID, which is not known yet.
             TemplateValue::TaskSlot if self.slot != 0 => Some(self.slot.to_string()),
             _ => None,
         };

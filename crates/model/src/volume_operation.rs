@@ -1,4 +1,6 @@
 //! Moves, backups and restores of volumes. Each is a stored object, so a new leader resumes it at its current phase.
+//!
+//! A volume can have a separate copy on each node. A copy is *current* if it holds the data that a service uses.
 
 use crate::{BackupInfo, BackupMethod, Meta, NodeId, Timestamp, VolumeName, VolumeOperationId};
 use serde::{Deserialize, Serialize};
@@ -16,8 +18,8 @@ pub struct VolumeOperation {
     pub kind: OperationKind,
     /// The cause of the operation.
     pub trigger: OperationTrigger,
-    /// The volumes, each with its progress. Volumes that one task mounts together are handled together. Empty for a
-    /// backup of the swarm's state.
+    /// The volumes, each with its progress. If a task mounts several volumes, one operation handles them together.
+    /// Empty for a backup of the swarm's state.
     pub volumes: BTreeMap<VolumeName, OperationVolume>,
     /// The node that had the current copies when the operation started. `None` for a backup of the swarm's state, for a
     /// removal, and for a restore of a volume that the swarm has no record of.
@@ -28,7 +30,7 @@ pub struct VolumeOperation {
     pub phase: OperationPhase,
     /// The time at which the current phase began.
     pub phase_since: Timestamp,
-    /// The number of completed live copy passes.
+    /// The number of copy passes that completed while the tasks were still running.
     pub live_passes: u32,
     /// The number of consecutive failed attempts in the current phase.
     pub failures: u32,
@@ -56,8 +58,8 @@ pub enum OperationKind {
     },
     /// Backs up the swarm's own state from the leader.
     StateBackup,
-    /// Deletes copies of one volume. A removal is an operation so that it cannot overlap with a move that makes one of
-    /// those copies current.
+    /// Deletes copies of one volume. A removal must not delete a copy that a move is about to make current. It is
+    /// modeled as an operation because operations on one volume never overlap.
     Remove {
         /// Each copy's node, and its name in that node's engine.
         copies: Vec<(NodeId, VolumeName)>,
@@ -95,7 +97,7 @@ pub enum OperationPhase {
     /// Exchanging the staged data with the volumes on the target. The commit that ends this phase makes the target's
     /// copies the current ones.
     Activating,
-    /// Deleting the copies that a removal names.
+    /// Deleting the copies listed in [`OperationKind::Remove`].
     Removing,
     /// Removing staging volumes and expired backups. The tasks can run again.
     CleaningUp,
@@ -129,8 +131,8 @@ pub struct OperationVolume {
 
 /// A temporary volume that receives the data of a move or a restore.
 ///
-/// Activation exchanges its data directory with that of the real volume. If the real volume was not empty, the staging
-/// volume then holds the previous data, and stays as a [`crate::ReplacedCopy`].
+/// The `Activating` phase exchanges the data directories of the staging volume and the real volume. If the real volume
+/// was not empty, the staging volume then holds the previous data, and stays as a [`crate::ReplacedCopy`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagingVolume {
     /// The name in the target's engine.
@@ -157,7 +159,7 @@ impl VolumeOperation {
         self.outcome.is_none()
     }
 
-    /// Returns how long the operation kept tasks from running, once it has released them.
+    /// Returns how long the operation kept tasks stopped. Returns `None` until it has allowed them to start again.
     pub fn hold_duration(&self) -> Option<Duration> {
         Some(self.released_at?.since(self.stopped_at?))
     }

@@ -1,7 +1,10 @@
 //! The requests that a manager sends to a node about its volumes, and the node's responses.
 //!
-//! Every request is idempotent, because a new leader repeats the requests of the current phase. A node abandons a
-//! request when the manager disconnects.
+//! Most requests are steps of an *operation*, such as a move, backup or restore. A move or restore first writes the
+//! data to a temporary *staging volume*. *Activation* then exchanges the staged data with the real volume's data.
+//!
+//! Every request is idempotent, because a new leader repeats the requests of an operation's current phase. A node
+//! abandons a request when the manager disconnects.
 
 use crate::{
     BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, StagingVolume, TaskId, Timestamp,
@@ -20,8 +23,8 @@ pub struct VolumeCall {
     pub request: VolumeRequest,
 }
 
-/// Orders the requests of one operation. A node runs one such request at a time: it cancels the running request when a
-/// newer one arrives, and rejects a request whose version is lower than one that it has seen.
+/// A fencing token that orders the requests of one operation. A node runs one request per operation at a time, and a
+/// newer request cancels the running request. The node rejects a request if it has already seen a higher `version`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationFence {
     /// The operation.
@@ -35,7 +38,7 @@ pub struct OperationFence {
 pub enum VolumeRequest {
     /// Returns [`VolumeResponse::Usage`].
     Inspect {
-        /// The volumes to measure. With none, the response has only the free space.
+        /// The volumes to measure. If the list is empty, the response has only the free space.
         volumes: Vec<VolumeName>,
         /// Whether a size that was measured in the last few minutes is good enough.
         allow_cached: bool,
@@ -56,7 +59,7 @@ pub enum VolumeRequest {
         volume: VolumeName,
         /// The name of the staging volume.
         staging: VolumeName,
-        /// The labels for `volume`, which the node creates if it does not exist.
+        /// If `volume` does not exist, the node creates it with these labels.
         labels: BTreeMap<String, String>,
         /// The request fails unless the disk has room for this many bytes.
         required_bytes: u64,
@@ -144,8 +147,8 @@ pub enum VolumeRequest {
         /// The backup.
         backup: BackupInfo,
     },
-    /// Deletes this swarm's preliminary backups of a volume, and those that the retention policy does not keep. Returns
-    /// [`VolumeResponse::Done`].
+    /// Deletes the backups of a volume that this swarm no longer needs: all [`BackupPass::Preliminary`] backups, and
+    /// the backups that the retention policy does not keep. Returns [`VolumeResponse::Done`].
     ExpireBackups {
         /// The volume.
         volume: VolumeName,
@@ -163,15 +166,15 @@ pub enum VolumeRequest {
 pub enum CopyPass {
     /// Files may change during the pass, so the copy can be inconsistent.
     Live,
-    /// The pass fails if a running container can write to the volume, and verifies the copy.
+    /// The last pass, which also verifies the copy. It fails if a running container can write to the volume.
     Final,
 }
 
 /// The kind of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupPass {
-    /// A backup that is never restored. It uploads most of the data while the tasks run, so that they are stopped for a
-    /// shorter time during the `Stopped` backup that follows.
+    /// A backup that is never restored. It uploads most of the data while the tasks run. This shortens the downtime of
+    /// the `Stopped` backup that follows.
     Preliminary,
     /// A restorable backup that is taken while the tasks run.
     Live,

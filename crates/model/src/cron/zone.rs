@@ -7,7 +7,7 @@ use std::fmt;
 /// The name of a time zone in its canonical spelling, such as `Europe/Zurich`.
 ///
 /// User input is validated, but stored names are not: a release whose database lacks a name must still read the state.
-/// It treats such a zone as UTC.
+/// An unknown stored name is treated as UTC.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TimeZoneName(String);

@@ -1,3 +1,7 @@
+//! Tests for secret and config references: target path validation, conflicts and data versions.
+//!
+//! `attack_23` in a test name refers to attack 23 in docs/internals/security.md.
+
 use super::*;
 use crate::{Mount, MountKind, TaskSpec};
 use proptest::prelude::*;

@@ -34,8 +34,8 @@ pub(super) struct ExprParser {
 
 /// The maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 8;
-/// The maximum number of commands in a pipeline. It bounds the recursion depth when an expression is evaluated or
-/// dropped, because each command is nested in the next.
+/// The maximum number of commands in a pipeline. Each command becomes a subexpression of the next command. This limit
+/// therefore bounds the recursion depth when an expression is evaluated or dropped.
 const PIPELINE_MAX: usize = 16;
 
 // === impl ExprValue ===
@@ -107,6 +107,7 @@ impl Expr {
     }
 }
 
+/// Evaluates `exprs` in order and returns the first result that matches `predicate`, or else the last result.
 fn first<E>(
     exprs: &[Expr],
     value: super::Resolver<'_, E>,
@@ -133,7 +134,7 @@ enum Token<'a> {
 // === impl ExprParser ===
 
 impl ExprParser {
-    /// Parses an action. Returns `None` if it is unsupported.
+    /// Parses an action, the text between `{{` and `}}`. Returns `None` if it is unsupported.
     pub(super) fn parse(&mut self, action: &str) -> Option<Expr> {
         let tokens = tokenize(action)?;
         let mut rest = tokens.as_slice();
@@ -217,7 +218,7 @@ impl ExprParser {
     }
 }
 
-/// Translates Go's `printf`, for string verbs only.
+/// Translates a call to Go's `printf` into a concatenation. Supports only `%s`, `%v` and `%%`.
 fn printf(format: &str, arguments: &[Expr]) -> Option<Expr> {
     let (mut parts, mut arguments) = (Vec::new(), arguments.iter());
     let mut pieces = format.split('%');

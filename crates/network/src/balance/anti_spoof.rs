@@ -1,4 +1,5 @@
-//! Anti-spoofing rules: a container can send only from its own addresses, and cannot answer ARP or NDP for another's.
+//! Anti-spoofing rules: a container can send only from its own addresses, and cannot answer ARP or NDP requests for
+//! other addresses.
 
 use super::script::NftScript;
 use super::{Flow, Rules};
@@ -86,7 +87,7 @@ delete chain bridge swarmlite {link}
     }
 }
 
-/// Writes the chain for a container, which is named after its interface.
+/// Writes a container's nftables chain. The chain is named after the bridge end of the container's veth pair.
 fn write_container_chain(text: &mut String, veth: &VethName, container: &ContainerAddresses) {
     let (link, mac) = (veth.bridge_end(), container.mac);
     let _ = writeln!(text, "add chain bridge swarmlite {link}");
@@ -113,6 +114,7 @@ fn write_container_chain(text: &mut String, veth: &VethName, container: &Contain
         let _ = write!(targets, ", {:#x}", v6.to_bits());
     }
     rule(format!("ip6 saddr != {{ {sources} }} drop"));
+    // `@th,64,128` is the target address of the neighbor advertisement.
     rule(format!("icmpv6 type nd-neighbor-advert @th,64,128 != {{ {targets} }} drop"));
     let _ = writeln!(text, "add element bridge swarmlite containers {{ {link} : goto {link} }}");
 }

@@ -1,8 +1,9 @@
 //! Resets a client's TCP connection whose server is gone.
 //!
 //! A client accepts an RST only with the right sequence number, which this host does not know. The host therefore sends
-//! an out-of-window ACK, to which the client replies with its sequence numbers. The kernel no longer tracks the
-//! connection, so it answers that reply with a matching RST.
+//! an out-of-window ACK, to which the client replies with its sequence numbers. The caller has already deleted the
+//! connection's conntrack entry. The host's kernel therefore treats the reply as part of an unknown connection, and
+//! answers with an RST that has the right sequence number.
 
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket};
 use std::io;
@@ -24,17 +25,17 @@ fn packet(from: SocketAddrV4, to: SocketAddrV4) -> [u8; 2 * HEADER_BYTES] {
     let mut tcp = [0; HEADER_BYTES];
     tcp[..2].copy_from_slice(&from.port().to_be_bytes());
     tcp[2..4].copy_from_slice(&to.port().to_be_bytes());
-    // The sequence number stays 0, which is rarely in the client's window. If it is, the client ignores this ACK, and
-    // gets the reset when it next sends a packet.
+    // The sequence number stays 0, which is almost always outside the client's window. If 0 is inside the window, the
+    // client ignores this ACK and gets the reset only when it next sends a packet.
     tcp[12] = (HEADER_BYTES as u8 / 4) << 4;
     tcp[13] = ACK;
     let sum = checksum(&[&from.ip().octets(), &to.ip().octets(), &[0, 6, 0, HEADER_BYTES as u8], &tcp]);
     tcp[16..18].copy_from_slice(&sum.to_be_bytes());
     let mut packet = [0; 2 * HEADER_BYTES];
     // The kernel fills in the length, the ID and the checksum.
-    packet[0] = 0x45;
-    packet[8] = 64;
-    packet[9] = 6;
+    packet[0] = 0x45; // IPv4, with a header of five 32-bit words
+    packet[8] = 64; // TTL
+    packet[9] = 6; // protocol: TCP
     packet[12..16].copy_from_slice(&from.ip().octets());
     packet[16..20].copy_from_slice(&to.ip().octets());
     packet[HEADER_BYTES..].copy_from_slice(&tcp);

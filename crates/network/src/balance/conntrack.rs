@@ -59,11 +59,11 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
         // A client that has received no reply can keep its socket: it retransmits its SYN, which then goes to another
         // backend.
         if flow.protocol == protocol_number(Protocol::Tcp) && flow.has_reply {
-            // Destroy the client's socket, so that a blocked read fails immediately. Errors are ignored: the socket may
-            // already be closed, and if the kernel cannot destroy it, the client gets a reset on its next packet.
+            // Destroy the client's socket, so that a blocked read fails immediately. Errors are harmless: either the
+            // socket is already closed, or the client gets a reset when it next sends a packet.
             let _ = sockets.request(DESTROY_SOCKET, &flow.sock_diag_request());
         }
-        let family = if flow.destination.is_ipv4() { 2 } else { 10 };
+        let family = if flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
         let body = [&[family, 0, 0, 0], attribute(NESTED | 1, key).as_slice()].concat();
         match table.request(DELETE_FLOW, &body) {
             Err(error) if error.raw_os_error() != Some(Errno::NOENT.raw_os_error()) => return Err(error),
@@ -72,8 +72,8 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
         if flow.protocol == protocol_number(Protocol::Tcp)
             && let (SocketAddr::V4(client), SocketAddr::V4(server)) = (flow.source, flow.destination)
         {
-            // Reset a remote client that is waiting for data. If this packet is lost, the client gets a reset on its
-            // next packet.
+            // Reset a remote client that is waiting for data. If this attempt fails, the client gets a reset when it
+            // next sends a packet.
             let _ = provoke_reset(client, server);
         }
     }
@@ -85,6 +85,7 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
 impl Flow {
     /// Parses an entry. Also returns its raw tuple, which identifies it for deletion.
     fn parse(attributes: &[u8]) -> Option<(Flow, Vec<u8>)> {
+        // The attribute types are 1 (`CTA_TUPLE_ORIG`), 2 (`CTA_TUPLE_REPLY`) and 3 (`CTA_STATUS`).
         let key = find_attribute(attributes, 1)?;
         let (from, to, protocol) = parse_tuple(key)?;
         let (at, ..) = parse_tuple(find_attribute(attributes, 2)?)?;
@@ -107,7 +108,7 @@ impl Flow {
             IpAddr::V4(v4) => Ipv6Addr::from_bits(u128::from(v4.to_bits()) << 96).octets(),
             IpAddr::V6(v6) => v6.octets(),
         };
-        let family = if self.destination.is_ipv4() { 2 } else { 10 };
+        let family = if self.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
         let mut bytes = vec![family, self.protocol, 0, 0];
         bytes.extend(u32::MAX.to_ne_bytes());
         bytes.extend(self.source.port().to_be_bytes());
@@ -123,6 +124,7 @@ impl Flow {
 
 /// Parses the source, destination and protocol of one direction of a flow. Protocols without ports have port 0.
 fn parse_tuple(tuple: &[u8]) -> Option<(SocketAddr, SocketAddr, u8)> {
+    // The numbers are the `CTA_TUPLE_*`, `CTA_IP_*` and `CTA_PROTO_*` attribute types of `nfnetlink_conntrack.h`.
     let (addresses, rest) = (find_attribute(tuple, 1)?, find_attribute(tuple, 2)?);
     let address = |v4: u16, v6: u16| match find_attribute(addresses, v4) {
         Some(octets) => Some(IpAddr::V4(Ipv4Addr::from(*octets.first_chunk::<4>()?))),

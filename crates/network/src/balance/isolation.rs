@@ -1,21 +1,23 @@
-//! Rules that keep tasks with published ports out of the engine's bridge networks.
+//! Firewall rules that prevent a task with published ports from reaching containers on the engine's bridge networks.
 //!
 //! Such a task sends all its outbound traffic through the host, and the engine's firewall has no rules for its
-//! interface. These rules are in our own nftables tables, where a drop is final whatever the engine's version, firewall
-//! backend or rule order.
+//! interface. Swarmlite therefore drops the packets in its own nftables tables. The engine cannot override such a drop,
+//! regardless of its version, firewall backend or rule order.
 //!
-//! Bridge names cannot identify the engine's networks: such a bridge can have any name, and the host's uplink can be a
-//! bridge too. The rules therefore match the bridge port that a packet leaves through, which the engine names `veth*`
-//! for its containers. The IP hook knows the connection but not the bridge port, so it marks the packet, and the bridge
-//! hook drops it. No list of networks is involved, so a new network is isolated from its first packet.
+//! Bridge names cannot identify the engine's networks: the engine's bridges can have any name, and the host's uplink
+//! can be a bridge too. The rules therefore match the bridge port that a packet leaves through. The engine names its
+//! containers' ports `veth*`. The rules need no list of networks, so a new network is protected as soon as it exists.
+//!
+//! Two netfilter hooks are needed. The IP hook sees the connection state but not the bridge port, so it only marks the
+//! packet. The bridge hook then drops a marked packet if it leaves through a `veth*` port.
 
 use crate::overlay::CONTAINER_LINKS;
 
 /// The firewall mark for packets that must not reach a container on a bridge. Only the top byte is used.
 const ISOLATED: u32 = 0x5600_0000;
 const MASK: u32 = 0xff00_0000;
-/// The bridges of Proxmox, LXC, LXD and Incus. Their guests are also attached through `veth*` ports, but are not
-/// isolated, because they are hosts on the network and not containers of the engine.
+/// The bridges of Proxmox, LXC, LXD and Incus. Their guests are also attached through `veth*` ports. Tasks may reach
+/// these guests, because they are ordinary hosts on the network and not the engine's containers.
 const GUEST_BRIDGES: [&str; 4] = ["vmbr", "lxcbr", "lxdbr", "incusbr"];
 
 /// The nftables commands that remove the bridge table, if there is one.

@@ -18,12 +18,12 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
 
-/// The tunnel interface to the other nodes. It shares the prefix of the containers' interfaces, so that one rule can
-/// match both.
+/// The tunnel interface to the other nodes. Its name has the same prefix as the containers' interface names, so that
+/// one rule can match both.
 pub const MESH_LINK: &str = "slwmesh";
 /// The name of the nftables table for published ports.
 pub const MESH_TABLE: &str = "swarmlite_mesh";
-/// The connection mark bit for connections to a container through a port that this node publishes.
+/// The connection mark bit for connections that this node forwards from a published port to a container.
 const FOR_CONTAINER: u32 = 0x10_0000;
 /// The connection mark bit for connections that a local container opened.
 const BY_CONTAINER: u32 = 0x20_0000;
@@ -33,21 +33,22 @@ const REPLY_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The addresses of systemd-resolved. A published port 53 must not capture local queries to them. The rest of
 /// `127.0.0.0/8` is not exempt, because nodes that share a host use addresses in that range.
 const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
-/// The mark of packets that enter the tunnel. It stays on the encapsulated packet, and no routing rule matches it.
+/// The mark of packets that enter the tunnel. The outer packet inherits this mark. No policy routing rule matches the
+/// mark, so the outer packet is routed normally.
 pub(super) const TUNNELED: u32 = 0x5500_0000;
 
 /// A node's identifiers in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MeshPeer {
-    /// The node's MAC address in the mesh. All nodes derive the same one.
+    /// The node's MAC address in the mesh. It is derived from the data path address, so all nodes agree on it.
     pub mac: [u8; 6],
-    /// The node's address in the mesh, which is its data path address if that is IPv4. All nodes derive the same one.
+    /// The node's IP address in the mesh. An IPv4 data path address is used unchanged, and an IPv6 one is hashed.
     pub address: Ipv4Addr,
     /// The firewall mark for connections that this peer forwarded, and for their replies.
     pub mark: u32,
 }
 
-/// A node's routing mesh rules. They cover IPv4; a relay serves IPv6 clients.
+/// A node's routing mesh rules. They cover only IPv4. A userspace relay serves IPv6 clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mesh {
     /// Whether this node takes part in the mesh.
@@ -59,8 +60,8 @@ pub struct Mesh {
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
     /// node. That is the case if the client is the container itself or the node that hosts the container.
     ///
-    /// The set contains only the hosting node's mesh address, because this node does not know its other addresses. The
-    /// hosting node itself masquerades connections from those other addresses.
+    /// The container's node may have several addresses, but the set lists only its mesh address, the only one known
+    /// here. If the container's node connects from another address, it masquerades the connection itself.
     masqueraded: Arc<BTreeSet<(Ipv4Addr, Ipv4Addr)>>,
     /// The subnets of the other swarm networks. A client in one of these subnets needs masquerading. Otherwise, the
     /// container would reply through the client's network instead of through the mesh.
@@ -69,8 +70,8 @@ pub struct Mesh {
     peers: BTreeMap<[u8; 6], u32>,
 }
 
-/// Returns all nodes on the ingress network, including this one, by data path address. A node's mark is stable when
-/// others join or leave, unless two addresses differ only in their first byte.
+/// Returns all nodes on the ingress network, including this one, by data path address. A node's mark stays the same
+/// when other nodes join or leave, unless two addresses differ only in their first byte.
 pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<IpAddr, MeshPeer> {
     let nodes = desired.nodes.values().filter(|node| node.network == *ingress).map(|node| node.data_path);
     let nodes: BTreeSet<IpAddr> = nodes.chain([desired.data_path]).collect();
@@ -145,8 +146,8 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
     rules
 }
 
-/// Removes subnets that others contain, because `nft` rejects overlapping intervals. A removed network and its
-/// replacement may overlap briefly.
+/// Removes each subnet that lies inside another subnet, because `nft` rejects overlapping intervals. A removed network
+/// and its replacement may overlap briefly.
 fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
     let mut outer = BTreeSet::<Ipv4Net>::new();
     // The wider subnet sorts first.
@@ -161,8 +162,8 @@ fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
 // === impl MeshPeer ===
 
 impl MeshPeer {
-    /// Returns a substitute address from the reserved range 240.0.0.0/4, for a node whose data path address is on none
-    /// of its interfaces.
+    /// Returns a substitute address from the reserved range 240.0.0.0/4. A node uses it if its data path address is not
+    /// assigned to any of its interfaces.
     pub(crate) fn alias(&self) -> Ipv4Addr {
         let [.., a, b, c, d] = self.mac;
         Ipv4Addr::new(0xf0 | a, b, c, d)
@@ -229,17 +230,18 @@ impl Rules for Mesh {
         let sources = nat_chains("sources", "postrouting", 95, &sources);
         // Notes on the rules below:
         // - A client may use the same source port for connections to two nodes, and both nodes may choose the same
-        //   container. The kernel can tell the two connections apart, and rewrites the port of one of them, if they are
-        //   in different conntrack zones. The zone is the last two bytes of the forwarding node's address.
+        //   container. Each forwarding node therefore has a conntrack zone: the last two bytes of its address. The
+        //   zones let the kernel tell the two connections apart and rewrite the source port of one of them.
         // - `slwm*` matches the tunnel and the containers' interfaces. A container must send from its own address, and
         //   cannot reach the host's loopback addresses.
-        // - An out-of-window packet is invalid for conntrack and would not be translated, so the host or the client
-        //   would reset the connection. It is dropped, and retransmitted if needed.
-        // - A client on this node may connect to another node, from any address of this node to any address of the
-        //   other node. The other node may forward the connection back to a container on this node. The container then
-        //   sees its gateway as the client, and replies go back through the other node.
+        // - Conntrack treats an out-of-window TCP packet as invalid and does not translate it. The untranslated packet
+        //   would make the host or the client reset the connection, so the rules drop it. TCP retransmits if needed.
+        // - A client on node A may connect to node B, and B may forward the connection back to a container on A. Node A
+        //   masquerades such a connection, so the container sees its gateway as the client. Replies go back through B.
+        //   This works for any addresses of A and B.
         // - Packets from the tunnel cannot reach the host's own services.
-        // - Unrelated packets leave `arriving` at its first rule. Invalid ones do not, because they have no `ct mark`.
+        // - The first rule of the `arriving` chain accepts packets that do not belong to the mesh. An invalid packet
+        //   has no conntrack entry, so it does not match `ct mark 0` and continues to the drop rules.
         let _ = write!(
             text,
             "{TABLE} {{
@@ -351,9 +353,9 @@ impl Rules for Mesh {
         (!text.is_empty()).then(|| NftScript::new(text))
     }
 
-    /// Returns true if a container has disappeared or is no longer ready, or if a UDP port has changed. A UDP flow that
-    /// started before its port opened, or whose port now has other backends, keeps its old translation until its
-    /// conntrack entry is deleted.
+    /// Returns true if a container has disappeared or is no longer ready, or if a UDP port has changed. A UDP flow
+    /// keeps its destination until its conntrack entry is deleted. The entry therefore becomes stale when the port
+    /// opens or gets different backends.
     fn forbids_more_than(&self, previous: &Mesh) -> bool {
         if self.ports.invalidates_udp_flows(&previous.ports) {
             return true;
@@ -395,8 +397,8 @@ fn format_peer_mark(([a, b, c, d, e, f], mark): (&[u8; 6], &u32)) -> String {
     format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x} : {mark:#x}")
 }
 
-/// Returns the statements that mark a connection to a published port, and its first packet. Later packets get their
-/// mark from the connection mark.
+/// Returns the statements that set two marks for a new connection to a published port: the connection mark and the
+/// first packet's mark. Later packets get their mark from the connection mark.
 fn marking() -> String {
     format!("{} meta mark set {TO_CONTAINERS:#x}", set_mark_bit(FOR_CONTAINER))
 }

@@ -1,7 +1,7 @@
 //! nftables rules for VIP load balancing, published ports and packet filtering.
 //!
-//! No interface has a VIP. A DNAT rule in the client's own network namespace translates it to a ready container's
-//! address, so packets do not pass through a load balancer.
+//! A service's virtual IP (VIP) is not assigned to any interface. A DNAT rule in the client's own network namespace
+//! translates the VIP to a ready container's address, so packets do not pass through a load balancer.
 
 mod anti_spoof;
 mod conn_reset;
@@ -61,14 +61,15 @@ pub struct RuleManager<R> {
 #[derive(Debug)]
 struct AppliedRules<R> {
     rules: R,
-    /// The nftables generation after loading them. `None` if another process made a change at the same time.
+    /// The nftables generation (the kernel's change counter) after the rules were loaded. `None` if another process
+    /// made a change at the same time.
     generation: Option<u32>,
-    /// Whether another process had changed the namespace's previous rules before `rules` were loaded.
+    /// Whether the `apply` call that loaded `rules` detected a change by another process.
     was_modified: bool,
 }
 
-/// Two rule sets in one namespace. They are updated together, because each would mistake the other's updates for
-/// external changes.
+/// Two rule sets in one namespace. They must share one [`RuleManager`]. With two managers, each would mistake the
+/// other's updates for changes by another process.
 impl<A: Rules, B: Rules> Rules for (A, B) {
     fn full_script(&self) -> NftScript {
         self.0.full_script().and(self.1.full_script())
@@ -103,9 +104,9 @@ impl<R: Rules> RuleManager<R> {
         self.applied.as_ref().map(|previous| &previous.rules)
     }
 
-    /// Returns true if another process has changed the namespace's rules since the last `apply`, or if that `apply`
-    /// found them changed. The second case matters because a firewall reload takes several steps, so a check during a
-    /// reload must be repeated.
+    /// Returns true if another process has changed the namespace's rules since the last `apply`. Also returns true if
+    /// the last `apply` detected such a change. A firewall reload takes several steps, and that `apply` may have run
+    /// between them, so the rules must be checked again.
     pub async fn is_modified_externally(&self) -> bool {
         let Some(previous) = &self.applied else { return false };
         self.namespace.generation().await.is_ok_and(|now| previous.was_modified || previous.generation != Some(now))
@@ -119,8 +120,8 @@ impl<R: Rules> RuleManager<R> {
 
     /// Applies the rules, deletes the flows to containers that are gone, and returns the number of deleted flows.
     ///
-    /// The call is cheap if nothing has changed, and reloads all rules after an external change, so it also serves for
-    /// periodic checks.
+    /// This method is also suitable for periodic checks. It is cheap if nothing has changed, and it reloads all rules
+    /// if another process has changed them.
     pub async fn apply(&mut self, rules: R) -> Result<usize, NamespaceError> {
         let previous = self.applied.take();
         let before = self.namespace.generation().await?;
@@ -155,7 +156,7 @@ impl<R: Rules> RuleManager<R> {
         let waiting = Arc::clone(&has_pending);
         let first = self.namespace.delete_flows(move |flow| {
             // If a flow is forbidden only because it has no reply yet, keep it until the second pass. Its container may
-            // be about to reply, which would make the flow an established connection that is allowed to finish.
+            // be about to reply. The flow would then be an established connection, which may continue.
             let is_pending = !is_allowed(flow) && !flow.has_reply && is_allowed(&Flow { has_reply: true, ..*flow });
             waiting.fetch_or(is_pending, Ordering::Relaxed);
             is_pending || is_allowed(flow)

@@ -41,7 +41,7 @@ pub enum NamespaceError {
     #[error("this node's kernel lacks nf_tables, which service VIPs require: {0}")]
     NftablesUnsupported(String),
     /// `nft` rejected the rules, and nothing has changed.
-    #[error("`nft` rejected the rules for {path}: {reason}")]
+    #[error("`nft` rejected Swarmlite's firewall rules for the network namespace {path}: {reason}")]
     RulesRejected {
         /// The namespace's path.
         path: PathBuf,
@@ -52,7 +52,7 @@ pub enum NamespaceError {
     #[error("{0} did not finish within {OPERATION_TIMEOUT:?}")]
     TimedOut(&'static str),
     /// Another operation failed.
-    #[error("cannot {what} in {path}: {source}")]
+    #[error("cannot {what} in the network namespace {path}: {source}")]
     Failed {
         /// The operation.
         what: &'static str,
@@ -126,9 +126,9 @@ impl Namespace {
         found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
-    /// Makes conntrack accept out-of-window packets. By default, conntrack does not translate such a packet, so it
-    /// arrives with the backend's source address instead of the VIP, and the client's kernel resets the connection.
-    /// Before Linux 6.1, a late duplicate packet is enough to cause this.
+    /// Makes conntrack accept out-of-window packets. By default, conntrack does not translate such a packet. The packet
+    /// then arrives from the backend's address instead of the service's virtual IP, and the client's kernel resets the
+    /// connection. Before Linux 6.1, a late duplicate packet is enough to cause this.
     #[allow(clippy::disallowed_methods)] // writes a sysctl of the namespace that this thread has entered
     pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
         let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;
@@ -141,7 +141,7 @@ impl Namespace {
         is_allowed: impl Fn(&Flow) -> bool + Send + 'static,
     ) -> Result<usize, NamespaceError> {
         let result = self.inside(move || conntrack::delete_matching(|flow| !is_allowed(flow))).await?;
-        result.map_err(|source| self.failed("delete connections to removed containers", source))
+        result.map_err(|source| self.failed("delete stale connection tracking (conntrack) entries", source))
     }
 
     /// Runs `work` on a thread inside the namespace.
@@ -154,7 +154,7 @@ impl Namespace {
         });
         let done = timeout(OPERATION_TIMEOUT, on_thread)
             .await
-            .map_err(|_| NamespaceError::TimedOut("an operation in a network namespace"))?;
+            .map_err(|_| NamespaceError::TimedOut("a request to the kernel's firewall (nftables or conntrack)"))?;
         let done = done.map_err(|source| NamespaceError::Enter { path: self.0.clone(), source })?;
         done.ok_or_else(|| NamespaceError::NotFound(self.0.clone()))
     }

@@ -1,5 +1,5 @@
-//! A minimal netlink client for nftables and conntrack. It replaces the tools `conntrack`, which is missing on most
-//! nodes, and `ss`, which is missing on many.
+//! A minimal netlink client for nftables and conntrack. It avoids a dependency on the `conntrack` and `ss` tools, which
+//! many nodes do not have.
 //!
 //! Lengths and types are in host byte order; addresses and ports are in network byte order.
 
@@ -82,7 +82,8 @@ impl ChangeListener {
         self.0.readable().await?;
         let mut buffer = [0; 4096];
         let is_drained = |read: io::Result<usize>| read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-        // The content does not matter, and neither does a buffer overrun.
+        // Discard all queued notifications. The caller only needs to know that something changed, so it is harmless if
+        // the socket buffer overflowed and some were lost.
         while !is_drained(self.0.try_recv(&mut buffer)) {}
         Ok(())
     }
@@ -133,7 +134,7 @@ impl NetlinkSocket {
             let number = body.get(NFGENMSG_BYTES..).and_then(|attributes| find_attribute(attributes, 1)?.first_chunk());
             found = found.or(number.map(|number| u32::from_be_bytes(*number)));
         })?;
-        found.ok_or_else(|| io::Error::other("the kernel's response lacks the expected attribute"))
+        found.ok_or_else(|| io::Error::other("the kernel sent an incomplete reply to an nftables or conntrack query"))
     }
 
     /// Sends a dump request and calls `each` for every message.

@@ -1,3 +1,5 @@
+//! Tests for parsing cron schedules and computing their run times.
+
 use super::*;
 use proptest::prelude::*;
 
@@ -39,7 +41,8 @@ fn fields_follow_cron_rules() {
         ("0 12 * * 7", ["2024-03-03T12:00:00Z", "2024-03-10T12:00:00Z"]),
         ("0 12 * * 5-7", ["2024-03-01T12:00:00Z", "2024-03-02T12:00:00Z"]),
         ("0 0 * Dec 0", ["2024-12-01T00:00:00Z", "2024-12-08T00:00:00Z"]),
-        // If both day fields are restricted, either matches. If one starts with `*`, both must match.
+        // A date must match either the day of the month or the day of the week. If one of these two fields starts with
+        // `*`, the date must match both.
         ("0 0 13 * 5", ["2024-03-08T00:00:00Z", "2024-03-13T00:00:00Z"]),
         ("0 0 */2 * 5", ["2024-03-15T00:00:00Z", "2024-03-29T00:00:00Z"]),
         ("@hourly", ["2024-03-01T11:00:00Z", "2024-03-01T12:00:00Z"]),
@@ -58,13 +61,13 @@ fn schedule_handles_zones_and_daylight_saving() {
     // In Zurich, 02:00 becomes 03:00 on March 31, 2024, and 03:00 becomes 02:00 on October 27.
     for (schedule, after, expected) in [
         ("0 2 * * *", "2024-01-01T00:00:00Z", ["2024-01-01T01:00:00Z", "2024-01-02T01:00:00Z"]),
-        // A skipped time runs an hour later, and at the normal time on the next day.
+        // 02:30 does not exist on March 31, so the job runs at 03:30. The next day, it runs at 02:30 again.
         ("30 2 * * *", "2024-03-30T12:00:00Z", ["2024-03-31T01:30:00Z", "2024-04-01T00:30:00Z"]),
         // An hourly schedule omits the time that does not exist.
         ("30 * * * *", "2024-03-31T00:20:00Z", ["2024-03-31T00:30:00Z", "2024-03-31T01:30:00Z"]),
-        // A repeated time runs once...
+        // 02:30 occurs twice on October 27. A daily schedule runs only the first time.
         ("30 2 * * *", "2024-10-26T12:00:00Z", ["2024-10-27T00:30:00Z", "2024-10-28T01:30:00Z"]),
-        // ...but an hourly schedule runs in both hours.
+        // A schedule that runs every hour also runs in the repeated hour.
         ("30 * * * *", "2024-10-27T00:00:00Z", ["2024-10-27T00:30:00Z", "2024-10-27T01:30:00Z"]),
         ("*/30 * * * *", "2024-10-27T00:30:00Z", ["2024-10-27T01:00:00Z", "2024-10-27T01:30:00Z"]),
     ] {
