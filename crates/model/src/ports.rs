@@ -11,11 +11,11 @@ impl ServiceSpec {
         &'a self,
         allocated: &'a [PortConfig],
     ) -> impl Iterator<Item = (&'a PortConfig, Option<&'a PortConfig>)> {
-        let named: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect();
+        let fixed: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect();
         let key = |port: &'a PortConfig, number: u16| (port.protocol, number, port.target_port, &port.name, port.mode);
         let mut unmatched: BTreeMap<_, VecDeque<&PortConfig>> = BTreeMap::new();
         for port in allocated {
-            let number = if named.contains(&(port.protocol, port.published_port)) { port.published_port } else { 0 };
+            let number = if fixed.contains(&(port.protocol, port.published_port)) { port.published_port } else { 0 };
             unmatched.entry(key(port, number)).or_default().push_back(port);
         }
         self.mesh_ports()
@@ -30,7 +30,7 @@ mod tests {
     use crate::{EndpointSpec, Protocol, PublishMode, testing};
 
     #[test]
-    fn unnumbered_port_does_not_take_a_named_number() {
+    fn dynamic_port_does_not_take_a_requested_number() {
         let mut spec = testing::service("web").spec;
         let ports = [0, 8080, 0, 9090].map(testing::port).into();
         spec.endpoint = Some(EndpointSpec { ports, ..EndpointSpec::default() });

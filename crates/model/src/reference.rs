@@ -321,8 +321,8 @@ impl ContainerSpec {
     /// version is cleared.
     pub fn copy_data_selections(&mut self, from: &ContainerSpec) {
         let mut selections: BTreeMap<DependencyId, &DataSelection> = BTreeMap::new();
-        for grant in from.dependency_refs() {
-            selections.entry(grant.id).or_insert(grant.selection);
+        for reference in from.dependency_refs() {
+            selections.entry(reference.id).or_insert(reference.selection);
         }
         for (id, given) in self.data_selections_mut() {
             *given = selections.get(&id).map(|given| DataSelection::clone(given)).unwrap_or_default();
