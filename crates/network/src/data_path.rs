@@ -1,5 +1,5 @@
-//! A node's data path. It reconciles the kernel with the desired networks, serves DNS, and handles the engine's driver
-//! requests.
+//! A node's data path. It reconciles the kernel with the desired networks, serves DNS, and handles the Docker engine's
+//! network driver requests. As in Docker, a sandbox is a container's network namespace.
 
 mod container_dns;
 mod dns_servers;
@@ -43,11 +43,11 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often the host's address is checked while it differs from the one that other nodes use.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout for the steps on one network.
+/// The timeout for applying the kernel changes of one network.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of containers whose rules are updated concurrently. Each update runs an `nft` process.
 const MAX_CONCURRENT_RULE_UPDATES: usize = 8;
-/// How long an endpoint may stay without a container after its creation or after the container left.
+/// How long an endpoint is kept while no container is attached to it.
 const DETACHED_ENDPOINT_TIMEOUT: Duration = Duration::from_secs(50);
 /// The interval for polling the sandbox of a starting container.
 const SANDBOX_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -64,14 +64,14 @@ pub struct DataPath {
     state: watch::Sender<Arc<DriverState>>,
     /// This lock serializes changes to the kernel's networks.
     networks: Mutex<KernelState>,
-    /// This lock serializes changes to the driver's state. Take it after `networks`, and do not hold it during kernel
-    /// changes: while a request waits for it, the engine starts no other container on that network.
+    /// This lock serializes changes to the driver's state. Lock `networks` first if both are needed. Do not hold this
+    /// lock during kernel changes: a blocked driver request delays all container starts on its network.
     state_lock: Mutex<()>,
     dns: Arc<DnsState>,
     /// This lock serializes updates of the host's rules, so that the newest rules win.
     publish_lock: Mutex<()>,
-    /// The host's own address on the path to other nodes, if it differs from the data path address, as it does behind
-    /// NAT.
+    /// The host's source address for traffic to other nodes. It is set only if it differs from the data path address,
+    /// for example behind NAT.
     local: parking_lot::Mutex<Option<IpAddr>>,
     vip_cache: VipRuleCache,
     container_dns: ContainerDns,
@@ -106,7 +106,7 @@ impl Drop for JoinGuard<'_> {
 }
 
 struct ObservedState {
-    /// The data path address and its uplink.
+    /// The data path address, and the properties of the host interface that carries its traffic.
     uplink: Option<(IpAddr, Uplink)>,
     overlays: Overlays,
     ingress: Ingress,
@@ -177,8 +177,7 @@ impl DataPath {
         self.last_error.subscribe()
     }
 
-    /// Runs the reconciliation loop: immediately, after each change, and once a minute against a fresh reading of the
-    /// kernel's state.
+    /// Reconciles at startup and after each change. Once a minute, it also rereads the kernel's state and reconciles.
     pub async fn run(self: &Arc<Self>) {
         let mut desired = self.desired.clone();
         let (mut resync_at, mut external_change) =
@@ -193,7 +192,7 @@ impl DataPath {
             }
             self.last_error.send_replace(result.err());
             let is_behind_nat = self.local.lock().is_some();
-            // The resync has priority, because a busy swarm always has a pending change.
+            // Poll the resync branches first, so that the constant changes of a busy swarm cannot starve them.
             tokio::select! {
                 biased;
                 () = &mut external_change => {}
@@ -269,7 +268,7 @@ impl DataPath {
         }
     }
 
-    /// Returns an address for a gateway or a container. For a task, the engine requests a specific one.
+    /// Returns an address for a gateway or a container. For a task, the engine requests a specific address.
     async fn request_address(&self, pool: Pool, address_request: driver::RequestedAddress) -> DriverResponse {
         let state = Arc::clone(&self.state.borrow());
         let is_match = |network: &&driver::DriverNetwork| match &pool.network {
@@ -320,7 +319,7 @@ impl DataPath {
         JoinGuard(self, endpoint)
     }
 
-    /// Returns true if several nodes share this host, and may send the same request to its engine concurrently.
+    /// Returns true if several nodes share this host. They may then send the same request to its engine concurrently.
     fn shares_host(&self) -> bool {
         self.desired.borrow().as_ref().is_some_and(|desired| desired.data_path.is_loopback())
     }
@@ -347,8 +346,8 @@ impl DataPath {
         if joins.is_none() { answer } else { result.map_err(DriverError::from).and(answer) }
     }
 
-    /// Rejects a join if another local container has the same address. Endpoints in the joining container's own
-    /// sandbox, or in one that no longer exists, are ignored, because a killed engine leaves stale endpoints behind.
+    /// Rejects a join if another local container has the same address. A killed engine leaves stale endpoints behind,
+    /// so the check ignores endpoints in deleted sandboxes and in the joining container's own sandbox.
     async fn check_address_free(&self, endpoint: &str, sandbox: &str) -> Result<(), DriverError> {
         let (shared, desired) =
             (self.state.borrow().address_conflicts(endpoint, sandbox), self.desired.borrow().clone());
@@ -376,7 +375,8 @@ impl DataPath {
         self.fabric.find_taken_port(new).await?.map_or(Ok(()), |port| Err(DriverError::PortInUse(port)))
     }
 
-    /// Computes the response and persists the new state. Also returns the attachment to make before responding.
+    /// Computes the response and persists the new state. For a join, also returns the container attachment that the
+    /// caller must make before responding.
     async fn record(self: &Arc<Self>, request: DriverRequest) -> Result<(DriverResponse, Option<Join>), DriverError> {
         let _guard = self.state_lock.lock().await;
         let before = Arc::clone(&self.state.borrow());
@@ -386,7 +386,7 @@ impl DataPath {
         {
             return Err(DriverError::DuplicateNetwork(network.id.clone()));
         }
-        // The engine sends these requests only once, whatever the response.
+        // The engine carries out a removal whatever the response, so apply it even if the state cannot be saved.
         let is_removal = matches!(
             request,
             DriverRequest::Leave(_) | DriverRequest::DeleteEndpoint(_) | DriverRequest::DeleteNetwork(_)
@@ -430,8 +430,8 @@ impl DataPath {
     }
 
     /// Converges the kernel to the desired state, and then attaches the joining container, if any. A join fails only if
-    /// the uplink lookup, the attachment or the anti-spoofing update fails, because unrelated errors must not affect
-    /// the container. After any failure, the observed state is discarded.
+    /// the uplink lookup, the attachment or the anti-spoofing update fails. Other errors must not affect the container.
+    /// After any failure, the observed state is discarded.
     async fn converge(self: &Arc<Self>, networks: &mut KernelState, joins: Option<&Join>) -> Result<(), FabricError> {
         let Some(mut known) = networks.observed.take() else { return Ok(()) };
         let (state, desired) = (Arc::clone(&self.state.borrow()), self.desired.borrow().clone());
@@ -446,9 +446,9 @@ impl DataPath {
             result = self.apply_steps(&mut known, &steps).await;
             result = result.and(self.change_ingress(&mut known, &changes).await);
             let ids = network_ids(&desired, &state);
-            // Defer a DNS update that adds VIPs until their rules are installed. A client that connected earlier would
-            // wait one second for a retransmission. During a join, update DNS immediately, because the joining
-            // container needs the names.
+            // Defer a DNS update that adds VIPs until their rules are installed. A client that connected before then
+            // would lose its SYN and wait one second to retransmit it. During a join, update DNS immediately, because
+            // the joining container needs the names.
             if joins.is_none() && self.dns.has_new_vips(&desired) {
                 networks.pending_dns = Some(desired);
             } else {
@@ -639,7 +639,8 @@ impl DataPath {
     }
 
     /// Installs the VIP rules of a container that has joined. Older engines create the sandbox only after the `Join`
-    /// response, so the container's DNS queries are held until the rules exist.
+    /// response. In that case, a background task waits for the sandbox, and the container's DNS queries are held until
+    /// the rules exist.
     async fn set_up_vips(self: &Arc<Self>, endpoint: &str) -> Result<(), DriverError> {
         let state = Arc::clone(&self.state.borrow());
         let Some(endpoint) = state.endpoints.get(endpoint) else { return Ok(()) };
@@ -651,7 +652,7 @@ impl DataPath {
         }
         let clients = endpoint.addresses.iter().map(|address| (network.id.clone(), address.addr()));
         let (hold, data_path) = (self.dns.hold(clients.collect()), Arc::clone(self));
-        self.tasks.spawn("VIP rules for a new container", async move {
+        self.tasks.spawn("install VIP rules in a new container", async move {
             let _hold = hold;
             while data_path.state.borrow().sandboxes().contains_key(sandbox.as_str()) {
                 match data_path.update_vip_rules(&sandbox).await {
@@ -664,7 +665,8 @@ impl DataPath {
         Ok(())
     }
 
-    /// Removes VIP rules from containers that have left a network since `before`, because they may keep running.
+    /// Removes a network's VIP rules from each container that has left the network since `before`. A container may keep
+    /// running after it leaves.
     fn remove_stale_vips(self: &Arc<Self>, before: &DriverState) {
         let now = Arc::clone(&self.state.borrow());
         let now = now.sandboxes();

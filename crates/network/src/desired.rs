@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The networks that this node's containers are attached to, and their members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredNetworks {
-    /// The address to which other nodes send tunnel packets for this one. It may belong to a NAT router.
+    /// This node's data path address, to which other nodes send tunnel packets. It may belong to a NAT router.
     pub data_path: IpAddr,
     /// The UDP port for tunnel packets, the same on every node.
     pub port: u16,
@@ -26,10 +26,11 @@ pub struct DesiredNetworks {
     pub keys: BTreeMap<NetworkId, Arc<KeysRecord>>,
     /// All nodes of the swarm, as members of the ingress network.
     pub nodes: BTreeMap<(NetworkId, NodeId), Arc<NodeRecord>>,
-    /// The addresses of local containers on internal networks that are also attached to an engine network with external
-    /// connectivity.
+    /// The local containers that are on an internal network but have external connectivity through another engine
+    /// network. Each entry is the internal network and the container's address on it.
     pub has_egress: BTreeSet<(NetworkId, IpAddr)>,
-    /// The engine's directory of containers, if the engine writes IPv4-mapped addresses into their hosts files.
+    /// The engine's `containers` directory. It is set only if the engine writes IPv4-mapped addresses
+    /// (`::ffff:10.0.1.5`) into the containers' hosts files, which then need repair.
     pub mapped_hosts_dir: Option<PathBuf>,
 }
 
@@ -40,7 +41,8 @@ pub(crate) struct Difference<'a, K, T> {
     pub(crate) new: Option<&'a Arc<T>>,
 }
 
-/// Returns the records that differ, in one pass over both maps. Each record must contain its own key.
+/// Returns the records that differ, in one pass over both maps. Each record must contain its own key, because entries
+/// that point to the same record are assumed to have the same key.
 pub(crate) fn differences<'a, K: Ord, T: Eq>(
     old: Option<&'a BTreeMap<K, Arc<T>>>,
     new: &'a BTreeMap<K, Arc<T>>,
@@ -117,8 +119,8 @@ impl DesiredNetworks {
         self.endpoints.on(network)
     }
 
-    /// Returns true if the address belongs to a task on this node, so that its container may use it without an
-    /// allocation request.
+    /// Returns true if the address belongs to a task on this node. The task's container may use such an address without
+    /// an allocation request.
     pub fn is_local_task_address(&self, network: &NetworkId, address: IpAddr) -> bool {
         let is_here = |e: &PackedEndpoint| !e.is_standalone && e.data_path() == self.data_path;
         self.endpoints_on(network).any(|endpoint| is_here(endpoint) && endpoint.addresses().contains(&address))
@@ -130,7 +132,7 @@ impl DesiredNetworks {
         self.endpoints_on(network).any(|endpoint| is_serving(endpoint) && endpoint.addresses().contains(&address))
     }
 
-    /// Returns true if any service on the ingress network has published ports or routes.
+    /// Returns true if any service on the ingress network has published ports or reverse proxy routes.
     pub(crate) fn uses_ingress(&self, ingress: &NetworkId) -> bool {
         self.services_on(ingress).any(|service| !service.ports.is_empty() || service.has_routes)
     }

@@ -1,4 +1,4 @@
-//! The network driver's HTTP server on a Unix socket.
+//! The HTTP server that receives the Docker engine's network driver requests on a Unix socket.
 
 use crate::DataPath;
 use crate::driver::{DriverError, DriverRequest, DriverResponse, DriverState, InvalidRequest, handle_request};
@@ -26,12 +26,12 @@ const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The data path that handles requests, or the reason why there is none. Without a data path, the server still runs and
-/// responds with errors: the engine then continues immediately, whereas it retries an unreachable driver for 30 seconds
-/// per request.
+/// responds with errors, so that the engine's requests fail fast. If the server were unreachable, the engine would
+/// retry each request for 30 seconds.
 pub type DriverBackend = Result<Arc<DataPath>, String>;
 
-/// Serves the engine until the future is dropped. Requests in flight are allowed to finish when `tasks` stop, because
-/// the engine retries an interrupted request with an empty body.
+/// Serves the engine until the future is dropped. Requests in flight are allowed to finish when `tasks` stop. An
+/// interrupted request would fail, because the engine omits the body when it retries.
 pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
@@ -91,8 +91,8 @@ async fn respond(backend: &DriverBackend, request: http::Request<Incoming>) -> R
     }
 }
 
-/// Responds normally to the handshake requests, whose results the engine caches until it restarts, and fails the
-/// others.
+/// Fails all requests except the plugin handshake and `Release`. The handshake must succeed, because the engine caches
+/// its results until the engine restarts.
 fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
     use DriverRequest::{Activate, AddressSpaces, DriverCapabilities, IpamCapabilities, Release};
     match request {

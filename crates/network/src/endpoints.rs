@@ -1,4 +1,4 @@
-//! The containers on a node's networks.
+//! A copy-on-write table of the endpoints on a node's networks. An endpoint is a container's attachment to a network.
 
 use model::{NetworkId, PackedEndpoint, TaskId};
 use std::borrow::Borrow;
@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Endpoints by network and task. Clones share the index of each network until it changes.
+/// Endpoints by network and task. Clones of the table share each network's set of endpoints until that set is modified.
 #[derive(Debug, Clone, Default)]
 pub struct EndpointTable(BTreeMap<NetworkId, Arc<BTreeSet<TaskEntry>>>);
 
@@ -62,7 +62,7 @@ impl EndpointTable {
         }
         let (mut found, mut old) = (Vec::new(), old.values().peekable());
         for new in self.values() {
-            // Most endpoints are unchanged, and `Arc` compares the pointers first.
+            // Fast path: most endpoints are unchanged and share an `Arc`, so this only compares pointers.
             if old.next_if_eq(&new).is_some() {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! The interface to the kernel's networking, and an in-memory implementation.
+//! The [`Fabric`] trait, which abstracts the kernel's networking, and an in-memory implementation. As in Docker, a
+//! sandbox is a container's network namespace.
 
 use crate::balance::{AntiSpoofRules, HostRules, VipRules};
 use crate::ingress::{Ingress, IngressChange};
@@ -21,7 +22,8 @@ pub(crate) const DNS_PORT: u16 = 53;
 /// This host's network path to the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Uplink {
-    /// The local address. It differs from the data path address if that is on no interface, as behind 1:1 NAT.
+    /// The local address. Normally this is the node's data path address. The two differ if no interface has the data
+    /// path address, for example behind 1:1 NAT.
     pub local: IpAddr,
     /// The MTU of the interface.
     pub mtu: u32,
@@ -33,8 +35,8 @@ pub type PortBinding = (Protocol, u16, Option<IpAddr>);
 /// The kernel operations that the data path needs.
 #[async_trait]
 pub trait Fabric: Send + Sync + 'static {
-    /// Finds the uplink: the interface with the data path address, or the route to `peer` if no external interface has
-    /// that address.
+    /// Finds the uplink, which is the interface with the address `data_path`. If no external interface has that
+    /// address, uses the route to `peer` instead.
     async fn uplink(&self, data_path: IpAddr, peer: Option<IpAddr>) -> Result<Uplink, FabricError>;
     /// Reads the state of all overlay networks.
     async fn read_overlays(&self) -> Result<Overlays, FabricError>;
@@ -57,8 +59,8 @@ pub trait Fabric: Send + Sync + 'static {
     }
     /// Restricts a network's local containers to these source addresses.
     async fn set_anti_spoof_rules(&self, network: Vni, containers: AntiSpoofRules) -> Result<(), FabricError>;
-    /// Opens DNS sockets on one of a network's gateway addresses. They keep the namespace alive, so drop them before
-    /// removing the network.
+    /// Opens DNS sockets on one of a network's gateway addresses. The sockets keep the network's namespace alive, so
+    /// drop them before removing the network.
     async fn open_dns_sockets(&self, network: Vni, gateway: IpAddr) -> Result<DnsSockets, FabricError>;
     /// Opens DNS sockets inside a container. Also returns a [`Net`] in the container's namespace, for queries to the
     /// engine's resolver. Returns `None` if the sandbox does not exist.
@@ -67,12 +69,13 @@ pub trait Fabric: Send + Sync + 'static {
     }
     /// Returns true if the sandbox exists.
     async fn sandbox_exists(&self, sandbox: &str) -> bool;
-    /// Replaces a container's VIP rules. `rules` is called under the container's lock, so that the newest rules win.
-    /// Returns `false` if the sandbox does not exist.
+    /// Replaces a container's VIP rules. `rules` is called under a per-container lock, so that concurrent calls cannot
+    /// overwrite newer rules with older rules. Returns `false` if the sandbox does not exist.
     async fn set_vip_rules(&self, sandbox: &str, rules: &(dyn Fn() -> VipRules + Sync)) -> Result<bool, FabricError>;
 }
 
-/// A failed kernel operation. The data path sends it to daemons, which may run another release.
+/// A failed kernel operation. The data path process sends this error to daemons that may run another release, so its
+/// serialized form must stay compatible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("cannot {what}: {why}")]
 pub struct FabricError {
@@ -133,7 +136,7 @@ impl MemoryFabric {
         self.sandboxes.lock()
     }
 
-    /// Returns the ports on which other processes listen. Insert an entry to simulate one.
+    /// Returns the ports on which other processes listen. Insert an entry to simulate a listener.
     pub fn used_ports(&self) -> MutexGuard<'_, BTreeSet<(Protocol, u16)>> {
         self.used_ports.lock()
     }

@@ -17,7 +17,7 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
     if length > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("a message of {length} bytes exceeds the size limit"),
+            format!("an inter-process message of {length} bytes exceeds the 1 GiB limit"),
         ));
     }
     let mut bytes = vec![0; length];
@@ -32,6 +32,6 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
 pub async fn write<T: Serialize>(to: &mut (impl AsyncWrite + Unpin), message: &T) -> io::Result<()> {
     let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_MESSAGE_BYTES);
-    to.write_u32(length.ok_or_else(|| io::Error::other("the message exceeds the size limit"))?).await?;
+    to.write_u32(length.ok_or_else(|| io::Error::other("an inter-process message exceeds the 1 GiB limit"))?).await?;
     to.write_all(&bytes).await
 }

@@ -1,8 +1,8 @@
-//! The ingress network's state in the host's namespace, apart from nftables rules: the tunnel, the local containers and
-//! their routes. A pure function computes the changes.
+//! Models the ingress network in the host's namespace: the tunnel, the local containers and their routes. The nftables
+//! rules are handled elsewhere. [`plan_changes`] computes how to reach a desired state.
 //!
-//! Only packets with Swarmlite's marks use these routes, so the containers' addresses may overlap with the host's own
-//! networks.
+//! Only packets with Swarmlite's packet marks (fwmarks) use these routes, so the containers' addresses may overlap with
+//! the host's own networks.
 
 use crate::{Mac, VethName};
 use ipnet::Ipv4Net;
@@ -12,8 +12,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The mark of packets to ingress containers, and the ID of their routing table.
 pub const TO_CONTAINERS: u32 = 0x5200_0000;
-/// The base of the per-node marks, which are also routing table IDs. They route a reply back to the node that the
-/// client connected to. The low bits hold that node's number.
+/// The base value of the per-node marks. A node's mark is this value with the node's number in the low bits, and is
+/// also a routing table ID. That table routes a reply back to the node that the client connected to.
 pub const TO_NODES: u32 = 0x5300_0000;
 /// The bits of [`TO_NODES`] that are not part of the node's number.
 pub const TO_NODES_MASK: u32 = 0xff00_0000;
@@ -75,8 +75,8 @@ pub struct IngressRoute {
     pub to: Ipv4Net,
 }
 
-/// A policy routing rule (`ip rule`). The rules are contiguous, so that unrelated packets skip all of them in one step,
-/// however many nodes there are.
+/// A policy routing rule (`ip rule`). The rules form one contiguous block. Unrelated packets skip the block with a
+/// single jump, regardless of the number of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoutingPolicy {
     /// The jump target after the last rule.
@@ -92,7 +92,7 @@ pub enum RoutingPolicy {
     Gateway,
     /// Uses the containers' routing table if no other table has a route. With `rp_filter`, the kernel drops a
     /// container's packets unless it has a route back to the container. A host without a default route needs this rule
-    /// to find one.
+    /// to find that return route.
     Fallback,
 }
 
@@ -146,8 +146,8 @@ pub enum IngressChange {
     ConfigureContainer(VethName, IngressContainer),
 }
 
-/// Returns the ordered changes from the observed to the desired state. Veth pairs are created only when the engine
-/// requests them: a missing one means that its container has ended.
+/// Returns the ordered changes from the observed to the desired state. The plan never creates veth pairs: only a
+/// request from the Docker engine does. A missing veth pair means that its container has exited.
 pub fn plan_changes(desired: &Ingress, observed: &Ingress) -> Vec<IngressChange> {
     let mut changes = Vec::new();
     let removed = observed.containers.keys().filter(|name| !desired.containers.contains_key(name));

@@ -1,11 +1,11 @@
 //! A node's part of the swarm's networks: bridges and tunnels, DNS, virtual IPs (VIPs), published ports and the
 //! engine's network driver.
 //!
-//! **Owns** the path from [`DesiredNetworks`], the state that the managers send to this node, to the kernel's
-//! configuration. Pure functions compute the changes from the desired and the observed state.
+//! **Owns** the kernel's configuration for these networks. The managers send the desired state ([`DesiredNetworks`]).
+//! Pure functions compare it with the observed state and compute the changes.
 //!
-//! **Must never** query a manager, or know a service's mode. While no manager is reachable, it keeps using the last
-//! state that it received.
+//! **Must never** query a manager, or depend on a service's mode (such as replicated or global). While no manager is
+//! reachable, the crate keeps using the last state that it received.
 
 #![forbid(unsafe_code)]
 

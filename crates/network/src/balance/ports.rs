@@ -1,7 +1,8 @@
-//! A node's published ports, and their chains and set elements in the mesh's nftables table.
+//! Tracks a node's published ports, and generates their chains and set elements for the routing mesh's nftables table.
 //!
-//! Load time must stay linear in the number of ports, but the kernel needs quadratic time to load many anonymous maps.
-//! Rules therefore use such maps only for services with more than [`MAX_PLAIN_RULES`] ports or backends.
+//! The time to load the rules must stay linear in the number of ports. For anonymous (inline) nftables maps, the
+//! kernel's load time is quadratic in the number of maps. The rules therefore use anonymous maps only for services with
+//! more than [`MAX_PLAIN_RULES`] ports or backends.
 
 use super::script::{elements, write_random_choice};
 use model::{PortConfig, Protocol};
@@ -21,8 +22,8 @@ pub(super) type Port = (Protocol, u16);
 pub(super) struct Backends {
     /// The containers that receive new connections.
     pub(super) active: Arc<[Ipv4Addr]>,
-    /// The containers on other nodes, if the service currently prefers local containers. They keep their existing UDP
-    /// flows.
+    /// The containers that keep their UDP flows but receive no new connections. While a service prefers local
+    /// containers, its containers on other nodes are listed here.
     pub(super) standby: Vec<Ipv4Addr>,
 }
 
@@ -126,8 +127,8 @@ impl PortTable {
         entry.is_some_and(|entry| entry.ipv4().any(|address| address.is_none_or(|address| address == *at.ip())))
     }
 
-    /// Returns true if a flow from a published address to a container may continue. Applies only to flows that are not
-    /// established connections, such as UDP flows.
+    /// Returns true if a flow to `published` may still be forwarded to `container`. This check is for UDP and other
+    /// flows without an established connection.
     pub(super) fn forwards(&self, protocol: Protocol, published: SocketAddrV4, container: SocketAddrV4) -> bool {
         let is_backend = |entry: &Entry| entry.target == container.port() && self.backends(entry).has(container.ip());
         self.is_open(protocol, published) && self.ports.get(&(protocol, published.port())).is_some_and(is_backend)
@@ -149,8 +150,8 @@ impl PortTable {
         })
     }
 
-    /// Writes the commands that turn `previous` into this table. `marking` holds the statements that precede each
-    /// translation.
+    /// Writes the commands that turn `previous` into this table. `marking` holds the nftables statements to insert
+    /// before each `dnat` statement.
     pub(super) fn write_changes(&self, previous: &PortTable, marking: &str, text: &mut String) {
         let (before, now) = (previous.elements(), self.elements());
         write_elements(text, "delete", before.difference(&now));

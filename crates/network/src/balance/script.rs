@@ -7,7 +7,7 @@ use std::fmt::{Display, Write as _};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NftScript(String);
 
-/// Writes a command that adds or deletes elements of a set or map in the mesh's table.
+/// Writes a command that adds or deletes elements of a set or map in the routing mesh's table.
 pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl IntoIterator<Item = String>) {
     let mut elements = elements.into_iter();
     let Some(first) = elements.next() else { return };
@@ -29,10 +29,10 @@ pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
 
 /// Returns a NAT chain and a copy, `NAME_again`, with the next priority.
 ///
-/// Rule updates are atomic, but a packet that traverses the chain during an update may miss its translation: it may see
-/// the old rule without its map, or neither the old table nor the new one. The connection would then be refused. The
-/// copy of the chain evaluates such a packet again under the new rules. Packets that are already translated skip the
-/// copy.
+/// Rule updates are atomic, but a packet that traverses the chain during an update may be left untranslated, and its
+/// connection would be refused. This happens if the packet sees an old rule whose map is already gone, or sees no table
+/// at all. The copy of the chain evaluates such a packet again under the new rules. Packets that are already translated
+/// skip the copy.
 pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     let chain = |name: &str, priority| {
         format!(" chain {name} {{\n  type nat hook {hook} priority {priority}; policy accept;\n  {rules}\n }}\n")

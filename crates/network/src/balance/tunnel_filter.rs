@@ -1,5 +1,6 @@
-//! Accepts VXLAN packets of the swarm's networks only from its nodes, and only at this node's data path address. No
-//! other host, container or user process can inject packets into a network.
+//! The nftables rules that protect the swarm's VXLAN tunnels. They accept a VXLAN packet only if it comes from a swarm
+//! node and arrives at this node's data path address. No other host, container or user process can inject packets into
+//! a network.
 
 use super::mesh::TUNNELED;
 use super::script::NftScript;
@@ -10,7 +11,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-/// The engine's bridge for outbound traffic from containers. Its MTU may exceed that of the external path.
+/// The engine's bridge for outbound traffic from containers. Its MTU may exceed the MTU of the route out of the host,
+/// so the rules clamp the TCP MSS of its traffic.
 const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
 /// The rules that restrict which senders can reach this node's tunnels.
@@ -24,8 +26,8 @@ pub struct TunnelFilter {
     nodes: BTreeSet<IpAddr>,
 }
 
-/// Computes the filter that admits the known nodes at `local`. `networks` adds VNIs that the kernel may still have,
-/// even if they are not in the desired state.
+/// Computes the filter that lets the known nodes send to the address `local`. The filter covers the VNIs in `desired`
+/// and in `networks`. Use `networks` for VNIs that are no longer desired but may still exist in the kernel.
 pub fn tunnel_filter(
     desired: &DesiredNetworks,
     local: IpAddr,

@@ -1,4 +1,5 @@
-//! The rules in a container's namespace: VIP load balancing and DNS redirection.
+//! Generates the nftables rules for a container's network namespace. They load balance connections to service virtual
+//! IPs (VIPs), and redirect DNS queries to Swarmlite.
 
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
@@ -9,15 +10,16 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The VIPs that a container can connect to with their backends, and the redirection of its DNS queries.
+/// One container's rules: the backends of each reachable VIP, and the DNS redirection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VipRules {
     services: BTreeMap<IpAddr, Arc<Backends>>,
     dns: Option<DnsRedirect>,
 }
 
-/// The ports of Swarmlite's DNS server inside a container, which receives queries in place of the engine's resolver.
-/// This also covers standalone containers, which are not configured with the network's DNS server.
+/// The ports of Swarmlite's DNS server inside a container. Queries to the Docker engine's resolver are redirected to
+/// these ports. The redirection also works in standalone containers, which are not configured to use the network's DNS
+/// server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DnsRedirect {
     /// The UDP port.
@@ -211,7 +213,7 @@ delete chain {table} swarmlite {chain}
     }
 
     /// An established connection may continue while its container is behind the VIP. Other flows to a VIP, such as UDP,
-    /// must go to a ready container. Flows to a removed VIP or to a replaced DNS server are forbidden, and all others
+    /// must go to a ready container. Flows to a removed VIP or to a replaced DNS server are forbidden. Unrelated flows
     /// are allowed.
     fn allows(&self, before: Option<&VipRules>, flow: &Flow) -> bool {
         if self.dns.is_some_and(|dns| dns.supersedes(flow)) {
@@ -234,7 +236,8 @@ fn write_vip(text: &mut String, family: Family, address: IpAddr, backends: &Back
     let _ = writeln!(text, "add element {table} swarmlite services {{ {address} : goto {chain} }}");
 }
 
-/// Writes the rule in a VIP's chain. Without one, packets keep the VIP as their destination and are rejected.
+/// Writes the DNAT rule in a VIP's chain. If no backend is ready, no rule is written: packets then keep the VIP as
+/// their destination and are rejected.
 fn write_dnat_rule(text: &mut String, family: Family, address: IpAddr, backends: &Backends) {
     if backends.ready.is_empty() {
         return;
@@ -257,9 +260,9 @@ fn chain_name(address: IpAddr) -> String {
 impl Backends {
     fn of(address: IpAddr, endpoints: &[&PackedEndpoint]) -> Backends {
         let (mut ready, mut others) = (Vec::new(), Vec::new());
-        // While no task is healthy, tasks that await their health check receive the connections, because the replicas
-        // of a clustered application often become healthy only after they reach each other. A container that is not
-        // running yet is excluded: the client's SYN would be lost, and retransmitted only after one second.
+        // While no task is healthy, tasks that await their health check receive the connections. The replicas of a
+        // clustered application often become healthy only after they reach each other. A container that is not running
+        // yet is excluded: the client's SYN would be lost, and retransmitted only after one second.
         let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
         for endpoint in endpoints {
             let is_target = if has_ready { endpoint.is_ready } else { endpoint.awaits_health_check };

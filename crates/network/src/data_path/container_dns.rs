@@ -1,8 +1,9 @@
 //! DNS servers inside containers, which respond in place of the engine's embedded resolver.
 //!
 //! A query that goes through the engine takes extra hops. Newer engines also forward it from outside the container,
-//! which hides the client's address. These servers therefore forward unknown names to the engine only for clients for
-//! which it can resolve more names: standalone containers, and containers with custom DNS servers.
+//! which hides the client's address. These servers therefore send queries for unknown names directly to the node's
+//! resolvers. The exceptions are standalone containers and containers with custom DNS servers. Their queries for
+//! unknown names go to the engine, which can resolve additional names for them.
 
 use crate::DesiredNetworks;
 use crate::balance::DnsRedirect;
@@ -17,13 +18,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
+/// Runs one DNS server in each container's network namespace (its sandbox).
 pub(super) struct ContainerDns {
     dns: Arc<DnsState>,
     /// The resolvers for external names.
     resolvers: Arc<Resolvers>,
     env: Env,
     tasks: Tasks,
-    /// Whether each endpoint belongs to a task, by endpoint ID. It is cached because a network may have many members.
+    /// Whether each endpoint belongs to a task, by endpoint ID. The result is cached because computing it scans all of
+    /// the network's endpoints.
     is_task_cache: parking_lot::Mutex<BTreeMap<String, bool>>,
     /// The running servers, by sandbox path.
     running: Mutex<BTreeMap<String, RunningServer>>,
@@ -32,8 +35,8 @@ pub(super) struct ContainerDns {
 /// The container whose queries a server handles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DnsClient {
-    /// One of the container's networks and its address there. This identifies the client, because queries inside the
-    /// container come from a loopback address.
+    /// One of the container's networks and its address there. The server identifies the client by this pair. A query's
+    /// source address cannot be used, because it is a loopback address.
     endpoint: (NetworkId, IpAddr),
     /// Whether unknown names go to the engine instead of the node's resolvers.
     forwards_to_engine: bool,
@@ -94,7 +97,8 @@ impl ContainerDns {
         client: DnsClient,
     ) -> Result<Option<RunningServer>, FabricError> {
         let Some((sockets, net)) = fabric.open_container_dns(sandbox).await? else { return Ok(None) };
-        let failed = |error: io::Error| FabricError::new(format!("start the DNS server in {sandbox}"), error);
+        let failed =
+            |error: io::Error| FabricError::new(format!("start the DNS server in container sandbox {sandbox}"), error);
         let udp = sockets.0.local_addr().map_err(failed)?.port();
         let tcp = sockets.1.local_addr().map_err(failed)?.port();
         let tasks = self.tasks.child();
@@ -120,7 +124,8 @@ impl ContainerDns {
         DnsServer::start_in_container(client.endpoint.clone(), dns, resolvers, rand, sockets, tasks);
     }
 
-    /// Identifies the container in a sandbox. Returns `None` if it is on no overlay network other than ingress.
+    /// Identifies the container in a sandbox. Returns `None` if the container has no overlay network. The ingress
+    /// network does not count.
     fn client_of(&self, sandbox: &str, desired: &DesiredNetworks, state: &DriverState) -> Option<DnsClient> {
         let mut is_task_cache = self.is_task_cache.lock();
         is_task_cache.retain(|id, _| state.endpoints.contains_key(id));

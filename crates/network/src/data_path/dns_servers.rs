@@ -1,4 +1,4 @@
-//! The DNS servers of this node's networks.
+//! Starts and stops the DNS server of each overlay network on this node.
 
 use crate::dns::{DnsServer, DnsState, Resolvers};
 use crate::fabric::{Fabric, FabricError};
@@ -39,7 +39,7 @@ impl NetworkDnsServers {
         NetworkDnsServers { dns, resolvers, rand, tasks, running: BTreeMap::new() }
     }
 
-    /// Stops the servers of networks whose namespace these steps remove or may replace.
+    /// Stops a network's server if `steps` may remove or replace the network's namespace.
     pub(super) async fn stop_affected(&mut self, steps: &[OverlayStep]) {
         let replaces_namespace =
             |step: &&OverlayStep| matches!(step.change, OverlayChange::Remove | OverlayChange::ConfigureBridge(_));

@@ -1,7 +1,8 @@
 //! Repairs the line for a container's own address in its `/etc/hosts`.
 //!
-//! Docker Engine 28 writes an address from an IPAM plugin as `::ffff:10.0.1.5`, so `hostname -i` returns an IPv6 address. The engine
-//! writes the line after `Join`, and calls `EndpointOperInfo` before it starts the container's process. The repair happens in that call.
+//! Docker Engine 28 writes an address from an IPAM plugin as `::ffff:10.0.1.5`, so `hostname -i` returns an IPv6
+//! address. The engine writes the line after its `Join` request to the network driver. It then sends `EndpointOperInfo`
+//! before it starts the container's process. The driver repairs the line while it handles this second request.
 
 use crate::driver::DriverState;
 use crate::namespace::on_thread;
@@ -15,9 +16,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Larger files are ignored: a container can write to its own hosts file.
+/// The size limit for a hosts file. Larger files are skipped, because a container can make its own file arbitrarily
+/// large.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// The longest time that the engine waits for an edit.
+/// The timeout for an edit, which limits how long the engine's request is delayed.
 const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The repaired hosts files and the address in each, by endpoint id.

@@ -1,7 +1,7 @@
-//! DNS for containers while the data path process is replaced.
+//! Keeps DNS working in containers while the data path process, which normally serves it, is replaced.
 //!
-//! A client's resolver fails immediately if the DNS port is closed. The daemon therefore duplicates the outgoing
-//! process's sockets and answers on them until the successor has redirected each container to new sockets. This changes
+//! A client's resolver fails immediately if the DNS port is closed. The daemon therefore duplicates the old process's
+//! sockets and serves queries on them. Meanwhile, the new process redirects each container to new sockets. This changes
 //! no kernel state and needs no cooperation from either process.
 
 use super::DataPath;
@@ -10,13 +10,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the daemon answers. The successor normally takes over within a second.
+/// How long the daemon serves the duplicated sockets. The new process normally takes over within a second.
 const STANDBY_TIME: Duration = Duration::from_secs(60);
 
 impl DataPath {
     /// Answers DNS queries on the sockets that process `pid` has in containers. Returns as soon as the sockets are
-    /// being served. After a minute, it stops the task group that this data path was opened with. Use it instead of
-    /// [`DataPath::run`].
+    /// being served. After a minute, serving ends and the task group passed to `DataPath::open` is stopped. Call this
+    /// method instead of [`DataPath::run`].
     ///
     /// # Errors
     /// Returns the first failure to duplicate a socket. The other containers are still served.

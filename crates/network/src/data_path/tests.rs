@@ -1,3 +1,5 @@
+//! Tests `DataPath` against `MemoryFabric`, an in-memory fake of the kernel's networking.
+
 use super::*;
 use crate::balance::{HostRules, Mesh, VipRules, vip_rules};
 use crate::driver::{DriverNetwork, NewEndpoint};
@@ -122,7 +124,7 @@ async fn kernel_is_unchanged_without_desired_state() {
     let restarted = fixture.open().await;
     restarted.reconcile().await.unwrap();
     assert_eq!(*fixture.fabric.overlays(), before);
-    // A container that restarts in the meantime can still join its network.
+    // A container that restarts before the desired state arrives can still join its network.
     restarted.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     restarted.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
     assert_eq!(veth_count(&fixture.fabric), 1);
@@ -162,12 +164,12 @@ async fn duplicate_address_is_rejected_unless_stale() {
     };
     set_ready(true);
     assert_eq!(join("/run/other").await, Err(DriverError::AddressInUse(address("10.0.1.5"))));
-    assert_eq!(join(SANDBOX).await, Ok(()), "it is the same container");
+    assert_eq!(join(SANDBOX).await, Ok(()), "a container does not conflict with its own endpoint");
     set_ready(false);
-    assert_eq!(join("/run/other").await, Ok(()), "the other one is about to stop");
+    assert_eq!(join("/run/other").await, Ok(()), "a stopping container's address may be reused");
     set_ready(true);
     fixture.fabric.sandboxes().clear();
-    assert_eq!(join("/run/other").await, Ok(()), "the engine was killed, and its container ended");
+    assert_eq!(join("/run/other").await, Ok(()), "an endpoint in a deleted sandbox is ignored");
 }
 
 #[tokio::test]
@@ -184,7 +186,7 @@ async fn used_host_port_is_rejected_unless_owned() {
     assert_eq!(rejection.to_string(), "Bind for 0.0.0.0:22 failed: port is already allocated");
     assert_eq!(data_path.state().borrow().host_ports().count(), 0);
     data_path.handle(publish(2222)).await.unwrap();
-    // Another process starts to listen on the port, and is shadowed by the rules.
+    // Another process starts to listen on the published port. The container must keep the port after a restart.
     fixture.fabric.used_ports().insert((Protocol::Tcp, 2222));
     let restarted = fixture.open().await;
     restarted.reconcile().await.unwrap();
@@ -206,7 +208,7 @@ async fn vip_rules_follow_network_membership() {
     fixture.set_desired(changed);
     data_path.reconcile().await.unwrap();
     assert_eq!(applied(), desired());
-    // The container may keep running on other networks.
+    // Leaving must remove the network's rules, because the container may keep running on other networks.
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     fixture.until(|_| applied() == Some(VipRules::default())).await;
 }
@@ -222,7 +224,7 @@ async fn dns_queries_wait_for_vip_rules() {
     fixture.fabric.sandboxes().insert(SANDBOX.into(), VipRules::default());
     fixture.until(|_| !is_held()).await;
     assert_ne!(fixture.fabric.sandboxes()[SANDBOX], VipRules::default());
-    // A container that joins but never starts.
+    // If a container joins but never starts, its queries are held until it leaves.
     fixture.fabric.sandboxes().clear();
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
@@ -252,7 +254,7 @@ async fn ingress_is_set_up_and_torn_down() {
     data_path.handle(DriverRequest::CreateNetwork("n".into(), known)).await.unwrap();
     data_path.handle(new_endpoint(ENDPOINT, "10.0.0.5/16")).await.unwrap();
     let response = data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap();
-    assert_eq!(response["Gateway"], "169.254.83.83", "the same on all nodes, whatever subnet the network has");
+    assert_eq!(response["Gateway"], "169.254.83.83", "the gateway must not depend on the node or the subnet");
     assert_eq!(fixture.fabric.ingress().containers.len(), 1);
     // The container needs a return route for clients that came through the other node.
     data_path.reconcile().await.unwrap();
@@ -268,16 +270,16 @@ async fn ingress_is_set_up_and_torn_down() {
 #[tokio::test(start_paused = true)]
 async fn missing_address_means_nat_unless_it_was_local() {
     let fixture = Fixture::new();
-    // Each call simulates a reboot.
+    // Each call simulates a reboot. With `Some`, the host has that address instead of the data path address.
     let with = async |other: Option<&str>| {
         *fixture.fabric.other_address() = other.map(address);
         fixture.open().await.reconcile().await
     };
-    assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "behind NAT");
+    assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "an address that was never local is treated as NAT");
     assert_eq!(with(None).await, Ok(()));
     let lost = with(Some("10.9.0.1")).await.unwrap_err();
-    assert!(lost.why.starts_with("no interface of this host has it any more"), "{lost}");
-    assert_eq!(with(None).await, Ok(()), "the VPN is up again");
+    assert!(lost.why.starts_with("no interface of this host has that address any more"), "{lost}");
+    assert_eq!(with(None).await, Ok(()), "the error clears when the address returns");
     fixture.set_desired(front(SUBNET, []));
     assert_eq!(with(Some("10.9.0.1")).await, Ok(()), "a single node needs no data path address");
 }
@@ -406,8 +408,8 @@ async fn address_comes_from_the_pools_network() {
     let data_path = fixture.open().await;
     let requested = watch::Sender::new(None);
     data_path.set_allocator(Arc::new(RecordingAllocator(requested.clone())));
-    // Create three networks with the same subnet. This can happen because a removed network lingers in the engine, and
-    // on the node until its containers have stopped.
+    // Create three networks with the same subnet. This can happen because removed networks linger in the engine, for
+    // example while their containers stop.
     for (engines, number) in [("a", 2), ("b", 1), ("c", 3)] {
         let known = DriverNetwork::from(&network(number, "front", SUBNET));
         data_path.handle(DriverRequest::CreateNetwork(engines.into(), known)).await.unwrap();
@@ -428,7 +430,7 @@ async fn address_comes_from_the_pools_network() {
 
 // Promise: network-names
 #[tokio::test]
-#[allow(clippy::disallowed_methods)] // creates real files in place of the engine's
+#[allow(clippy::disallowed_methods)] // the test writes real hosts files
 async fn mapped_address_in_the_hosts_file_is_repaired() {
     let (fixture, containers) = (Fixture::new(), tempfile::tempdir().unwrap());
     let write = |container: &str, text: &str| {

@@ -1,7 +1,8 @@
-//! Finds the uplink to the other nodes, and detects a lost data path address.
+//! Finds the uplink (the host interface that leads to the other nodes), and detects a lost data path address.
 //!
-//! An address that is on no interface is assumed to belong to a NAT router. If an interface had it earlier, it counts
-//! as lost instead, which is an error.
+//! The data path address is where other nodes send overlay traffic. If this host has never had that address, it is
+//! assumed to belong to a NAT router. If the host had the address earlier but no longer does, the address is lost,
+//! which is an error.
 
 use super::DataPath;
 use crate::DesiredNetworks;
@@ -12,7 +13,8 @@ use std::sync::Arc;
 
 impl DataPath {
     /// Finds the uplink. Fails if the data path address is lost and the swarm has other nodes, for example while a VPN
-    /// is down. Containers would otherwise start without connectivity, and with the MTU of another path.
+    /// is down. Without this check, containers would start with no connectivity and with the MTU of the wrong
+    /// interface.
     pub(super) async fn uplink(self: &Arc<Self>, desired: &DesiredNetworks) -> Result<Uplink, FabricError> {
         let (data_path, peer) = (desired.data_path, desired.peer_addresses().next());
         let uplink = self.fabric.uplink(data_path, peer).await?;
@@ -20,7 +22,7 @@ impl DataPath {
         if uplink.local != data_path && was_own && peer.is_some() {
             return Err(FabricError::new(
                 format!("use {data_path} as the data path address"),
-                "no interface of this host has it any more: bring the interface up, restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`",
+                "no interface of this host has that address any more: bring the interface up, restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`",
             ));
         }
         // Do not record a loopback address. It is never lost, and it varies among the nodes that share a host.

@@ -1,4 +1,4 @@
-//! Computes each container's VIP rules from a per-network cache.
+//! Computes each container's load balancing rules for service virtual IPs (VIPs), using a per-network cache.
 
 use crate::DesiredNetworks;
 use crate::balance::{VipRules, vip_rules};
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Caches the rules of each network for all containers on it.
+/// Caches each network's rules, which all containers on the network share.
 #[derive(Default)]
 pub(super) struct VipRuleCache(Mutex<Option<CachedRules>>);
 

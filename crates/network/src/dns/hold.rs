@@ -1,4 +1,5 @@
-//! Delays a new container's DNS queries until its VIP rules exist, because the responses are useless before that.
+//! Delays a new container's DNS queries until its load balancing rules are installed. Service names resolve to virtual
+//! IPs (VIPs), which are unreachable without those rules.
 
 use super::DnsState;
 use model::NetworkId;
@@ -40,7 +41,7 @@ impl DnsState {
     pub(super) async fn wait_for_release(&self, network: &NetworkId, from: IpAddr) {
         let mut changes = self.held.subscribe();
         let client = (network.clone(), from);
-        // After the timeout, respond anyway: a response without VIP rules is better than none.
+        // After the timeout, respond anyway: a VIP that is not reachable yet is better than a failed lookup.
         let _ = timeout(MAX_HOLD_TIME, changes.wait_for(|held| !held.contains(&client))).await;
     }
 }

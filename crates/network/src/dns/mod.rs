@@ -27,8 +27,8 @@ pub struct DnsState {
     desired: Mutex<Option<Arc<DesiredNetworks>>>,
     zones: RwLock<Zones>,
     held: hold::HeldClients,
-    /// The clients that have custom DNS servers. If this server fails a query from such a client, the engine sends the
-    /// query to the client's custom servers.
+    /// The clients that have custom DNS servers. If Swarmlite responds to such a client with SERVFAIL, the Docker
+    /// engine sends the query to the client's custom servers.
     custom_dns_clients: RwLock<BTreeSet<(NetworkId, IpAddr)>>,
 }
 
@@ -46,9 +46,9 @@ impl DnsState {
         *current = Some(desired);
     }
 
-    /// Returns true if `desired` adds a VIP, so that the caller can defer the update until the VIP's rules exist.
-    /// Returns false before the first update, which must not be deferred because running containers may already need
-    /// the names.
+    /// Returns true if `desired` adds a virtual IP (VIP). The caller can then defer the update until the VIP's load
+    /// balancing rules exist. Always returns false before the first update. That update must not be deferred, because
+    /// running containers may already need the names.
     pub(crate) fn has_new_vips(&self, desired: &DesiredNetworks) -> bool {
         let Some(current) = self.desired.lock().clone() else { return false };
         differences(Some(&current.services), &desired.services).iter().any(|service| {

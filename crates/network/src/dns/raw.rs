@@ -11,14 +11,14 @@ const COOKIE: [u8; 2] = [0, 10];
 
 /// Returns the bytes of the first question: its name, type and class.
 pub(super) fn first_question(message: &[u8]) -> Option<&[u8]> {
-    // A message without questions has other records at that position.
+    // Bytes 4 and 5 hold the question count. If it is zero, the data after the header is not a question.
     if message.get(4..6)? == [0, 0] {
         return None;
     }
     message.get(HEADER_BYTES..end_of_name(message, HEADER_BYTES)? + 4)
 }
 
-/// Returns a copy with the first question's type changed to `new`, or `None` if that type is not `old`.
+/// Returns a copy with the first question's type changed to `new`, or `None` if the current type is not `old`.
 pub(super) fn with_type(message: &[u8], old: u16, new: u16) -> Option<Vec<u8>> {
     let end = HEADER_BYTES + first_question(message)?.len();
     let mut message = message.to_vec();

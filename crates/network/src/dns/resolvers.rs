@@ -14,10 +14,11 @@ use tokio::time::{Instant, timeout};
 
 /// The maximum number of resolvers, as in the C library.
 const MAX_RESOLVERS: usize = 3;
-/// The total time for all resolvers. It is shorter than the 4 s timeout of an engine that forwards to this server.
+/// The total time for all resolvers. It must be under 4 s, which is how long the Docker engine waits when it forwards a
+/// query to Swarmlite.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(3600);
-/// The timeout for the engine's resolver. It is longer than the 4 s after which the engine tries its next upstream
-/// server, and shorter than the 5 s that the client's C library waits for a response.
+/// The timeout for the engine's resolver. It must exceed 4 s, because the engine waits that long before it tries its
+/// next upstream server. It must be under 5 s, because the client's C library then times out.
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(4800);
 /// How long the resolver list is cached. DHCP leases and VPNs change it.
 const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -47,11 +48,13 @@ impl Resolvers {
         Resolvers { only: Some(resolver), total_timeout: time_limit, ..Resolvers::new(env, PathBuf::new()) }
     }
 
-    /// Returns the first useful response, or else the first error response. Returns `None` if no resolver responds.
+    /// Queries the resolvers in order until a response is neither SERVFAIL nor REFUSED. If there is no such response,
+    /// returns the first error response. Returns `None` if no resolver responds.
     pub(super) async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let mut failed = None;
-        // Strip the DNS cookie, so that the upstream resolver returns none. A client that has received a server cookie
-        // rejects later responses without one, and this server's own responses have none.
+        // Strip the client's DNS cookie, so that the upstream resolver does not return a server cookie. After receiving
+        // a server cookie, a client requires a cookie in every response. It would then reject the responses for swarm
+        // names, which never carry cookies.
         let plain = without_cookie(query);
         let query = plain.as_deref().unwrap_or(query);
         let list = self.list().await;
@@ -104,7 +107,7 @@ impl Resolvers {
             match self.env.net.resolve(&format!("{address}%{zone}"), DNS_PORT).await.as_deref() {
                 Ok([found, ..]) => return *found,
                 found => {
-                    tracing::debug!(%address, zone, ?found, "the interface of a link-local resolver does not exist")
+                    tracing::debug!(%address, zone, ?found, "a nameserver in resolv.conf names an unknown interface")
                 }
             }
         }
@@ -135,12 +138,13 @@ impl Resolvers {
         if is_response_to(&response, query) {
             Ok(response)
         } else {
-            Err(io::Error::other("the response does not match the query"))
+            Err(io::Error::other("the DNS response does not match the query"))
         }
     }
 }
 
-/// Returns the servers in a `resolv.conf` with their zones. The default is localhost, as resolv.conf(5) specifies.
+/// Returns the servers in a `resolv.conf` with their IPv6 zone IDs. The default is localhost, as resolv.conf(5)
+/// specifies.
 fn parse_resolv_conf(text: &str) -> Vec<(IpAddr, Option<&str>)> {
     fn server(line: &str) -> Option<(IpAddr, Option<&str>)> {
         let mut words = line.split_whitespace();

@@ -105,8 +105,8 @@ pub fn respond(
     }
 }
 
-/// Builds an error response, which needs only a valid header in `message`. It repeats the question if possible, because
-/// clients ignore responses without it.
+/// Builds an error response. Only the header of `message` must be valid. The response repeats the question if possible,
+/// because clients ignore responses that lack the question.
 pub(super) fn error_response(message: &[u8], code: RCODE) -> QueryOutcome {
     let [first, second, flags, ..] = message else { return QueryOutcome::Ignore };
     let mut reply = Packet::new_reply(u16::from_be_bytes([*first, *second]));
@@ -245,7 +245,8 @@ impl ResponseBuilder<'_> {
     }
 }
 
-/// Returns the next SplitMix64 number below `bound`, so that one random seed shuffles a whole response.
+/// Returns the next SplitMix64 number below `bound`. With this generator, one random seed is enough to shuffle a whole
+/// response.
 fn random_below(state: &mut u64, bound: usize) -> usize {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;

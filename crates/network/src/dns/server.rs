@@ -1,4 +1,5 @@
-//! The UDP and TCP loops of a DNS server, on sockets that the caller has bound.
+//! The UDP and TCP loops of a DNS server, on sockets that the caller has bound. The server resolves swarm names itself
+//! and forwards other queries. Queries from a new container are held (delayed) until its load balancing rules exist.
 
 use super::resolvers::{read_message, write_message};
 use super::response::error_response;
@@ -90,6 +91,7 @@ impl DnsServer {
             failures = 0;
             let message = &buffer[..length];
             let is_held = self.dns.is_held(&self.network, self.client.unwrap_or(from.ip()));
+            // Treat a held query like a forwarded query, so that it waits in a separate task.
             let outcome =
                 if is_held { QueryOutcome::Forward } else { self.respond_locally(from.ip(), Transport::Udp, message) };
             match outcome {
@@ -153,13 +155,14 @@ impl DnsServer {
         respond(&self.dns.zones(), &self.network, from, transport, message, &*self.rand)
     }
 
-    /// Returns the response, after any hold and forwarding. Returns `None` if the message is ignored.
+    /// Waits while the client's queries are held, and then responds locally or forwards the query. Returns `None` if
+    /// the message is ignored.
     async fn resolve(&self, from: IpAddr, transport: Transport, message: &[u8]) -> Option<Vec<u8>> {
         let from = self.client.unwrap_or(from);
         self.dns.wait_for_release(&self.network, from).await;
         let outcome = match self.respond_locally(from, transport, message) {
-            // SERVFAIL makes the engine try the container's custom DNS servers. A server inside the container forwards
-            // to the engine instead.
+            // The Docker engine relayed this query, and SERVFAIL makes it try the container's custom DNS servers next.
+            // A server inside a container receives queries directly, so it must forward them to the engine instead.
             QueryOutcome::Forward if self.client.is_none() && self.dns.has_custom_dns(&self.network, from) => {
                 error_response(message, RCODE::ServerFailure)
             }

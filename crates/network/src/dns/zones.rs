@@ -1,4 +1,5 @@
-//! The DNS names of each network. The cost of an update depends on the change, not on the size of the network.
+//! The DNS lookup tables for service discovery, with one zone per network. The cost of an update depends on the size of
+//! the change, not on the size of the network.
 
 use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
@@ -29,7 +30,7 @@ struct Zone {
     /// The services by name and alias. An alias that several services share resolves to all of them.
     by_name: BTreeMap<String, BTreeSet<ServiceId>>,
     by_vip: BTreeMap<IpAddr, Arc<ServiceRecord>>,
-    /// The containers by address, name and alias, usually one for each.
+    /// The containers by address, name and alias. Most keys match a single container.
     containers: ContainerIndex,
 }
 
@@ -39,7 +40,8 @@ struct Zone {
 #[derive(Debug, Default)]
 struct ContainerIndex(BTreeSet<(u64, Option<TaskEntry>)>);
 
-/// A service on a network. `record` is `None` if its containers arrived before the service.
+/// A service on a network. `record` is `None` if this node has received the service's containers but not yet its
+/// record.
 #[derive(Debug, Default)]
 struct Service {
     record: Option<Arc<ServiceRecord>>,
@@ -66,11 +68,11 @@ struct Change<T> {
 /// resolves the names on all of the container's networks.
 #[derive(Debug)]
 pub(super) struct DnsClient<'a> {
-    /// Its networks, in lookup order. The ingress network has no names and is not among them.
+    /// The container's networks, in lookup order. The ingress network has no names and is not among them.
     zones: Vec<&'a Zone>,
     /// The ingress network, if the container is on it.
     ingress: Option<&'a Zone>,
-    /// The stack of its service.
+    /// The stack of the container's service.
     stack: Option<&'a str>,
     /// Whether the container is on a network with external connectivity.
     has_egress: bool,
@@ -88,9 +90,9 @@ enum Target<'a> {
 pub(super) enum LookupResult<T> {
     /// The name or address exists.
     Known(T),
-    /// It does not exist, and the query must not be forwarded.
+    /// The name or address does not exist, and the query must not be forwarded.
     NotFound,
-    /// It is not on the client's networks, so the query goes to the upstream resolvers.
+    /// The name or address is not on the client's networks, so the query goes to the upstream resolvers.
     External,
 }
 
@@ -188,7 +190,8 @@ impl Zones {
                 // A standalone container has no spec that orders its networks, so sort them by name.
                 zones.sort_by_key(|zone| zone.network.spec.name.as_str());
             } else {
-                // Managers of earlier releases send no order. The stable sort then keeps the queried network first.
+                // Managers of earlier releases do not send the order of a task's networks. The stable sort then keeps
+                // the queried network first.
                 zones.sort_by_key(|zone| zone.order_for(client));
             }
             stack = zones.iter().find_map(|zone| zone.stack_of(&client.service));
@@ -203,7 +206,7 @@ impl Zones {
 // === impl Change ===
 
 impl<T> Change<T> {
-    /// Yields the old record to remove, and then the new one to add.
+    /// Yields the old record to remove, and then the new record to add. The flag is true for the new record.
     fn each(&self) -> impl Iterator<Item = (&Arc<T>, bool)> {
         self.old.iter().map(|old| (old, false)).chain(self.new.iter().map(|new| (new, true)))
     }
@@ -265,7 +268,7 @@ impl Zone {
         found.max_by_key(|c| (c.is_ready, c.is_starting, c.is_yet_to_start))
     }
 
-    /// Recomputes a service's addresses after a change, or removes it if it is empty.
+    /// Recomputes a service's addresses after a change. Removes the service if it has neither a record nor containers.
     fn refresh_service(&mut self, id: &ServiceId) {
         let Some(service) = self.services.get_mut(id) else { return };
         if service.record.is_none() && service.endpoints.is_empty() {
@@ -394,8 +397,8 @@ impl<'a> DnsClient<'a> {
     }
 }
 
-/// Returns the addresses of the ready containers, or of the running ones if none is ready. The replicas of a clustered
-/// application often become healthy only after they find each other.
+/// Returns the addresses of the ready containers. If none is ready, falls back to the running containers, because the
+/// replicas of a clustered application often become healthy only after they find each other.
 fn resolvable_addresses<'a>(
     containers: impl Iterator<Item = &'a PackedEndpoint> + Clone,
 ) -> impl Iterator<Item = &'a [IpAddr]> {

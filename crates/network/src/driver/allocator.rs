@@ -1,4 +1,5 @@
-//! Address allocation for standalone containers, for which the engine requests no specific address.
+//! Address allocation for standalone containers. Unlike tasks, they have no address assigned in advance, so the Docker
+//! engine requests one from the network driver when they start.
 
 use async_trait::async_trait;
 use ipnet::IpNet;

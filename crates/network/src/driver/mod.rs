@@ -1,9 +1,9 @@
-//! The engine's remote network and IPAM driver.
+//! Swarmlite's network driver and IP address management (IPAM) plugin for the Docker engine.
 //!
 //! The engine sends HTTP requests over a Unix socket, for addresses, networks and endpoints. The responses depend on a
-//! small [`DriverState`] that is stored on disk, because the engine does not repeat its requests after the driver
-//! restarts. A response must never wait for the engine's API: the engine calls the driver while it holds locks that the
-//! API needs.
+//! small [`DriverState`] that records the engine's networks and endpoints. This state is stored on disk, because the
+//! engine does not repeat its requests after the driver restarts. A response must never wait for the engine's API: the
+//! engine calls the driver while it holds locks that the API needs.
 
 mod allocator;
 mod pool;
@@ -21,11 +21,11 @@ pub use state::{DriverNetwork, DriverState, DriverSubnet, Endpoint, HostPort};
 use model::Network;
 use std::collections::BTreeMap;
 
-/// The driver's name, for its plugin socket and as the network and IPAM driver in create requests.
+/// The driver's name. It names the plugin socket, and selects this driver in requests to create a network.
 pub const DRIVER: &str = "swarmlite";
 /// The option with the swarm's network ID.
 const NETWORK: &str = "swarmlite.network";
-/// The option with the network's VNI.
+/// The option with the network's VXLAN network identifier (VNI).
 const VNI: &str = "swarmlite.vni";
 /// The option that marks the ingress network.
 const INGRESS: &str = "swarmlite.ingress";
@@ -35,8 +35,8 @@ pub const CUSTOM_DNS_OPTION: &str = "swarmlite.own-resolvers";
 /// Docker's MTU option.
 pub(crate) const MTU: &str = "com.docker.network.driver.mtu";
 
-/// The error for a container that starts while the daemon is down. The daemon recognizes this exact text later and
-/// recovers the container, so it must not change.
+/// The error for a container that starts while the daemon is down. Do not change this text: the daemon later matches on
+/// it to find and recover such containers.
 pub const NO_DAEMON: &str =
     "cannot allocate an address on the swarm network, because the Swarmlite daemon is not running on this node";
 

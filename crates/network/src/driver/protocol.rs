@@ -1,4 +1,5 @@
-//! The engine's driver requests. Only the fields that affect the response are parsed.
+//! Parses the requests that the Docker engine sends to the network and IPAM driver. Only the fields that affect the
+//! response are parsed.
 
 use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, HostPort, INGRESS, MTU, NETWORK, Pool, VNI};
 use crate::{Mac, balance};
@@ -44,7 +45,8 @@ pub enum DriverRequest {
     Join(String, String),
     /// Detaches a container.
     Leave(String),
-    /// Sets the host ports of the container whose gateway is this endpoint. An empty list removes them.
+    /// Sets a container's host-mode ports. The string is the ID of the endpoint that provides the container's default
+    /// gateway. An empty list removes the ports.
     HostPorts(String, Vec<HostPort>),
     /// A node discovery event from the engine's own swarm mode.
     Discovered,

@@ -1,4 +1,5 @@
-//! Computes the driver's responses as a pure function of its state and the request.
+//! Computes the network driver's responses to the Docker engine, as a pure function of the driver's state and the
+//! request.
 
 use super::protocol::{NewEndpoint, RequestedAddress};
 use super::{DRIVER, DriverRequest, DriverState, Endpoint};
@@ -16,8 +17,8 @@ const CONNECTED: u8 = 1;
 /// The JSON response for the engine, or an error.
 pub type DriverResponse = Result<Value, DriverError>;
 
-/// An attachment that must be made before the engine gets its response. It is returned separately from the state
-/// because reconciliation never creates veth pairs: they are created only when the engine requests them.
+/// A veth pair that the caller must create to attach a container, before it responds to the engine. Updating the state
+/// is not enough, because the reconciliation loop never creates veth pairs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Join {
     /// Attaches a container to a network's bridge.
@@ -38,7 +39,7 @@ pub enum DriverError {
     #[error("containers on this node cannot join swarm networks: {0}")]
     Unavailable(String),
     /// Another node on this host has already created the network.
-    #[error("another node on this host has already created network {0} in the engine")]
+    #[error("another node on this host has already created network {0} in the Docker engine that both nodes share")]
     DuplicateNetwork(NetworkId),
     /// The driver does not know the engine's endpoint.
     #[error("the network driver does not know endpoint {0}: restart the container")]
@@ -49,7 +50,7 @@ pub enum DriverError {
     /// The address allocation failed.
     #[error("{0}")]
     AllocationFailed(String),
-    /// A custom MAC address cannot work, because other nodes derive it from the IP address.
+    /// A custom MAC address cannot work, because other nodes derive a container's MAC address from its IP address.
     #[error("on swarm networks, a container with address {0} must have MAC address {1}: remove `--mac-address`")]
     MacMismatch(IpAddr, Mac),
     /// Another local container has the address.
@@ -58,7 +59,7 @@ pub enum DriverError {
     )]
     AddressInUse(IpAddr),
     /// The address is outside the subnet.
-    #[error("{0} is not in {1}")]
+    #[error("address {0} is not in the network's subnet {1}")]
     OutOfPool(IpAddr, IpNet),
     /// A kernel change failed.
     #[error(transparent)]
@@ -182,8 +183,8 @@ fn join(state: &mut DriverState, id: &str, sandbox: String) -> Result<(Value, Jo
         return Ok((body, Join::Ingress(name, container)));
     }
     endpoint.sandbox = Some(sandbox);
-    // Without a gateway in the response, the engine adds a second interface on its own bridge, for outbound traffic and
-    // published ports. An internal network has neither.
+    // The response names no gateway, so the engine also connects the container to `docker_gwbridge` for outbound
+    // traffic and published ports. `DisableGatewayService` prevents this on internal networks.
     let body = json!({ "InterfaceName": interface, "DisableGatewayService": network.internal });
     Ok((body, Join::Network(network.vni, Veth { name, mac: endpoint.mac })))
 }

@@ -1,4 +1,4 @@
-//! The driver's persistent state.
+//! The network driver's persistent record of the networks and endpoints that the Docker engine has created.
 
 use crate::ingress::IngressContainer;
 use crate::{Mac, VethName};
@@ -17,8 +17,9 @@ pub struct DriverState {
     /// The endpoints.
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
-    /// The data path address, recorded once it has been seen on an interface of this host. If it disappears later, it
-    /// is treated as lost rather than as a NAT router's address.
+    /// The node's data path address, recorded once it has been seen on an interface of this host. An address that is on
+    /// no interface is normally assumed to belong to a NAT router. If the recorded address disappears, it is treated as
+    /// lost instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_address: Option<IpAddr>,
 }
@@ -117,8 +118,8 @@ impl DriverState {
         endpoints.filter_map(|(id, endpoint_state)| Some((VethName::from_endpoint_id(id)?, endpoint_state)))
     }
 
-    /// Returns the endpoint's addresses that other containers on its network also have, each with the other container's
-    /// sandbox.
+    /// Finds other containers on the endpoint's network that use one of the endpoint's addresses. Returns the network,
+    /// the address and the other container's sandbox for each conflict.
     pub(crate) fn address_conflicts(&self, endpoint: &str, sandbox: &str) -> Vec<(NetworkId, IpAddr, String)> {
         let mut found = Vec::new();
         let Some(endpoint_state) = self.endpoints.get(endpoint) else { return found };

@@ -1,3 +1,5 @@
+//! Tests the changes that `plan_changes` computes for the ingress network.
+
 use super::*;
 
 fn ip(text: &str) -> Ipv4Addr {
@@ -66,7 +68,7 @@ fn changes_only_what_differs() {
 fn new_tunnel_restores_peers_and_routes() {
     let (mut observed, desired) = (sample(), sample());
     observed.tunnel.as_mut().unwrap().port = 4790;
-    assert_eq!(plan_changes(&desired, &observed).len(), 1 + 1 + 2);
+    assert_eq!(plan_changes(&desired, &observed).len(), 1 + 1 + 2, "one tunnel, one peer and two routes");
     assert_eq!(converged(&observed, &desired), desired);
 }
 

@@ -1,4 +1,5 @@
-//! The daemon's side of the connection to the data path process.
+//! The daemon's side of the connection to the data path process. That process (the data path, for short) runs the
+//! node's networks and outlives the daemon.
 
 use super::build_id;
 use super::update::DesiredUpdate;
@@ -29,7 +30,7 @@ const SUPERVISOR_GRACE_PERIOD: Duration = Duration::from_millis(500);
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 /// The interval between connection attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The timeout for a retired data path to exit.
+/// The timeout for a data path to exit after [`retire`] has sent it an empty state.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for duplicating the DNS sockets of a data path that is being replaced.
 const STAND_IN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,8 +39,8 @@ const MAX_QUEUED_REPLIES: usize = 64;
 /// The maximum number of endpoints in one message, which bounds the buffers of both processes.
 const MAX_ENDPOINTS_PER_PART: usize = 256;
 
-/// A callback that starts answering DNS queries in place of the data path process with the given PID, while that
-/// process is replaced.
+/// A callback that keeps DNS working while the data path process is replaced. It takes the old process's PID, and
+/// starts serving queries on that process's sockets.
 pub type StandIn = Box<dyn Fn(i32) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 /// The location of the data path process, and how to start it.
@@ -48,11 +49,11 @@ pub struct DataPathLauncher {
     pub socket: PathBuf,
     /// Starts the process, which exits if another one is already running.
     pub start: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
-    /// Runs before a data path of another build is asked to exit.
+    /// Takes over DNS just before the daemon tells a data path of a different build to exit.
     pub stand_in: StandIn,
 }
 
-/// The updates that a daemon receives from the data path while its tasks run.
+/// The updates that a daemon receives from the data path. They stop when the task group passed to `connect` stops.
 #[derive(Debug)]
 pub struct DataPathConnection {
     /// The engine's networks and endpoints.
@@ -77,12 +78,12 @@ struct DataPathClient {
 // === impl DataPathLauncher ===
 
 impl DataPathLauncher {
-    /// Connects to the data path, starting it if needed. The connection then sends it `desired` and serves its address
-    /// requests with `allocator`.
+    /// Connects to the data path, starting it if needed. A background task then sends `desired` to the data path and
+    /// serves address requests with `allocator`.
     ///
-    /// If the data path already has a desired state, it keeps that state until `is_synced` reports contact with a
-    /// manager, because a restarted daemon's stored state may be stale. If that data path runs a different build than
-    /// the daemon, replacing the process also waits for `is_synced`.
+    /// A restarted daemon's stored state may be stale. If the data path already has a desired state, the daemon
+    /// therefore sends no updates until `is_synced` reports contact with a manager. Until then, it also does not
+    /// replace a data path that runs a different build.
     ///
     /// # Errors
     /// Returns the reason why this host has no working data path.
@@ -111,8 +112,8 @@ impl DataPathLauncher {
         if let Err(error) = stand_in.await {
             tracing::warn!(
                 %error,
-                "cannot share the data path's DNS sockets, which requires Linux 5.6 and ptrace permission; lookups in \
-                 containers may fail briefly while the data path process is replaced"
+                "DNS lookups in containers may fail briefly while the data path process restarts: the daemon failed \
+                 to take over its DNS sockets (this requires Linux 5.6 or later and ptrace permission)"
             );
         }
     }
@@ -151,8 +152,8 @@ async fn read_welcome(socket: &Path) -> io::Result<Handshake> {
     }
 }
 
-/// Sends an empty desired state to a data path that no daemon uses, so that it removes its networks and exits. Returns
-/// `false` if it keeps running, because containers are still attached.
+/// Shuts down a data path that no daemon uses. This sends an empty desired state, which makes the process remove its
+/// networks and exit. Returns `false` if the process keeps running because containers are still attached.
 pub async fn retire(socket: &Path) -> io::Result<bool> {
     let mut stream = match timeout(WELCOME_TIMEOUT, read_welcome(socket)).await {
         Ok(Ok((stream, _))) => stream,
@@ -262,7 +263,7 @@ struct UpdateSender {
     replies: mpsc::Receiver<(u64, Result<IpNet, String>)>,
     /// Whether updates are withheld until the daemon has synced with a manager.
     waits_for_sync: bool,
-    /// Whether to ask the data path to exit, so that it can be replaced, instead of sending it the next update.
+    /// Whether the data path must be replaced. If true, `Exit` is sent instead of the next update.
     replaces: bool,
     /// The maximum number of endpoints in one message.
     max_endpoints: usize,

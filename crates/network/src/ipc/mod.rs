@@ -1,8 +1,8 @@
 //! Communication between daemons and the data path process. That process outlives the daemons, so the network driver,
 //! DNS and encrypted networks keep working while a daemon is upgraded, killed or stopped.
 //!
-//! A daemon sends the desired state and receives the driver's state. Nodes that share a host and its engine, as in a
-//! development cluster, also share its data path.
+//! A daemon sends the desired state and receives the network driver's state. Nodes that share a host and its engine, as
+//! in a development cluster, also share its data path.
 
 mod client;
 mod server;
@@ -12,12 +12,12 @@ mod wire;
 pub use client::{DataPathConnection, DataPathLauncher, StandIn, retire};
 pub use server::{DaemonSessions, DataPathStatus};
 
-/// The files that this process runs from: its binary, and the C library's loader, which has a fixed path and is
-/// replaced by library updates.
+/// The files that identify a build: this process's binary and the dynamic loader. The loader represents the C library,
+/// because it has a fixed path and every C library update replaces it.
 const EXECUTABLE_FILES: [&str; 3] = ["/proc/self/exe", "/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1"];
 
-/// Returns an ID for the binary and C library that are in use. A starting daemon replaces a process that has a
-/// different ID.
+/// Returns an ID for the binary and C library that are in use. At startup, a daemon replaces the data path process if
+/// their IDs differ.
 pub fn build_id() -> String {
     build_id_of(&EXECUTABLE_FILES)
 }
@@ -36,7 +36,7 @@ mod tests {
 
     // Promise: proxy-update
     #[test]
-    #[allow(clippy::disallowed_methods)] // temporary files
+    #[allow(clippy::disallowed_methods)] // the test writes real temporary files
     fn library_update_changes_build_id() {
         let dir = tempfile::tempdir().unwrap();
         let [library, update, none] = ["library", "update", "none"].map(|name| dir.path().join(name));

@@ -1,4 +1,6 @@
-//! The data path's side of the connections from daemons.
+//! The server through which daemons control the data path process, which runs a host's networks. Each daemon sends its
+//! node's desired networks and allocates container addresses on request. A host has several daemons only if several
+//! nodes share it.
 
 use super::build_id;
 use super::client::empty_state;
@@ -35,9 +37,9 @@ pub struct DaemonSessions {
     sessions: Mutex<BTreeMap<u64, Session>>,
     /// The oldest session. Its daemon handles the engine's standalone containers.
     primary: watch::Sender<Option<u64>>,
-    /// The merged desired state of all daemons. `None` until one has sent a state.
+    /// The merged desired state of all daemons. `None` until a daemon has sent a state.
     desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
-    /// Whether a daemon has requested that another build take over.
+    /// Whether a daemon has told this process to exit so that a different build can replace it.
     replaced: watch::Sender<bool>,
     /// When the last daemon disconnected.
     last_disconnect: Mutex<Option<Instant>>,
@@ -101,7 +103,7 @@ impl DaemonSessions {
         self.desired.subscribe()
     }
 
-    /// Serves daemons until it is canceled.
+    /// Serves daemons until the future is dropped.
     pub async fn serve(self: Arc<Self>, listener: UnixListener, status: DataPathStatus, tasks: Tasks) {
         loop {
             let (stream, _) = seams::accept_with_retry("a daemon's connection", || listener.accept()).await;
@@ -157,7 +159,7 @@ impl DaemonSessions {
         }
     }
 
-    /// Requests an address from a daemon. Returns `None` if it disconnects or the deadline passes.
+    /// Requests an address from a daemon. Returns `None` if the daemon disconnects or the deadline passes.
     async fn request_address(
         &self,
         number: Option<u64>,
@@ -181,7 +183,7 @@ impl DaemonSessions {
     /// Publishes the merged desired state. Without any daemon, the last state stays in effect.
     fn merge_desired(&self, sessions: &BTreeMap<u64, Session>) {
         let state = || sessions.values().filter_map(|session| session.desired.as_ref());
-        // A node outside a swarm has an empty state, which must not override the others.
+        // A node outside a swarm has an empty state, which must not override the states of other nodes.
         let mut members = state().filter(|state| !state.data_path.is_unspecified());
         let desired = match members.next() {
             Some(first) => Some(merge_shared_host(first, members)),
@@ -211,7 +213,8 @@ impl AddressAllocator for DaemonSessions {
             if let Some(result) = self.request_address(number, &address_request, until).await {
                 return result;
             }
-            // If the daemon disconnects before it replies, wait for another one or for its return.
+            // If the daemon disconnects before it replies, wait until it reconnects or another daemon becomes the
+            // primary.
             if timeout_at(until, primary.changed()).await.is_err() {
                 return no_daemon();
             }

@@ -1,4 +1,5 @@
-//! Incremental updates of the desired state. In a large network, a typical update adds or removes one container.
+//! Incremental updates of the desired network state, which a daemon sends to the data path process. In a large network,
+//! a typical update adds or removes one container.
 
 use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
@@ -85,11 +86,10 @@ impl DesiredUpdate {
         }
     }
 
-    /// Replaces each endpoint in this update with a shared reference to the identical endpoint in `current`, if there
-    /// is one.
+    /// Deduplicates endpoints: if `current` has an identical endpoint, the update reuses that allocation.
     ///
-    /// A restarted daemon resends every endpoint, but the DNS zones keep their references to the unchanged ones.
-    /// Without sharing, the process would permanently hold two copies of those endpoints.
+    /// A restarted daemon resends every endpoint, but the DNS server keeps its existing copy of each unchanged
+    /// endpoint. Without sharing, the process would permanently hold two copies of those endpoints.
     pub(super) fn share_endpoints(&mut self, current: &DesiredNetworks) {
         for ((network, task), endpoint) in &mut self.endpoints.put {
             if let Some(known) = current.endpoints.get(network, task)

@@ -1,5 +1,6 @@
-//! The messages between a daemon and the data path. Fields are only ever added, because the two may briefly run
-//! different releases.
+//! The messages between a daemon and the data path process, which runs the node's networks. The two may briefly run
+//! different releases, so fields may be added but never removed or renamed. The `serde(rename)` attributes keep the
+//! names that earlier releases use.
 
 use super::update::DesiredUpdate;
 use crate::FabricError;
@@ -28,7 +29,8 @@ pub(super) enum FromDaemon {
 pub(super) enum FromDataPath {
     /// The first message of every connection.
     Welcome(Welcome),
-    /// The engine's networks and endpoints. Only the oldest session receives them.
+    /// The engine's networks and endpoints. If several daemons are connected, only the daemon that connected first
+    /// receives this message.
     State(Arc<DriverState>),
     /// The error of the last reconciliation, or `None` after a success.
     #[serde(rename = "Trouble")]
@@ -50,7 +52,8 @@ pub(super) struct Welcome {
     pub(super) has_state: bool,
     /// Whether a service manager restarts the process when it exits.
     pub(super) is_supervised: bool,
-    /// Whether the data path accepts an update in several parts. Earlier releases would act on each part.
+    /// Whether the data path accepts an update in several parts. Earlier releases would treat each part as a complete
+    /// update.
     #[serde(default)]
     pub(super) accepts_parts: bool,
 }

@@ -1,4 +1,5 @@
-//! Applies overlay network steps to the kernel.
+//! Applies planned overlay network changes ([`OverlayStep`]) to the kernel over netlink. Each network has its own
+//! namespace, with a bridge, a tunnel to the other nodes and a veth pair for each container.
 
 use super::namespace::Namespaces;
 use super::netlink::Netlink;
@@ -79,7 +80,7 @@ fn describe(step: &OverlayStep) -> String {
         OverlayChange::CreateTunnel(tunnel) => {
             format!("create the tunnel of network {network} on UDP port {}", tunnel.port)
         }
-        OverlayChange::SetKeys(_) => format!("change the keys of network {network}"),
+        OverlayChange::SetKeys(_) => format!("change the encryption keys of network {network}"),
         OverlayChange::RemoveNeighbor(address) => format!("remove neighbor {address} from network {network}"),
         OverlayChange::RemoveFdbEntry(mac) => format!("remove the FDB entry for {mac} from network {network}"),
         OverlayChange::AddNeighbor(address, _) => format!("add neighbor {address} to network {network}"),
@@ -169,7 +170,7 @@ impl OpenNetwork<'_> {
     }
 
     async fn index(&self, name: &str) -> io::Result<u32> {
-        let missing = || io::Error::other(format!("its interface {name} does not exist"));
+        let missing = || io::Error::other(format!("the network's interface {name} does not exist"));
         Ok(self.netlink.link(name).await?.ok_or_else(missing)?.index)
     }
 
@@ -236,8 +237,8 @@ impl OpenNetwork<'_> {
     }
 
     async fn create_vxlan(&self, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
-        // A VXLAN device sends its UDP packets in the namespace that it was created from. Create the device from the
-        // host's namespace, and place it in the network's namespace.
+        // A VXLAN device's UDP socket stays in the namespace of the device's creator. Send the request from the host's
+        // namespace, so that the socket can reach other nodes. The device itself goes into the network's namespace.
         let host = Netlink::host()?;
         let message = || {
             let message =
@@ -256,7 +257,7 @@ impl OpenNetwork<'_> {
     async fn add_veth(&self, veth: &Veth) -> io::Result<()> {
         self.remove_veth(&veth.name).await?;
         let host = Netlink::host()?;
-        let missing = || io::Error::other("its bridge does not exist");
+        let missing = || io::Error::other("the network's bridge does not exist");
         let bridge = self.netlink.link(BRIDGE).await?.ok_or_else(missing)?;
         let (inner, outer) = (veth.name.bridge_end(), veth.name.container_end());
         let peer = LinkUnspec::new_with_name(&inner).mtu(bridge.mtu).setns_by_fd(self.namespace.as_raw_fd()).build();
@@ -272,7 +273,7 @@ impl OpenNetwork<'_> {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
+#[allow(clippy::disallowed_methods)] // writes a sysctl in this thread's network namespace
 fn switch_off(path: &str) -> io::Result<()> {
     match std::fs::write(path, "0") {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -301,7 +302,7 @@ pub(super) fn neighbor_entry(link: u32, address: IpAddr, mac: Option<Mac>) -> Ne
     entry(link, family, NeighbourState::Permanent, mac, Some(address))
 }
 
-/// Builds the VXLAN device's FDB entry, which maps a MAC address to a node.
+/// Builds the VXLAN device's forwarding database (FDB) entry, which maps a MAC address to a node.
 pub(super) fn vxlan_fdb_entry(tunnel: u32, mac: Mac, node: Option<IpAddr>) -> NeighbourMessage {
     let mut entry = entry(tunnel, AddressFamily::Bridge, NeighbourState::Permanent, Some(mac), node);
     entry.header.flags = NeighbourFlags::Own;

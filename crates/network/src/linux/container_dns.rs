@@ -1,4 +1,5 @@
-//! Sockets inside a container, for its DNS server and for queries to the engine's resolver.
+//! Opens sockets in a container's network namespace. Swarmlite uses them to serve the container's DNS queries, and to
+//! forward queries to the Docker engine's embedded resolver.
 
 use crate::balance::DnsRedirect;
 use crate::fabric::DnsSockets;
@@ -28,7 +29,8 @@ pub(super) async fn open_sockets(sandbox: &str) -> io::Result<Option<(DnsSockets
     Ok(Some((sockets, Arc::new(ContainerNet(namespace)))))
 }
 
-/// Returns the source address whose queries bypass the redirection and reach the engine.
+/// Returns the source address for queries to the engine's resolver. Queries from any other address are redirected to
+/// Swarmlite's DNS server.
 fn engine_query_source() -> SocketAddr {
     (DnsRedirect::ENGINE_QUERY_SOURCE, 0).into()
 }

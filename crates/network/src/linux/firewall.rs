@@ -1,9 +1,10 @@
-//! Integration with the host's iptables firewall, in which the engine drops forwarded traffic that it does not know.
+//! Lets traffic for published ports pass the host's firewall. This is needed because the Docker engine configures
+//! iptables to drop forwarded traffic by default.
 //!
-//! Swarmlite's iptables chain accepts packets to and from ingress containers, but only for connections that its
-//! nftables rules have already filtered and marked. An iptables accept cannot override an nftables drop. The jump to
-//! the chain follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal`
-//! networks take precedence.
+//! Swarmlite's iptables chain accepts packets to and from ingress containers. It does so only for connections that
+//! Swarmlite's nftables rules have already filtered and marked. An iptables accept cannot override an nftables drop.
+//! The jump to the chain follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's
+//! `--internal` networks take precedence.
 //!
 //! firewalld rejects traffic from other nodes to local containers unless the interfaces are in a zone that allows such
 //! traffic. The zone is checked whenever the firewall's state is read, because a firewalld reload resets the zone
@@ -22,8 +23,9 @@ use tokio::time::timeout;
 
 /// The timeout for a command, including its wait for the iptables lock.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The jumps that must precede ours: one to the user's rules, and one each to the isolation rules of older and newer
-/// engines. An engine inserts them at the top of `FORWARD`, so they come first even if it starts after Swarmlite.
+/// The jumps that must precede the jump to Swarmlite's chain. The first leads to the user's rules. The other two lead
+/// to the isolation rules of older and newer engines, respectively. The engine inserts its jumps at the top of
+/// `FORWARD`, so they come first even if the engine starts after Swarmlite.
 const ENGINE_JUMPS: [&str; 3] =
     ["-A FORWARD -j DOCKER-USER", "-A FORWARD -j DOCKER-ISOLATION-STAGE-1", "-A FORWARD -j DOCKER-FORWARD"];
 /// The name of Swarmlite's chain.
@@ -46,14 +48,14 @@ pub(super) async fn read_state() -> FirewallState {
 
 /// Returns true if `iptables-legacy` rules block published ports. The caller must poll this, because the kernel sends
 /// no change notifications for the legacy tables.
-#[allow(clippy::disallowed_methods)] // a kernel file
+#[allow(clippy::disallowed_methods)] // reads a file in /proc
 pub(super) async fn is_closed_by_legacy_rules() -> bool {
     let names = || std::fs::read_to_string(LEGACY_TABLES);
     let is_legacy = on_thread(names).await.is_ok_and(|names| names.lines().any(|name| name == "filter"));
     is_legacy && rules().await.ok().flatten().is_some_and(|rules| is_closed(&rules))
 }
 
-/// Returns whether firewalld has Swarmlite's interfaces in the zone, or `None` if it is not running.
+/// Returns whether firewalld has Swarmlite's interfaces in the `trusted` zone, or `None` if firewalld is not running.
 async fn is_in_zone() -> Option<bool> {
     let exists = Namespace::at(super::HOST_NAMESPACE).has_table(Family::Inet, FIREWALLD_TABLE).await;
     exists.is_ok_and(|exists| exists).then_some(())?;
@@ -71,8 +73,8 @@ async fn set_zone(desired: FirewallState) {
     }
 }
 
-/// Adds or removes the rules for published ports. If `iptables` cannot read the firewall, it is assumed to be a custom
-/// nftables configuration and is left unchanged.
+/// Adds or removes the rules for published ports. If `iptables` cannot list the rules, the host is assumed to have a
+/// custom nftables configuration, which is left unchanged.
 pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
     set_zone(desired).await;
     let rules = match rules().await {
@@ -187,7 +189,7 @@ mod tests {
 -A SWARMLITE -o slwm+ -m connmark --mark 0x52000000/0xfe000000 -j ACCEPT
 ";
 
-    /// The rules with our chain, and the jump to it after the rule `after`.
+    /// Adds Swarmlite's chain to `rules`. The jump to the chain is inserted below the line given in `after`.
     fn with_chain(rules: &str, after: &str, chain: &str) -> String {
         format!("{}-N SWARMLITE\n{chain}", rules.replace(after, &format!("{after}\n{JUMP}")))
     }

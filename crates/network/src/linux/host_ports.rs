@@ -6,7 +6,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// Returns true if a socket listens on the port at one of these addresses or at the wildcard address. The check tries
-/// to bind each address, which fails in either case.
+/// to bind each address, because both kinds of listener make that bind fail.
 pub(super) fn is_taken(protocol: model::Protocol, port: u16, mut addresses: impl Iterator<Item = Ipv4Addr>) -> bool {
     let is_udp = protocol == model::Protocol::Udp;
     let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
@@ -23,8 +23,9 @@ pub(super) fn is_taken(protocol: model::Protocol, port: u16, mut addresses: impl
 }
 
 /// Returns true if a socket of the host listens on the port.
-#[allow(clippy::disallowed_methods)] // kernel files
+#[allow(clippy::disallowed_methods)] // reads files in /proc
 fn has_listener(protocol: model::Protocol, port: u16) -> bool {
+    // In /proc/net, state `0A` is a listening TCP socket, and `07` is an unconnected UDP socket.
     let (files, listening_state) = match protocol {
         model::Protocol::Tcp => (["tcp", "tcp6"], "0A"),
         model::Protocol::Udp => (["udp", "udp6"], "07"),

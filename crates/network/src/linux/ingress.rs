@@ -99,7 +99,7 @@ fn describe(change: &IngressChange) -> String {
             format!("create the ingress network's tunnel on UDP port {}", tunnel.port)
         }
         IngressChange::RemovePeer(_, peer) => format!("remove node {} from the ingress network", peer.node),
-        IngressChange::AddPeer(_, peer) => format!("add the node {} to the ingress network", peer.node),
+        IngressChange::AddPeer(_, peer) => format!("add node {} to the ingress network", peer.node),
         IngressChange::RemoveRoute(route) => format!("remove the route to {} from the ingress network", route.to),
         IngressChange::AddRoute(route, through) => {
             format!("add the route to {} via {through} to the ingress network", route.to)
@@ -121,8 +121,8 @@ async fn change(host: &Netlink, tunnel: &mut Option<u32>, change: &IngressChange
         IngressChange::RemovePolicy(policy) => host.remove_policy(policy.message()).await,
         IngressChange::AddPolicy(policy) => {
             let mut message = policy.message();
-            // Label the rule as the kernel's. systemd-networkd removes all rules except its own and the kernel's, for
-            // example when it starts or an interface goes down.
+            // Mark the rule as created by the kernel, so that systemd-networkd keeps it. That service removes the rules
+            // of other programs, for example when it starts or an interface goes down.
             message.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
             host.put_policy(message).await
         }
@@ -283,8 +283,8 @@ impl RoutingPolicy {
         message.header.action = action;
         message.attributes.push(RuleAttribute::Priority(priority));
         let ours = [RuleAttribute::FwMark(TO_CONTAINERS), RuleAttribute::FwMask(SWARMLITE_MARK_MASK)];
-        // Limit these rules to UID 0, which the kernel uses for its own route lookups, so that unprivileged processes
-        // cannot reach containers through them.
+        // Limit the `Gateway` and `Fallback` rules to UID 0, so that unprivileged processes cannot use them to reach
+        // containers. The kernel's own route lookups use UID 0 and still match.
         let only_root = RuleAttribute::UidRange(RuleUidRange { start: 0, end: 0 });
         let of_kernel = [only_root, RuleAttribute::Table(TO_CONTAINERS)];
         match self {

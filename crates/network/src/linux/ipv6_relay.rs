@@ -1,5 +1,5 @@
-//! Published ports over IPv6. The ingress network is IPv4 only, so the data path accepts IPv6 clients itself and relays their TCP
-//! connections and UDP datagrams to the containers.
+//! Published ports over IPv6. The ingress network is IPv4 only, so a user-space relay accepts IPv6 clients and relays
+//! their TCP connections and UDP datagrams to the containers.
 
 mod tcp;
 mod udp;
@@ -53,7 +53,8 @@ impl Ipv6Relay {
         Ipv6Relay { tasks, connections: slots(), flows: slots(), listeners: BTreeMap::new() }
     }
 
-    /// Listens on exactly these ports. A listener stays open while its backends change, and established TCP connections continue.
+    /// Opens and closes listeners to match `desired`. A listener stays open while its backends change, and established
+    /// TCP connections continue.
     pub(super) async fn update(&mut self, desired: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
         let closed: Vec<_> = self.listeners.extract_if(.., |key, _| !desired.contains_key(key)).collect();
         closed.iter().for_each(|(_, listener)| listener.task.abort());

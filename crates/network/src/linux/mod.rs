@@ -1,6 +1,8 @@
-//! The Linux implementation of `Fabric`. Each overlay network has a named network namespace.
+//! The Linux implementation of `Fabric`, the trait through which Swarmlite configures the kernel's networking. Each
+//! overlay network has a named network namespace.
 //!
-//! Tunnel packets use this process's network namespace, which must also be the engine's.
+//! Tunnel packets are sent and received in this process's network namespace. The Docker engine must run in the same
+//! namespace.
 
 mod apply;
 mod container_dns;
@@ -54,7 +56,7 @@ const TUNNEL: &str = "slwtunnel";
 /// The MTU to assume while the route to other nodes is unknown.
 const ETHERNET_MTU: u32 = 1500;
 
-/// Unassigned addresses. Looking up the route to one yields the default route.
+/// Addresses that no host uses. A route lookup for such an address yields the default route.
 const UNASSIGNED_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const UNASSIGNED_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
 
@@ -95,8 +97,8 @@ fn rule_manager<R: Rules>(namespace: impl Into<PathBuf>) -> SharedRuleManager<R>
     Arc::new(tokio::sync::Mutex::new(RuleManager::new(Namespace::at(namespace))))
 }
 
-/// Finds the uplink from the routing table if no interface has the data path address. Either a router forwards that
-/// address, or the host's address has changed.
+/// Finds the uplink from the routing table if no interface has the data path address. This happens if the address
+/// belongs to a NAT router, or if the host's address has changed.
 async fn uplink_from_route(host: &Netlink, links: &[Link], data_path: IpAddr, peer: Option<IpAddr>) -> Option<Uplink> {
     // A node outside a swarm has no data path address.
     if data_path.is_unspecified() {
@@ -160,19 +162,20 @@ impl Fabric for LinuxFabric {
         let links = host.links().await.map_err(|error| failed(error.to_string()))?;
         let by_index = |index: u32| links.iter().find(|link| link.index == index);
         let with_it = |(link, address): &(u32, IpNet)| if is_match(address) { by_index(*link) } else { None };
-        // Skip the mesh interface, because it keeps the old address after the host's address has changed.
+        // Skip the ingress network's tunnel interface, because it keeps the old address after the host's address has
+        // changed.
         let Some(link) = addresses.iter().filter_map(with_it).find(|link| link.name != MESH_LINK) else {
             return uplink_from_route(&host, &links, data_path, peer).await.ok_or_else(|| {
                 let advice = "restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`";
-                failed(format!("no interface of this host has it, and there is no route to other hosts: {advice}"))
+                failed(format!("no interface of this host has that address, and there is no route to other hosts: {advice}"))
             });
         };
         if !link.is_loopback || data_path.is_loopback() {
-            // The loopback MTU exceeds the maximum size of an IPv4 packet.
+            // Cap the MTU, because the loopback interface's MTU exceeds the maximum size of an IPv4 packet.
             return Ok(Uplink { local: data_path, mtu: link.mtu.min(u16::MAX.into()) });
         }
-        // A host that announces its address through a routing protocol has it on the loopback interface, whose MTU says
-        // nothing about the path. Use the MTU of the route to a peer.
+        // The address is on the loopback interface, as on hosts that announce it through a routing protocol. The
+        // loopback MTU does not apply to traffic between nodes, so use the MTU of the route to a peer.
         let egress = match peer {
             Some(peer) => host.route_to(peer).await.ok().flatten().and_then(|(link, _)| by_index(link)),
             None => None,
@@ -223,8 +226,8 @@ impl Fabric for LinuxFabric {
         let v4 = |(_, address): (u32, IpNet)| if let IpAddr::V4(v4) = address.addr() { Some(v4) } else { None };
         let v4: Vec<_> = addresses.into_iter().filter_map(v4).collect();
         let is_taken = move |(protocol, port, host_ip): &PortBinding| {
-            // Check only the addresses at which the port's rules would take traffic away from another program: the IPv4
-            // addresses that the port is bound to.
+            // Check only the IPv4 addresses that the port is bound to. The port's rules do not affect listeners on
+            // other addresses.
             let is_covered = |at: &Ipv4Addr| host_ip.is_none_or(|ip| ip == *at || ip == Ipv4Addr::UNSPECIFIED);
             host_ports::is_taken(*protocol, *port, v4.iter().copied().filter(is_covered))
         };
@@ -246,7 +249,8 @@ impl Fabric for LinuxFabric {
                     Err(_) => sleep_until(check_at).await,
                 }
                 let published = published.lock().await;
-                // A firewall reload removes all tables, and published ports are closed until they are restored.
+                // A firewall reload removes all nftables tables. Published ports stay closed until Swarmlite restores
+                // its tables.
                 if published.is_table_missing(MESH_TABLE, |rules| rules.0.is_used()).await {
                     return;
                 }
@@ -265,7 +269,7 @@ impl Fabric for LinuxFabric {
                 sleep(MIN_WATCH_INTERVAL).await;
             }
         }));
-        // The watcher panicked or the node is stopping, so there is no change to report.
+        // An error means that the watcher panicked or the node is stopping. There is then no change to report.
         if (&mut watch.0).await.is_err() {
             std::future::pending().await
         }
@@ -290,7 +294,7 @@ impl Fabric for LinuxFabric {
         let failed = |error| FabricError::new(format!("start the DNS server of network {network} at {gateway}"), error);
         let at = SocketAddr::new(gateway, DNS_PORT);
         let namespace = self.namespaces.open(network).await.map_err(failed)?;
-        let namespace = namespace.ok_or_else(|| failed(io::Error::other("its namespace does not exist")))?;
+        let namespace = namespace.ok_or_else(|| failed(io::Error::other("the network namespace does not exist")))?;
         let runtime = tokio::runtime::Handle::current();
         let open = async move { Ok((TokioNet.bind_udp(at).await?, TokioNet.listen(at).await?)) };
         inside(&namespace, move || runtime.block_on(open)).await.map_err(failed)
@@ -298,7 +302,7 @@ impl Fabric for LinuxFabric {
 
     async fn open_container_dns(&self, sandbox: &str) -> Result<Option<(DnsSockets, Arc<dyn Net>)>, FabricError> {
         let opened = container_dns::open_sockets(sandbox).await;
-        opened.map_err(|error| FabricError::new(format!("start the DNS server in {sandbox}"), error))
+        opened.map_err(|error| FabricError::new(format!("start the DNS server in container sandbox {sandbox}"), error))
     }
 
     async fn sandbox_exists(&self, sandbox: &str) -> bool {

@@ -64,11 +64,11 @@ impl Namespaces {
             rustix::fs::open(&path, flags, Mode::empty())?;
             // This thread exits afterward, so only the mount keeps the new namespace alive.
             #[allow(deprecated)]
-            // `unshare` is deprecated because unsharing the file descriptor table is unsafe. This call does not do
-            // that.
+            // `unshare` is deprecated because unsharing the file descriptor table is unsafe. This call unshares only
+            // the network namespace.
             rustix::thread::unshare(UnshareFlags::NEWNET)?;
             rustix::mount::mount_bind("/proc/thread-self/ns/net", &path)?;
-            open(&path)?.ok_or_else(|| io::Error::other("the new namespace is gone"))
+            open(&path)?.ok_or_else(|| io::Error::other("the network namespace disappeared right after creation"))
         })
         .await
     }
@@ -91,8 +91,8 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the directory a shared mount. Otherwise, mount namespaces that are created later would keep removed namespaces
-/// alive.
+/// Makes the directory a shared mount. An unmount in the directory then propagates to other mount namespaces. Without
+/// this, their copies of the bind mount would keep a removed network namespace alive.
 fn share_directory() -> io::Result<()> {
     match rustix::fs::mkdir(DIRECTORY, Mode::from_raw_mode(0o755)) {
         Ok(()) | Err(Errno::EXIST) => {}

@@ -32,7 +32,7 @@ const MAX_DUMP_ATTEMPTS: usize = 10;
 /// The size of the receive buffer. The kernel sends a dump in datagrams of up to 32 KiB.
 const DATAGRAM_BYTES: usize = 64 << 10;
 
-/// A netlink socket and the sequence number of its last request. It keeps its namespace alive until it is dropped.
+/// A netlink socket and the sequence number of its last request. The open socket keeps its network namespace alive.
 ///
 /// Requests read the socket directly instead of using the connection task of `rtnetlink`. That task would queue all
 /// parsed messages of a dump, which take tens of megabytes on a large network.
@@ -41,13 +41,13 @@ const DATAGRAM_BYTES: usize = 64 << 10;
 /// `EBUSY`.
 pub(super) struct Netlink(Mutex<(TokioSocket, u32)>);
 
-/// The relevant fields of a neighbor or FDB entry.
+/// The relevant fields of a neighbor entry or a forwarding database (FDB) entry.
 pub(super) struct Neighbor {
     pub(super) link: u32,
     pub(super) state: NeighbourState,
     pub(super) flags: NeighbourFlags,
     pub(super) mac: Mac,
-    /// The neighbor's address, or the node of a VXLAN FDB entry.
+    /// The neighbor's IP address. For a VXLAN FDB entry, this is the remote node's address.
     pub(super) address: Option<IpAddr>,
 }
 
@@ -103,8 +103,9 @@ impl Netlink {
     /// Sends a request and passes the messages of the response to `receive`. Returns `false` if a concurrent change
     /// interrupted the dump. The response may then omit even entries that did not change.
     ///
-    /// `flags` must include `NLM_F_ACK` or `NLM_F_DUMP`, so that the kernel marks the end of the response. Waiting for
-    /// any other message could take forever, because the codec skips those that it cannot parse.
+    /// `flags` must include `NLM_F_ACK` or `NLM_F_DUMP`, so that the kernel marks the end of the response. This method
+    /// reads until that end marker. It cannot wait for a data message instead, because the codec silently skips
+    /// messages that it cannot parse.
     async fn request_once(
         &self,
         message: RouteNetlinkMessage,
@@ -203,7 +204,7 @@ impl Netlink {
         ignore_not_found(self.request(RouteNetlinkMessage::DelAddress(address), NLM_F_ACK).await)
     }
 
-    /// Returns the neighbor entries, or the FDB entries for the bridge family.
+    /// Returns the neighbor entries. If `family` is `Bridge`, returns the FDB entries instead.
     pub(super) async fn neighbors(&self, family: AddressFamily) -> io::Result<Vec<Neighbor>> {
         let mut message = NeighbourMessage::default();
         message.header.family = family;
@@ -364,7 +365,7 @@ fn entry_mac(entry: &NeighbourMessage) -> Option<Mac> {
     })
 }
 
-/// Returns a neighbor's address, or the node of a VXLAN FDB entry.
+/// Returns a neighbor's address, or the remote node's address for a VXLAN FDB entry.
 fn entry_address(entry: &NeighbourMessage) -> Option<IpAddr> {
     entry.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some((*address).into()),

@@ -1,11 +1,13 @@
+//! Tests `resolv.conf` parsing and the forwarding of DNS queries to upstream resolvers.
+
 use super::*;
 use async_trait::async_trait;
 use seams::{DatagramSocket, Listener, MemoryDisk, Net};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// A network in which a resolver's last octet selects its behavior: 1 never responds, 2 fails, and 3 first sends
-/// mismatched responses.
+/// A fake network of resolvers. The last octet of a resolver's address selects its behavior: `.1` never responds, `.2`
+/// responds with SERVFAIL (code 2), and `.3` sends two mismatched responses followed by NXDOMAIN (code 3).
 struct FakeResolverNet;
 
 struct Socket {
@@ -107,7 +109,7 @@ async fn timeout_is_divided_among_resolvers() {
     let took = since.elapsed().as_millis();
     assert!(
         (4500..5000).contains(&took),
-        "longer than an engine waits for one server, shorter than its client: {took}"
+        "the timeout must lie between the engine's (4 s) and the client's (5 s): {took} ms"
     );
 }
 

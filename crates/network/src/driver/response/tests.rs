@@ -1,3 +1,5 @@
+//! Tests the network driver's responses to the Docker engine's JSON requests.
+
 use super::*;
 use crate::driver::InvalidRequest;
 use model::Protocol;
@@ -66,7 +68,7 @@ fn ingress_join_sets_gateway_and_host_ports() {
     let route = json!({ "Destination": "169.254.83.83/32", "RouteType": 1 });
     assert_eq!(response, Ok(json!({ "InterfaceName": source, "Gateway": "169.254.83.83", "StaticRoutes": [route] })));
     assert!(matches!(joins, Some(Join::Ingress(..))), "{joins:?}");
-    assert!(state.is_used() && state.sandboxes().is_empty(), "the ingress network has no VIP rules");
+    assert!(state.is_used() && state.sandboxes().is_empty(), "`sandboxes` must skip the ingress network");
 
     // The engine delegates host-mode ports to the driver that provides the container's gateway.
     let with = |port: u16, at: &str| {

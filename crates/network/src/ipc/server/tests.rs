@@ -1,3 +1,5 @@
+//! Tests the connection between daemons and the data path process over a real Unix socket.
+
 use super::*;
 use crate::driver::DriverNetwork;
 use crate::ipc::{DataPathConnection, DataPathLauncher, StandIn};
@@ -119,7 +121,7 @@ async fn data_path_outlives_daemon_until_unused() {
     let (daemons, state) = (Arc::clone(&data_path.daemons), data_path.state.subscribe());
     let unneeded = data_path.tasks.spawn("unneeded", async move { assert!(!daemons.wait_until_unneeded(state).await) });
     drop(first);
-    // The next daemon serves requests that arrive in the meantime.
+    // A request that arrives while no daemon is connected waits for the next daemon.
     let daemons = Arc::clone(&data_path.daemons);
     let allocation = async move { daemons.allocate(address_request()).await };
     let (allocation, next) = tokio::join!(allocation, data_path.connect("10.0.1.6/24"));
@@ -127,7 +129,7 @@ async fn data_path_outlives_daemon_until_unused() {
     assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired), "the last state stays in effect");
 
     let next = next.unwrap();
-    // The restarted daemon's stored state is older than the data path's.
+    // The restarted daemon loads a stale state and has not synced with a manager. The data path must keep its state.
     next.desired.send_replace(Some(Arc::new(DesiredNetworks::empty("192.0.2.9".parse().unwrap(), 1))));
     assert!(data_path.daemons.allocate(address_request()).await.is_ok(), "the connection is active");
     assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired));

@@ -1,4 +1,4 @@
-//! The TCP half of the IPv6 relay.
+//! Relays TCP connections from IPv6 clients of a published port to containers on the IPv4-only ingress network.
 
 use super::BackendSelector;
 use crate::linux::ingress_net::{IngressNet, keep_alive};
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts connections until it is cancelled. Connections beyond the limit are closed.
+/// Accepts connections until the future is dropped. Connections beyond the limit are closed.
 pub(super) async fn serve(
     socket: Socket,
     mut backends: BackendSelector,
@@ -26,7 +26,7 @@ pub(super) async fn serve(
         let Some((slot, backend)) = slots.try_acquire(from.ip()).zip(backends.select()) else { continue };
         tasks.spawn("connection over IPv6", async move {
             if let Err(error) = relay(client, backend.into()).await {
-                tracing::debug!(%error, "a relayed connection to {backend} ended");
+                tracing::debug!(%error, "failed to relay an IPv6 client's connection to container {backend}");
             }
             drop(slot);
         });

@@ -1,4 +1,5 @@
-//! The UDP half of the IPv6 relay. Each client gets its own socket to one backend, so that replies find their way back.
+//! Relays UDP datagrams from IPv6 clients of a published port to containers on the IPv4-only ingress network. Each
+//! client gets its own socket to one backend, so the socket that receives a reply identifies the client.
 
 use super::BackendSelector;
 use crate::ingress::TO_CONTAINERS;
@@ -38,7 +39,7 @@ struct Flow {
     activity: watch::Sender<()>,
 }
 
-/// Relays datagrams until it is cancelled. A datagram that cannot be sent immediately is dropped.
+/// Relays datagrams until the future is dropped. A datagram that cannot be sent immediately is dropped.
 pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: ConnectionLimiter) -> io::Result<()> {
     let listener = UdpSocket::from_std(socket.into())?;
     let mut flows: BTreeMap<FlowKey, Flow> = BTreeMap::new();
@@ -77,13 +78,13 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
                     replies.push(relay_replies(&listener, key, socket, activity, slot));
                 }
                 Ok(None) => {}
-                Err(error) => tracing::debug!(%error, "failed to relay a datagram"),
+                Err(error) => tracing::debug!(%error, "failed to relay an IPv6 UDP datagram to a container"),
             },
         }
     }
 }
 
-/// Sends a backend's datagrams to the client until the flow is idle, replaced, or evicted for a newer one.
+/// Sends a backend's datagrams to the client until the flow is idle, replaced, or evicted to make room for a new flow.
 async fn relay_replies(
     listener: &UdpSocket,
     key: FlowKey,
@@ -125,9 +126,9 @@ fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowKe
         ControlMessageOwned::Ipv6PacketInfo(info) => Some(Ipv6Addr::from(info.ipi6_addr.s6_addr)),
         _ => None,
     });
-    // As over IPv4, only datagrams for one of the node's own addresses are forwarded.
+    // Forward only datagrams sent to one of the node's own addresses, as published ports do over IPv4.
     let key = message.address.map(SocketAddrV6::from).zip(local.filter(|local| !local.is_multicast()));
-    Ok((message.bytes, key.ok_or_else(|| io::Error::other("the datagram has no unicast destination"))?))
+    Ok((message.bytes, key.ok_or_else(|| io::Error::other("the datagram was not sent to a unicast address"))?))
 }
 
 fn send(listener: &UdpSocket, datagram: &[u8], (client, local): FlowKey) -> nix::Result<usize> {
