@@ -90,16 +90,16 @@ impl Endpoint {
     /// are merged.
     fn port_configs(&self) -> Vec<PortConfig> {
         let mut ports = BTreeMap::new();
-        for HostPort { protocol, target, published: ingress_container, host_ip } in self.host_ports.iter().copied() {
+        for HostPort { protocol, target, published, host_ip } in self.host_ports.iter().copied() {
             let new = || PortConfig {
                 name: String::new(),
                 protocol,
                 target_port: target,
-                published_port: ingress_container,
+                published_port: published,
                 mode: PublishMode::Host,
                 host_ips: Vec::new(),
             };
-            ports.entry((protocol, ingress_container)).or_insert_with(new).host_ips.extend(host_ip);
+            ports.entry((protocol, published)).or_insert_with(new).host_ips.extend(host_ip);
         }
         ports.into_values().collect()
     }

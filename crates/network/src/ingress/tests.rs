@@ -12,7 +12,7 @@ fn veth_name(id: &str) -> VethName {
 
 /// A node with one local container, and a peer with one container and a return route.
 fn sample() -> Ingress {
-    let (state, mark) = (ip("192.0.2.2"), 0x5300_0202);
+    let (peer, mark) = (ip("192.0.2.2"), 0x5300_0202);
     let container = IngressContainer { address: ip("10.0.0.5"), mac: Mac([2, 0x42, 10, 0, 0, 5]) };
     Ingress {
         tunnel: Some(IngressTunnel {
@@ -23,8 +23,8 @@ fn sample() -> Ingress {
             mac: Mac([2, 0x53, 192, 0, 2, 1]),
             address: ip("192.0.2.1"),
         }),
-        peers: [(state, IngressPeer { mac: Mac([2, 0x53, 192, 0, 2, 2]), node: state.into() })].into(),
-        routes: [(IngressRoute::to(ip("10.0.0.6")), state), (IngressRoute::return_path(mark), state)].into(),
+        peers: [(peer, IngressPeer { mac: Mac([2, 0x53, 192, 0, 2, 2]), node: peer.into() })].into(),
+        routes: [(IngressRoute::to(ip("10.0.0.6")), peer), (IngressRoute::return_path(mark), peer)].into(),
         policies: [RoutingPolicy::End, RoutingPolicy::SkipUnmarked, RoutingPolicy::Marked(mark)].into(),
         firewall: FirewallState::Open,
         containers: [(veth_name("0123456789abcdef"), Some(container))].into(),

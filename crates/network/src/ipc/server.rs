@@ -139,13 +139,13 @@ impl DaemonSessions {
         }
     }
 
-    async fn serve_session(&self, stream: UnixStream, follow: DataPathStatus) -> io::Result<()> {
+    async fn serve_session(&self, stream: UnixStream, status: DataPathStatus) -> io::Result<()> {
         let (reader, mut writer) = stream.into_split();
         let welcome = Welcome {
             build: self.build.clone(),
-            unavailable: follow.unavailable.clone(),
+            unavailable: status.unavailable.clone(),
             has_state: self.desired.borrow().is_some(),
-            is_supervised: follow.is_supervised,
+            is_supervised: status.is_supervised,
             accepts_parts: true,
         };
         frames::write(&mut writer, &FromDataPath::Welcome(welcome)).await?;
@@ -155,7 +155,7 @@ impl DaemonSessions {
         tokio::select! {
             biased;
             result = session.receive(reader, &pending) => result,
-            result = session.send(writer, follow, waiting, &pending) => result,
+            result = session.send(writer, status, waiting, &pending) => result,
         }
     }
 
