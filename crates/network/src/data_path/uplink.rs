@@ -22,7 +22,8 @@ impl DataPath {
         if uplink.local != data_path && was_own && peer.is_some() {
             return Err(FabricError::new(
                 format!("use {data_path} as the data path address"),
-                "no interface of this host has that address any more: bring the interface up, restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`",
+                "no interface of this host has that address any more: bring the interface up, restart the daemon if \
+                 the host's address has changed, or join again with a valid `--data-path-addr`",
             ));
         }
         // Do not record a loopback address. It is never lost, and it varies among the nodes that share a host.

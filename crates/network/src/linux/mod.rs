@@ -167,7 +167,9 @@ impl Fabric for LinuxFabric {
         let Some(link) = addresses.iter().filter_map(with_it).find(|link| link.name != MESH_LINK) else {
             return uplink_from_route(&host, &links, data_path, peer).await.ok_or_else(|| {
                 let advice = "restart the daemon if the host's address has changed, or join again with a valid `--data-path-addr`";
-                failed(format!("no interface of this host has that address, and there is no route to other hosts: {advice}"))
+                failed(format!(
+                    "no interface of this host has that address, and there is no route to other hosts: {advice}"
+                ))
             });
         };
         if !link.is_loopback || data_path.is_loopback() {
