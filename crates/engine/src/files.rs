@@ -5,8 +5,8 @@ use crate::EngineError;
 use async_trait::async_trait;
 use model::{Data, SECRETS_DIR};
 
-/// Identifies a set of files by space and owner. A space is one node's directory (several nodes may share a host), and
-/// each owner, such as a task, has a subdirectory in it.
+/// Identifies a set of files by its directory, `space/owner`. Each node has a separate `space` directory, because
+/// several nodes may share a host. `owner` names the user of the files, such as a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileSetId {
     space: String,
@@ -24,7 +24,7 @@ pub struct HostFile {
     pub gid: u32,
     /// Its permissions.
     pub mode: u32,
-    /// The content, or `None` to keep the existing file, which must then exist.
+    /// The content. `None` keeps the current content, and is an error if the file does not exist yet.
     pub data: Option<Data>,
 }
 
@@ -41,7 +41,7 @@ pub struct FileMount {
 #[async_trait]
 pub trait HostFiles: Send + Sync + 'static {
     /// Writes the files and returns the mounts for them. Unchanged files are left alone, and changed ones are updated
-    /// so that running containers see the new content. A file set must always have the same paths.
+    /// so that running containers see the new content. Every call with the same `id` must pass the same paths.
     async fn put(&self, id: &FileSetId, files: &[HostFile]) -> Result<Vec<FileMount>, EngineError>;
     /// Stores a note (free-form metadata for the caller) with the file set. Containers cannot see it.
     async fn set_note(&self, id: &FileSetId, note: &str) -> Result<(), EngineError>;
@@ -59,7 +59,7 @@ pub trait HostFiles: Send + Sync + 'static {
 pub(crate) enum FileLocation<'a> {
     /// At this relative path in the directory that is mounted at [`SECRETS_DIR`].
     Secrets(&'a str),
-    /// In a separately mounted file with this number.
+    /// In a separately mounted file. The value is the file's index in its set.
     Single(usize),
 }
 
@@ -103,8 +103,8 @@ impl<'a> FileLocation<'a> {
     }
 }
 
-/// Returns the mounts for these files: one for the secrets directory, and one for each other file. `source` returns the
-/// host path of a numbered file, or of the secrets directory for `None`.
+/// Returns the mounts for these files: one for the secrets directory, and one for each other file. `source(Some(n))`
+/// must return the host path of `files[n]`, and `source(None)` the host path of the secrets directory.
 pub(crate) fn mounts(files: &[HostFile], source: impl Fn(Option<usize>) -> String) -> Vec<FileMount> {
     let mut mounts = Vec::new();
     let locations = || files.iter().enumerate().map(|(n, f)| (FileLocation::of(n, f), f));

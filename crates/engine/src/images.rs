@@ -36,7 +36,7 @@ pub trait Images {
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError>;
     /// Loads a tar archive that contains the image `name`, as `docker load` does. Drop the future to cancel it.
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError>;
-    /// Removes the listed references, without force. The engine deletes the image only when its last reference is
+    /// Removes each of `image.references`, without force. The engine deletes the image only when its last reference is
     /// removed, so the image stays if a name was added meanwhile. Fails with [`EngineError::Conflict`] if a container
     /// uses the image.
     async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError>;

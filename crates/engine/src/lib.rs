@@ -3,8 +3,8 @@
 //! This crate defines the [`Engine`] trait and its two implementations: [`DockerEngine`] (through bollard) and the
 //! in-memory [`EmbeddedEngine`].
 //!
-//! It must never know about tasks, only about containers, images, networks, plugins, volumes, names and labels. Every
-//! call to the engine has a timeout, and its error includes the engine's own message.
+//! The crate must not depend on the concept of a swarm task. It deals only with containers, images, networks, plugins,
+//! volumes, names and labels. Every call to the engine has a timeout, and its error includes the engine's own message.
 
 #![forbid(unsafe_code)]
 
@@ -58,7 +58,7 @@ pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send +
     /// Pulls the image, falling back to a local copy if the registry is unreachable.
     ///
     /// `registry_auth` is Docker's `X-Registry-Auth` value. If the registry rejects it, the node's own login is tried.
-    /// Like `create` and `start`, this runs for as long as the engine keeps working; drop the future to cancel it.
+    /// Like `create` and `start`, this call waits for as long as the engine is working. Drop the future to cancel it.
     async fn pull(&self, image: &str, registry_auth: Option<&str>) -> Result<(), EngineError>;
     /// Creates a container and returns its ID. Fails with [`EngineError::Busy`] if the engine is still creating one
     /// with that name.

@@ -1,5 +1,5 @@
 //! Reads the registry credentials that `docker login` stored. The CLI sends the user's credentials with
-//! `--with-registry-auth`, and a node falls back to its own when a registry rejects a pull.
+//! `--with-registry-auth`. If a registry rejects a pull, the node retries with the credentials stored on its host.
 
 use seams::Disk;
 use serde::Deserialize;
@@ -72,7 +72,7 @@ pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String,
         None => DockerConfig::default(),
         Some(bytes) if bytes.trim_ascii().is_empty() => DockerConfig::default(),
         Some(bytes) => serde_json::from_slice(&bytes).map_err(|e| {
-            // The parser's own message can quote a password.
+            // Report only the position, because the parser's message could quote a password.
             let (path, line, column) = (path.display(), e.line(), e.column());
             LoginError(format!(
                 "failed to parse the Docker configuration {path}: invalid at line {line} column {column}"
@@ -170,7 +170,7 @@ pub fn registry_of(image: &str) -> String {
 
 const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// Encodes URL-safe base64, which this header uses.
+/// Encodes URL-safe base64, which `X-Registry-Auth` uses.
 fn encode_base64(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {

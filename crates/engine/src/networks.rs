@@ -47,7 +47,8 @@ pub struct NetworkMember {
     pub name: String,
     /// The container's other DNS names on this network.
     pub aliases: Vec<String>,
-    /// All networks that the container has joined or is joining, by ID, or by name if there is no ID yet.
+    /// The IDs of all networks that the container has joined or is joining. A network whose ID is not known yet is
+    /// listed by name.
     pub networks: Vec<String>,
     /// The container's labels.
     pub labels: BTreeMap<String, String>,
@@ -79,15 +80,18 @@ pub trait Networks: Send + Sync + 'static {
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError>;
     /// Lists the running containers on the network with this ID. Empty if the network does not exist.
     async fn network_members(&self, id: &str) -> Result<Vec<NetworkMember>, EngineError>;
-    /// Lists the containers on the named network that have a restart policy but failed to start with an error
-    /// containing one of `reasons`.
+    /// Lists the containers on the named network that failed to start. A container is included only if it has a restart
+    /// policy and its error message contains one of `reasons`.
     async fn network_failed_starts(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
-    /// Returns the sockets of a container that has its own network namespace, or `None` if they cannot be seen.
+    /// Returns the sockets of a container that has its own network namespace, or `None` if this process cannot see
+    /// them.
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
-    /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if they cannot be seen.
+    /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if this process
+    /// cannot see them.
     async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners>;
-    /// Returns the directory that holds the containers' hosts files, if this engine version writes addresses from IPAM
-    /// plugins to them in IPv4-mapped form (`::ffff:10.0.1.5`). Always `None` before the first call to `describe`.
+    /// Returns the directory with the containers' hosts files, if those files contain IPv4-mapped addresses such as
+    /// `::ffff:10.0.1.5`. Some engine versions use that form for addresses from IPAM plugins. Returns `None` for other
+    /// versions, and before the first call to `Engine::describe`.
     fn mapped_hosts_dir(&self) -> Option<std::path::PathBuf> {
         None
     }

@@ -71,7 +71,8 @@ impl PluginState {
     }
 }
 
-/// Adds the default registry and tag to a reference. A digest overrides the tag (distribution/reference).
+/// Adds the default registry and tag to a reference. A digest overrides the tag, as in Docker's
+/// `distribution/reference` package.
 fn normalize_reference(reference: &str) -> String {
     let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
     let is_registry = |d: &str| d.contains(['.', ':']) || d == "localhost" || d.bytes().any(|b| b.is_ascii_uppercase());

@@ -1,8 +1,9 @@
 //! Replaces a volume's data without overwriting it. The rules are the same for every engine.
 //!
 //! New data goes to a staging volume. Activation exchanges the data directories of the two volumes in one atomic step.
-//! The ID of the staged directory shows whether that has happened, so every function here can be interrupted at any
-//! point and repeated. The caller must not run two of them concurrently for the same staging volume.
+//! A directory keeps its ID when it is exchanged, so the ID of a volume's directory shows whether activation has
+//! happened. Every function here can therefore be interrupted at any point and repeated. The caller must not run two of
+//! these functions concurrently for the same staging volume.
 
 pub use crate::volumes::FreeSpace;
 use crate::volumes::{VolumeDirectory, VolumeSize, VolumeWork, Volumes};
@@ -42,10 +43,11 @@ pub fn inodes_needed(files: u64) -> u64 {
     files.saturating_add(MARGIN_INODES + files / 100 * MARGIN_PERCENT)
 }
 
-/// Creates `staging` unless it exists. If [`activate`] later has to create `volume`, it applies `labels` to `volume`.
+/// Creates the volume `staging` unless it exists. `labels` are saved for [`activate`], which uses them if it has to
+/// create `volume`.
 ///
 /// # Errors
-/// Fails if the disk has no room for `required`, or if `volume` could not be activated later.
+/// Fails if the disk has no room for `required`, or if the data directories of the two volumes cannot be exchanged.
 pub async fn stage(
     engine: &dyn Volumes,
     volume: &VolumeName,
@@ -172,7 +174,7 @@ async fn finish_activation(
     Ok(StagingOutcome { activated: true, has_replaced_data: previous.is_some_and(|directory| !directory.is_empty) })
 }
 
-/// Removes a staging volume, unless it holds data other than the staged data. Returns true if the volume was kept.
+/// Removes a staging volume, unless it holds the previous data of `volume`. Returns true if the volume was kept.
 async fn remove_unless_replaced(
     engine: &dyn Volumes,
     volume: &VolumeName,

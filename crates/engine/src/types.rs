@@ -25,7 +25,7 @@ pub struct NewContainer {
     pub memory_reservation_bytes: i64,
     /// The log driver; the engine's default when `None`.
     pub log_driver: Option<LogDriver>,
-    /// Whether to rotate the log, instead of using `log_driver`, if the engine has no logging configuration of its own.
+    /// Whether to use a rotated log instead of `log_driver`. Ignored if the engine has a custom logging configuration.
     pub rotates_logs: bool,
     /// Ports to publish on the node.
     pub ports: Vec<PortConfig>,

@@ -39,7 +39,7 @@ pub struct UsageReading {
 /// The operations for measuring usage.
 #[async_trait]
 pub trait Usage {
-    /// Returns one entry for each target, which is `None` if the container is not running or cannot be measured.
+    /// Returns one entry for each target. An entry is `None` if the container is not running or cannot be measured.
     async fn container_usage(&self, targets: &[UsageTarget]) -> Vec<Option<UsageReading>>;
     /// Measures the engine's host. Returns `None` if this process cannot see it.
     async fn host_usage(&self) -> Option<UsageReading>;

@@ -83,9 +83,9 @@ pub struct NewBackup {
 
 /// Tracks the work of one request. Clones share their state.
 ///
-/// Dropping the future of a call cancels the call, but its thread needs a moment to stop. The thread keeps a clone of
-/// this value until then, so the guard passed to [`VolumeWork::new`] is released only when nothing touches the volume
-/// any more.
+/// Dropping the future of a [`Volumes`] call cancels the call, but its worker thread needs a moment to stop. The thread
+/// holds a clone of this value until it has stopped. The guard passed to [`VolumeWork::new`] is dropped with the last
+/// clone, so it outlives all access to the volume.
 #[derive(Clone)]
 pub struct VolumeWork {
     done_bytes: Arc<AtomicU64>,
@@ -121,15 +121,16 @@ pub trait Volumes: Send + Sync + 'static {
         staging: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Makes an exchange durable, and deletes the index that [`Volumes::volume_receive`] stored for later passes. The
-    /// staging volume may have been removed.
+    /// Makes an exchange durable, and deletes the index that [`Volumes::volume_receive`] stored for incremental copies.
+    /// Succeeds even if the staging volume has been removed.
     async fn volume_finish_exchange(
         &self,
         volume: &VolumeName,
         staging: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Sends a volume to a peer that calls [`Volumes::volume_receive`]. Returns the number of bytes that differed.
+    /// Sends a volume to a peer that calls [`Volumes::volume_receive`]. Returns the number of bytes that differed
+    /// between the two copies.
     async fn volume_send(
         &self,
         name: &VolumeName,
@@ -138,7 +139,7 @@ pub trait Volumes: Send + Sync + 'static {
         work: &VolumeWork,
     ) -> Result<u64, VolumeFailure>;
     /// Receives a volume from a peer that calls [`Volumes::volume_send`], and durably replaces the local volume's
-    /// content with it. Returns the number of bytes that differed.
+    /// content with it. Returns the number of bytes that differed between the two copies.
     async fn volume_receive(
         &self,
         name: &VolumeName,
@@ -167,8 +168,8 @@ pub trait Volumes: Send + Sync + 'static {
         name: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Deletes a volume's preliminary backups ([`BackupPass::Preliminary`]), and its other backups that `retention`
-    /// does not keep. Only backups that `swarm` created are affected.
+    /// Deletes the backups of a volume that `retention` does not keep. [`BackupPass::Preliminary`] backups are always
+    /// deleted. Only backups that `swarm` created are affected.
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,

@@ -76,7 +76,7 @@ async fn container_lifecycle() {
 async fn stop_kills_container_after_grace_period() {
     with_fixture("grace", |b| async move {
         let id = b.run(&b.container("trap '' TERM; while :; do sleep 0.05; done")).await;
-        // The trap has to be set before the signal comes.
+        // Give the shell time to install its trap before SIGTERM arrives.
         tokio::time::sleep(Duration::from_millis(300)).await;
         let started_at = Instant::now();
         b.engine.stop(&id, Duration::from_secs(1)).await.unwrap();
@@ -92,12 +92,12 @@ async fn events_start_at_the_time_of_the_call() {
     with_fixture("events", |b| async move {
         let id = b.engine.create(&b.container("exit 7")).await.unwrap();
         let mut events = b.engine.events(&b.label).await.unwrap();
-        // The stream is first polled after the start, and must not miss the events in between.
+        // The stream is not polled until the container has exited. It must still deliver the earlier events.
         b.engine.start(&id).await.unwrap();
         b.wait_until(&id, |s| s.phase == ContainerPhase::Exited).await;
         let mut actions = Vec::new();
         while actions.last().is_none_or(|a| a != "die") {
-            let event = timeout(Duration::from_secs(10), events.next()).await.expect("an event in time").unwrap();
+            let event = timeout(Duration::from_secs(10), events.next()).await.expect("timed out waiting for an event").unwrap();
             assert_eq!(event.id, id);
             actions.push(event.action);
         }
@@ -129,7 +129,7 @@ async fn health_check_results_are_reported() {
         let bad = b.engine.create(&bad).await.unwrap();
         b.engine.start(&bad).await.unwrap();
         b.wait_until(&bad, |s| s.health == Health::Unhealthy).await;
-        // The agent relies on the stopped container's state to report why it stopped the container.
+        // A stopped container must remain inspectable, because the agent reports the failure from its state.
         b.engine.stop(&bad, Duration::ZERO).await.unwrap();
         assert_eq!(b.engine.inspect(&bad).await.unwrap().unwrap().phase, ContainerPhase::Exited);
     })
@@ -155,7 +155,7 @@ async fn paused_or_exited_container_is_not_unhealthy() {
 
         let mut service = NewContainer { name: format!("{}-paused", b.name), ..job };
         service.spec.args = vec!["-c".into(), "while :; do sleep 0.05; done".into()];
-        // After the pause, the health is unknown for one interval.
+        // After a pause, the health is unknown until the next check. A long interval leaves time to observe that.
         service.spec.healthcheck.as_mut().unwrap().interval = Some(Duration::from_secs(3));
         let id = b.run(&service).await;
         b.wait_until(&id, |s| s.health == Health::Healthy).await;
@@ -181,7 +181,7 @@ async fn oom_kill_is_reported_immediately() {
         let id = b.engine.create(&new).await.unwrap();
         let mut events = b.engine.events(&b.label).await.unwrap();
         b.engine.start(&id).await.unwrap();
-        while timeout(Duration::from_secs(30), events.next()).await.expect("a die event").unwrap().action != "die" {}
+        while timeout(Duration::from_secs(30), events.next()).await.expect("no `die` event").unwrap().action != "die" {}
         let state = b.engine.inspect(&id).await.unwrap().unwrap();
         assert_eq!((state.exit_code, state.oom_killed), (Some(137), true), "{state:?}");
     })
@@ -282,7 +282,7 @@ async fn offline_pull_quickly_uses_local_image() {
     let started_at = Instant::now();
     engine.pull(IMAGE, None).await.unwrap();
     assert!(started_at.elapsed() < Duration::from_secs(30), "{:?}", started_at.elapsed());
-    // The result is cached for later tasks.
+    // The result is cached, so repeated pulls are fast.
     let again = Instant::now();
     for _ in 0..10 {
         engine.pull(IMAGE, None).await.unwrap();

@@ -1,5 +1,5 @@
-//! Checks every container field against a real dockerd, both in `docker inspect` and from inside the container. Fields
-//! that the engine is too old for must be rejected.
+//! Checks every container field against a real dockerd, both in `docker inspect` and from inside the container. A field
+//! that requires a newer engine must be rejected.
 
 use crate::support::{self, Fixture, client, tmpfs, with_fixture};
 use bollard::query_parameters::InspectContainerOptions;
@@ -247,9 +247,9 @@ fn mount_cases() -> Vec<FieldCase> {
             ],
         ),
         (
-            "a bind mount that makes its path",
+            "a bind mount that creates its source path",
             |c| set_mount(c, MountKind::Bind, "/tmp", |m| m.bind_create_mountpoint = true),
-            // Old engines receive it as a legacy bind.
+            // Check `Mounts`, because old engines receive this mount in the legacy `HostConfig.Binds`.
             vec![("/Mounts/0/Source", json!("/tmp")), ("/Mounts/0/RW", json!(true))],
         ),
         (

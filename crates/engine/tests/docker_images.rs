@@ -14,7 +14,7 @@ async fn unused_images_are_removed_and_logs_are_limited() {
             let container = docker.inspect_container(id, None::<InspectContainerOptions>).await.unwrap();
             container.host_config.unwrap().log_config.unwrap()
         };
-        // Create an image of this test's own, with two tags.
+        // Create a dedicated image with two tags.
         let base = engine.create(&fixture.container("true")).await.unwrap();
         let default = log_config(&base).await;
         let options = CommitContainerOptionsBuilder::new().container(&base).repo(repository).tag("1").build();

@@ -74,7 +74,7 @@ async fn replace_twice(fixture: &Fixture, [source, target, first, second]: &[Vol
     run(fixture, target, "[ $(cat /data/file) = two ]").await;
     run(fixture, second, "[ $(cat /data/file) = one ]").await;
 
-    // A staging volume that was never activated is removed with its index.
+    // `discard` removes a staging volume that was never activated.
     let staged = staging::stage(engine, target, first, labels, size(0), work).await.unwrap();
     copy(engine, source, &staged, CopyPass::Live).await;
     let outcome = Ok(StagingOutcome { activated: false, has_replaced_data: false });
@@ -109,7 +109,7 @@ fn volume_names(fixture: &Fixture) -> [VolumeName; 4] {
     ["source", "target", "target.1", "target.2"].map(|name| format!("{}-{name}", fixture.name).parse().unwrap())
 }
 
-/// Runs a test and removes its volumes, also when it fails.
+/// Runs a test and removes its volumes, even if the test fails.
 async fn with_cleanup(fixture: &Fixture, test: impl Future<Output = ()>) -> std::thread::Result<()> {
     let result = AssertUnwindSafe(test).catch_unwind().await;
     fixture.clean().await;

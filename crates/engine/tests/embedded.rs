@@ -1,4 +1,4 @@
-//! Tests of the embedded engine through the `Engine` trait, in virtual time.
+//! Tests of `EmbeddedEngine`, the in-memory container engine, through the `Engine` trait, in virtual time.
 
 use futures::StreamExt as _;
 use model::{ContainerSpec, Healthcheck, PortConfig, Protocol, PublishMode};
@@ -258,7 +258,8 @@ async fn containers_attach_only_to_existing_networks() {
 
     run(&engine, &container("host", "web")).await;
     let id = run(&engine, &new).await;
-    // Additional networks are normally connected before the start. Connecting is idempotent.
+    // Connect the second network twice to check that the call is idempotent. Unlike this test, real callers connect
+    // networks before they start the container.
     for _ in 0..2 {
         engine.network_connect(&id, &back).await.unwrap();
     }

@@ -1,5 +1,5 @@
-//! Exec tests for the embedded engine and a real one. See `support` for how the real engine is located; its test fails
-//! with an explanation if there is none.
+//! Tests of running commands in containers (`docker exec`), with the in-memory `EmbeddedEngine` and with a real
+//! dockerd. See `support` for how dockerd is located. The Docker test fails with an explanation if no dockerd is found.
 
 use crate::support;
 use bollard::Docker;
@@ -55,7 +55,7 @@ async fn run(engine: &dyn Engine, container: &str, exec: &NewExec, input: &[u8])
     };
     let (chunks, ()) = tokio::join!(output.collect::<Vec<_>>(), send);
     let output: Vec<u8> = chunks.into_iter().flat_map(|p| p.unwrap()).collect();
-    // A real engine may record the exit shortly after the last byte.
+    // A real engine may record the exit shortly after the output ends, so poll for it.
     loop {
         let state = engine.exec_inspect(&id).await.unwrap().unwrap();
         if !state.running {
@@ -65,7 +65,7 @@ async fn run(engine: &dyn Engine, container: &str, exec: &NewExec, input: &[u8])
     }
 }
 
-/// Returns the concatenated payload of one stream's frames.
+/// Extracts one stream (1 for stdout, 2 for stderr) from Docker's multiplexed output.
 fn demux(stream: u8, mut bytes: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let [from, 0, 0, 0, a, b, c, d, rest @ ..] = bytes {
@@ -75,7 +75,7 @@ fn demux(stream: u8, mut bytes: &[u8]) -> Vec<u8> {
         }
         bytes = &rest[length..];
     }
-    assert!(bytes.is_empty(), "not in frames: {bytes:?}");
+    assert!(bytes.is_empty(), "invalid frame header: {bytes:?}");
     content
 }
 
@@ -188,7 +188,7 @@ async fn commands_run_in_real_containers() {
     // Remove the container even if the scenario times out.
     let outcome = timeout(Duration::from_secs(60), run_scenario(&engine, &id, &name)).await;
     engine.remove(&id).await.unwrap();
-    outcome.expect("in time");
+    outcome.expect("the scenario timed out");
 }
 
 async fn run_scenario(engine: &DockerEngine, id: &str, name: &str) {

@@ -1,4 +1,4 @@
-//! Tests against mock engines that hang, respond slowly, or are replaced by another version.
+//! Tests of `DockerEngine` against mock engines that hang, respond slowly, or are replaced by another version.
 
 #![allow(clippy::disallowed_methods)] // the test runs its own server
 
@@ -180,7 +180,7 @@ async fn rejected_api_version_triggers_renegotiation() {
     let lost = engine.engine.list("x").await.unwrap_err();
     assert!(lost.is_unavailable() && lost.to_string().contains("1.41 is too old"), "{lost}");
     assert_eq!(engine.engine.list("x").await, Ok(vec![]));
-    // The same applies to raw requests.
+    // Downgrade the engine. `log_details`, which sends its HTTP request without bollard, must renegotiate too.
     upgraded.store(false, Ordering::Relaxed);
     assert!(engine.engine.log_details("aa").await.unwrap_err().is_unavailable());
     assert!(matches!(engine.engine.log_details("aa").await, Err(EngineError::NotFound(_))));
@@ -197,8 +197,9 @@ async fn engine_restart_is_not_a_voluntary_exit() {
         // The engine crashed, and on restart stopped the containers that were still running.
         a if a.contains("found") => MockResponse::Json(200, "{\"Action\":\"die\"}\n{\"Action\":\"stop\"}\n"),
         a if a.starts_with("GET /v1.51/events?") => MockResponse::Json(200, ""),
-        // The `die` event may have been evicted. The fallback checks whether a running container started before this
-        // one exited.
+        // The event history has no `die` event for the remaining containers. The client then compares their exit time
+        // with the start time of a running container. If the running container started first, the exit was not caused
+        // by an engine restart.
         "GET /v1.51/containers/json" => MockResponse::Json(200, r#"[{"Id":"runs"}]"#),
         "GET /v1.51/containers/runs/json" => {
             MockResponse::Json(200, r#"{"State":{"StartedAt":"2026-01-02T02:00:00Z"}}"#)

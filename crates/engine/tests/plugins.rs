@@ -52,7 +52,7 @@ async fn serve(mut stream: TcpStream, requests: Requests, progress: &[&str]) {
         path if path.ends_with("/enable?timeout=30") => full_response("200 OK", ""),
         _ => full_response("404 Not Found", r#"{"message": "plugin not found"}"#),
     };
-    // Ignore write errors: the assertions catch a client that disconnected.
+    // Ignore write errors: if the client disconnects too early, the test's assertions fail.
     stream.write_all(response.as_bytes()).await.ok();
 }
 
@@ -108,7 +108,7 @@ async fn error_in_progress_stream_fails_the_pull() {
         failed(&["{\"status\":\"Pulling\"}\r\n", "{\"errorDetail\":{\"message\":\"boom\"},\"error\":\"boom\"}\r\n"])
             .await;
     assert_eq!(error, EngineError::Failed("boom".into()));
-    // An error without a final newline is detected too. A privilege mismatch is permanent.
+    // An error without a final newline is detected too. A privilege mismatch is a permanent error (`Rejected`).
     let error = failed(&["{\"error\":\"incorrect privileges\"}"]).await;
     assert!(
         matches!(&error, EngineError::Rejected(message) if message.starts_with("incorrect privileges: ")),

@@ -43,7 +43,7 @@ async fn serve(mut stream: TcpStream, heads: Heads) {
     let response = format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     );
-    // Ignore write errors: the assertions catch a client that disconnected.
+    // Ignore write errors: if the client disconnects too early, the test's assertions fail.
     stream.write_all(response.as_bytes()).await.ok();
 }
 

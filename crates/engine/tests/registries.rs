@@ -1,5 +1,5 @@
-//! Tests of pulls from registries that hang or reject a login, of images for another platform, and of volume queries,
-//! all against mock engines.
+//! Tests of image pulls and volume queries against mock engines. The pull tests cover unresponsive registries, rejected
+//! logins and images for another platform.
 
 #![allow(clippy::disallowed_methods)] // the test uses its own server and file
 
@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
+/// The inspect response for an image that the engine has in full.
 const COMPLETE: &str = r#"{"RepoTags":null,"RootFS":{"Type":"layers","Layers":null}}"#;
 /// How long an engine waits for a registry that does not respond.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(50);
@@ -27,7 +28,7 @@ async fn hanging_registry_barely_delays_a_local_image() {
     let (first, second) = tokio::join!(engine.engine.pull("web:1", None), engine.engine.pull("web:1", None));
     assert_eq!((first, second), (Ok(()), Ok(())));
     assert!(started_at.elapsed() < Duration::from_secs(10), "virtual time: {:?}", started_at.elapsed());
-    assert_eq!(engine.engine.pull("web:2", None).await, Ok(()), "a missing image is waited for");
+    assert_eq!(engine.engine.pull("web:2", None).await, Ok(()), "without a local copy, the pull keeps waiting");
 }
 
 #[tokio::test]
@@ -55,7 +56,7 @@ async fn engine_accepting(valid: Option<String>) -> String {
                 head.push(stream.read_u8().await.unwrap());
             }
             let head = String::from_utf8(head).unwrap();
-            // bollard sends an empty login for an anonymous pull.
+            // bollard sends an empty login (`e30=`, which is `{}` in base64) for an anonymous pull.
             let login = head.lines().find_map(|line| line.strip_prefix("x-registry-auth: "));
             let login = login.filter(|login| login.len() > "e30=".len());
             let (status, body) = match head.split(' ').nth(1).unwrap() {

@@ -37,7 +37,7 @@ pub mod metadata_key {
 pub const METADATA_ENTRIES_MAX: usize = 64;
 /// The maximum length of a metadata key.
 pub const METADATA_KEY_BYTES_MAX: usize = 64;
-/// The maximum length of a metadata value. All of a node's metadata must fit in a few 64 KiB chitchat messages.
+/// The maximum length of a metadata value. All of a node's metadata must fit in a few 64 KiB gossip messages.
 pub const METADATA_VALUE_BYTES_MAX: usize = 2048;
 
 /// The configuration of a node's gossip.
@@ -55,7 +55,8 @@ pub struct GossipConfig {
     /// append the new key to the list on every node, and then move it to the front. While the list is empty, nothing is
     /// sent or received.
     pub keys: watch::Receiver<Vec<SharedKey>>,
-    /// The cluster's nodes. Datagrams from other senders are dropped. An empty set means unknown and allows all.
+    /// The cluster's nodes. Datagrams from other senders are dropped. An empty set means that the members are not known
+    /// yet, and all senders are accepted.
     pub members: watch::Receiver<BTreeSet<NodeId>>,
     /// The seed addresses, which are usually those of the managers. This node contacts a seed address whenever no live
     /// node has that address. [`crate::Gossip::set_seeds`] replaces the seed addresses.
@@ -66,21 +67,23 @@ pub struct GossipConfig {
     pub timings: GossipTimings,
 }
 
-/// Periods and thresholds. With the defaults, a killed node is suspected after 2–3.5 s in clusters of 3 to 5 nodes, and
-/// by all nodes within 4.5 s in a cluster of 30 (measured in virtual time by this crate's tests).
+/// Periods and thresholds. With the defaults, a killed node is suspected of failure after 2–3.5 s in clusters of 3 to 5
+/// nodes. In a cluster of 30, all nodes suspect it within 4.5 s. This crate's tests measure these figures in virtual
+/// time.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GossipTimings {
     /// The time between gossip rounds. Each round contacts three live nodes.
     pub interval: Duration,
     /// A node is suspected once the time since its last heartbeat exceeds this multiple of its mean heartbeat interval.
     pub phi_threshold: f64,
-    /// The assumed heartbeat interval before any is measured. It has the weight of five samples.
+    /// The assumed heartbeat interval before any is measured. It is always included in the mean, with the weight of
+    /// five samples.
     pub initial_interval: Duration,
-    /// The number of samples kept per node. In a small cluster, a node's heartbeats arrive many times per round. The
-    /// measured intervals are then so short that a half-second stall would make the node a suspect. A small window
-    /// prevents this: `initial_interval` keeps enough weight in the mean to stop the mean from getting too low.
+    /// The number of heartbeat intervals (samples) kept per node. In a small cluster, a node's heartbeats arrive many
+    /// times per round. With many such short samples, the mean would be so low that a half-second stall would look like
+    /// a failure. With few samples, `initial_interval` keeps the mean high enough.
     pub sampling_window: usize,
-    /// Longer intervals are not sampled.
+    /// The longest heartbeat interval that is recorded as a sample.
     pub max_interval: Duration,
     /// How long a dead node's state is kept.
     pub dead_node_grace: Duration,

@@ -10,7 +10,7 @@ pub struct GossipCounters {
     pub sent: u64,
     /// Datagrams received, valid or not.
     pub received: u64,
-    /// Complete messages passed to chitchat.
+    /// Complete messages passed to chitchat, the gossip library.
     pub messages: u64,
     /// Dropped: longer than the maximum datagram size.
     pub oversized: u64,
@@ -59,10 +59,10 @@ pub struct KeyUsage {
     pub bytes: u64,
 }
 
-/// The number of datagrams that a node encrypts with one key before it requests a rotation. It is ten times what a node
-/// of a full cluster sends in a key's 12-hour lifetime, so only runaway traffic (a loop or a flood of responses)
-/// reaches it. Random 192-bit nonces would allow far more, but rotating early stays well clear of the cipher's limits
-/// and reduces what a leaked key exposes.
+/// The number of datagrams that a node encrypts with one key before it requests a rotation. In a cluster of the maximum
+/// size, a node sends a tenth of this number during a key's 12-hour lifetime. Only runaway traffic (a loop or a flood
+/// of responses) reaches the limit. Random 192-bit nonces would allow far more, but rotating early stays well clear of
+/// the cipher's limits and reduces what a leaked key exposes.
 const DATAGRAMS_MAX: u64 = 1 << 28;
 /// The same limit in bytes.
 const BYTES_MAX: u64 = 1 << 38;

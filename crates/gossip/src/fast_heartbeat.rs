@@ -1,5 +1,5 @@
-//! Fast heartbeats: small datagrams that let a node detect the loss of another within a second. They are sent directly,
-//! and more often than gossip rounds, which carry more data and take longer to spread.
+//! Fast heartbeats: small datagrams that let a node detect the loss of a peer within a second. They are sent directly
+//! to each peer. Regular gossip messages are larger, are sent less often and take longer to spread.
 
 use crate::config::GossipConfig;
 use crate::counters::SharedCounters;
@@ -25,7 +25,7 @@ const MISSED_HEARTBEATS_MAX: u32 = 4;
 /// How long a node is reported as unresponsive. After this time, either the managers have marked the node down, or it
 /// is alive and has only stopped gossiping.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(60);
-/// The maximum number of tracked nodes, the same as chitchat's.
+/// The maximum number of tracked nodes. Regular gossip has the same limit.
 const TRACKED_MAX: usize = crate::member_limit::KNOWN_MAX;
 
 /// Sends fast heartbeats and tracks those of other nodes.
@@ -118,7 +118,8 @@ impl FastHeartbeat {
         }
     }
 
-    /// Updates the unresponsive nodes. Time during which this node was stalled does not count against others.
+    /// Updates the unresponsive nodes. `stalled` is how late this process woke up. A long stall is subtracted from the
+    /// age of every heartbeat, so that a local pause does not make peers look unresponsive.
     fn update_unresponsive(&self, now: Instant, stalled: Duration, period: Duration) {
         let mut last_seen = self.last_seen.lock();
         last_seen.retain(|_, heartbeat| now.saturating_duration_since(heartbeat.at) < UNRESPONSIVE_TTL);
@@ -141,9 +142,9 @@ impl FastHeartbeat {
     }
 }
 
-/// Returns the timestamp for the heartbeat that follows one stamped `last`. Receivers treat a timestamp that does not
-/// increase as a replay, so a clock that was set back would silence this node. Until the clock catches up, each
-/// timestamp is therefore one millisecond later than the previous one.
+/// Returns the timestamp for the next heartbeat, given the previous timestamp `last`. Timestamps must increase, or
+/// receivers drop the heartbeat as a replay. If the clock was set back, the result is therefore `last + 1` until the
+/// clock catches up.
 fn next_timestamp(last: u64, now: u64) -> u64 {
     // If `last` is ahead by more than the skew limit, receivers never accepted it, so it is safe to go back to `now`.
     if last.saturating_sub(now) > SKEW_MS_MAX { now } else { now.max(last.saturating_add(1)) }

@@ -1,19 +1,21 @@
-//! The datagram format.
+//! The format and encryption of gossip datagrams. A message is split into fragments, one per datagram.
 //!
 //! ```text
 //! header:     'S' 'G' | version u8 | key id u32 | nonce 24
 //! encrypted:  sender 25 | unix time ms u64 | message id u64 | index u8 | count u8 | payload      (+ tag 16)
 //! AAD:        "swarmlite-gossip" | version | key id | cluster id
 //! ```
-//! Numbers are big-endian. Each fragment is encrypted separately, so unauthenticated data is never buffered for
-//! reassembly.
+//! Sizes are in bytes, and numbers are big-endian. The AAD is the additional authenticated data.
+//!
+//! Each fragment is encrypted separately, so unauthenticated data is never buffered for reassembly.
 
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use model::{ClusterId, NodeId, SharedKey};
 use seams::Clock;
 
-/// The maximum datagram size. It fits an Ethernet frame through common tunnels, and IPv6's minimum MTU of 1280 bytes.
+/// The maximum datagram size. It fits within IPv6's minimum MTU of 1280 bytes, and within the MTU of common tunnels
+/// over Ethernet.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1200;
 /// The nonce length. Random 192-bit nonces never repeat in practice.
 pub(crate) const NONCE_BYTES: usize = 24;
@@ -24,7 +26,7 @@ const INNER_BYTES: usize = SENDER_BYTES + 8 + 8 + 1 + 1;
 const TAG_BYTES: usize = 16;
 /// The maximum payload of one datagram.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES - INNER_BYTES - TAG_BYTES;
-/// The maximum number of fragments of a message. chitchat's messages have at most 65507 bytes.
+/// The maximum number of fragments of a message. The gossip library, chitchat, sends messages of at most 65507 bytes.
 pub(crate) const FRAGMENTS_MAX: usize = 60;
 
 const _: () = assert!(PAYLOAD_BYTES_MAX * FRAGMENTS_MAX >= 65_507);

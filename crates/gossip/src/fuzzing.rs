@@ -22,7 +22,7 @@ pub enum ReceiveOutcome {
     Dropped,
     /// The datagram was a valid fragment of an incomplete message.
     Fragment,
-    /// The datagram completed a message that chitchat can decode.
+    /// The datagram completed a message that chitchat, the gossip library, can decode.
     Message,
 }
 

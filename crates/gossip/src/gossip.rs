@@ -1,4 +1,4 @@
-//! The gossip handle and the task that runs chitchat.
+//! The [`Gossip`] handle, and the background task that runs chitchat (the gossip library) and restarts it on failure.
 
 use crate::config::{
     GossipConfig, GossipError, GossipTimings, METADATA_ENTRIES_MAX, MetadataError, NodeMetadata, metadata_key,
@@ -22,7 +22,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 /// The delay between restart attempts after chitchat fails.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// How long no node is suspected after a start, or after a node was omitted because of the member limit.
+/// How long the set of suspects stays empty once this node's view of the cluster may be incomplete. The period begins
+/// when chitchat starts, and again whenever a node is ignored because too many are known (the member limit).
 const SUSPICION_GRACE: Duration = Duration::from_secs(5);
 /// The timeout for stopping, which only closes a socket.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +35,8 @@ const STATE_BYTES_MAX: usize = 32 << 20;
 #[derive(Clone)]
 pub struct Gossip {
     shared: Arc<Shared>,
-    /// Used only as a stop signal. The work runs in the owner's task group, so that the owner's shutdown awaits it.
+    /// Used only as a stop signal. The tasks run in the group passed to [`Gossip::start`], so that the shutdown of that
+    /// group waits for them.
     stop: Tasks,
     ended: watch::Receiver<bool>,
 }
@@ -66,7 +68,7 @@ struct Runner {
     published: BTreeMap<String, String>,
     /// No node is suspected before this time.
     grace_until: Instant,
-    /// The count of omitted nodes at the last check.
+    /// The value of [`GossipCounters::omitted_nodes`] at the last check.
     omitted_nodes: u64,
 }
 
@@ -138,20 +140,20 @@ impl Gossip {
     }
 
     /// Returns the members ([`GossipConfig::members`]) that are not live and are suspected to be dead. The set is empty
-    /// shortly after a start and while nodes are omitted because of the member limit, because this node's view is
-    /// incomplete then.
+    /// while this node's view is incomplete: shortly after startup, and while the cluster has more nodes than gossip
+    /// can track.
     pub fn suspects(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.suspects.subscribe()
     }
 
-    /// Suppresses or resumes this node's fast heartbeats. While muted, it appears unresponsive to other nodes.
+    /// Suppresses or resumes this node's fast heartbeats. While muted, this node appears unresponsive to other nodes.
     pub fn set_muted(&self, is_muted: bool) {
         self.shared.is_muted.store(is_muted, Ordering::Relaxed);
     }
 
     /// Returns the nodes whose fast heartbeats have just stopped. In a swarm of a few hundred nodes, a lost node
-    /// appears within 1.5 s and stays for at most a minute. False positives occur, so use it to prefer other nodes,
-    /// never as the only evidence that a node is dead.
+    /// appears within 1.5 s and stays for at most a minute. False positives occur, so use the set only to prefer other
+    /// nodes. Never use it as the only evidence that a node is dead.
     pub fn unresponsive(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.fast_heartbeat.unresponsive.subscribe()
     }
@@ -223,7 +225,7 @@ impl Gossip {
     pub async fn stop(&self) {
         self.stop.stop();
         if tokio::time::timeout(STOP_TIMEOUT, self.ended.clone().wait_for(|ended| *ended)).await.is_err() {
-            tracing::warn!("gossip did not stop in time");
+            tracing::warn!("gossip did not shut down within {STOP_TIMEOUT:?}; its UDP port may still be in use");
         }
     }
 }
@@ -338,7 +340,7 @@ impl Runner {
                 }
                 changed = live.changed() => {
                     if changed.is_err() {
-                        return RunEnd::Failed("its watch closed".to_owned());
+                        return RunEnd::Failed("it stopped reporting live nodes".to_owned());
                     }
                     self.publish(&live.borrow_and_update().clone());
                 }
@@ -364,7 +366,8 @@ impl Runner {
         let members = self.config.members.borrow().clone();
         let mut nodes = BTreeSet::new();
         let (mut metadata, mut listeners) = (NodeMetadata::new(), BTreeMap::new());
-        // The order is by node ID and then generation, so a node's latest generation comes last and wins.
+        // A restarted node can appear once per generation (start). `live` is sorted by node ID and then generation, so
+        // the latest generation overwrites the earlier ones.
         for (id, state) in live {
             let Ok(node) = id.node_id.parse::<NodeId>() else { continue };
             if !members.is_empty() && !members.contains(&node) && node != self.config.node_id {
@@ -412,9 +415,10 @@ impl Runner {
     }
 }
 
-/// Returns a reason to restart chitchat if its state is larger than all nodes together should publish. This is the only
-/// defense against a member that floods the state, because a member has the cluster key and passes authentication.
-/// Tombstones count toward the size too: chitchat keeps them for an hour, so that deleted entries do not reappear.
+/// Returns a reason to restart chitchat if the metadata of all nodes exceeds the entry or byte limit. This is the only
+/// defense against a member that floods the cluster with metadata, because a member has the cluster key and passes
+/// authentication. Tombstones count toward the size too: chitchat keeps them for an hour, so that deleted entries do
+/// not reappear.
 async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option<String> {
     let (entries, bytes) = handle
         .with_chitchat(|chitchat| {
@@ -425,7 +429,7 @@ async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option
         })
         .await;
     (entries > entries_max || bytes > STATE_BYTES_MAX)
-        .then(|| format!("a node sent too much gossip metadata: {entries} entries, {bytes} bytes in total"))
+        .then(|| format!("the metadata from all nodes exceeds the size limit ({entries} entries, {bytes} bytes)"))
 }
 
 /// Updates chitchat's copy of this node's metadata from `before` to `now`.

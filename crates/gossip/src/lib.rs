@@ -1,13 +1,15 @@
 //! Gossip: spreads node liveness and metadata to all nodes within a second or two.
 //!
-//! **Owns** chitchat and the transport below it. Every datagram is encrypted with a cluster key, fragmented to fit a
-//! packet, checked for replay, rate-limited by source, and dropped if its sender is not a member.
+//! This crate wraps the chitchat gossip library and provides its UDP transport. Outgoing messages are split into
+//! datagrams and encrypted with a cluster key. Incoming datagrams are rate-limited by source, checked for replay, and
+//! dropped if the sender is not a member.
 //!
-//! **Must never** make decisions. A shared key proves that *some* member sent a message, not which one, so gossip
-//! provides only hints. The leader combines them with session heartbeats, and the Raft log is authoritative.
+//! Gossip provides only hints and must never make decisions: the shared key proves that *some* member sent a message,
+//! but not which member. The leader combines the hints with the heartbeats that nodes send it directly. The Raft log is
+//! authoritative.
 //!
-//! All timing uses `tokio::time`, except the replay window, which must be comparable between hosts and uses
-//! [`seams::Clock`].
+//! All timing uses `tokio::time`, except replay protection. Its timestamps must be comparable between hosts, so they
+//! come from the wall clock ([`seams::Clock`]).
 
 #![forbid(unsafe_code)]
 

@@ -6,17 +6,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The sustained datagram rate for a source that has proved that it holds a key. A node in a cluster of 300 receives
-/// about 30 messages of 20 datagrams per second in total.
+/// The sustained datagram rate for an authenticated source, which has proved that it holds a key. A node in a cluster
+/// of 300 receives about 600 datagrams per second in total (30 messages of 20 datagrams each).
 const KNOWN_PER_SECOND: u32 = 1000;
 /// The burst size for such a source.
 const KNOWN_BURST: u32 = 2000;
-/// The shared rate for all unauthenticated sources. Decrypting a forgery costs as much as decrypting a valid datagram.
+/// The shared rate for all unauthenticated sources. They need a limit because decrypting a forgery costs as much as
+/// decrypting a valid datagram.
 const UNKNOWN_PER_SECOND: u32 = 2000;
 const UNKNOWN_BURST: u32 = 4000;
 /// The maximum number of tracked sources.
 const SOURCES_MAX: usize = 4096;
-/// How long a source's bucket must have been full before the source can be evicted and becomes unauthenticated again.
+/// The idle time after which a source can be evicted, counted from when its token bucket is full again. An evicted
+/// source is treated as unauthenticated.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One token bucket per authenticated source, and a shared one for all others. Source addresses are easy to spoof, so a

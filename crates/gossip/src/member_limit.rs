@@ -1,9 +1,11 @@
-//! Limits the number of nodes that chitchat (the gossip library) learns about, so that they fit in its messages.
+//! Limits the number of nodes that chitchat (the gossip library) learns about, so that the node list fits in one
+//! message.
 //!
 //! Each message starts with a digest that has an entry for every node the sender knows, including dead nodes and
 //! earlier generations of restarted nodes. chitchat always sends the whole digest, and panics if the digest leaves no
 //! space for anything else. Once the limit is reached, this module therefore removes the entries of further nodes from
-//! incoming messages. This node learns nothing about those nodes, and the others are unaffected.
+//! incoming messages. The local node never learns about the removed nodes. Gossip about already known nodes continues
+//! normally.
 
 use chitchat::{ChitchatId, Deserializable as _, Serializable as _};
 use std::collections::BTreeMap;
@@ -26,7 +28,7 @@ const ENTRY_STATE_BYTES: usize = 24;
 pub(crate) struct MemberLimit {
     /// The time at which a message last mentioned each node.
     known: BTreeMap<ChitchatId, Instant>,
-    /// How long chitchat may keep a node that no message mentions.
+    /// The longest time that chitchat keeps a node after the last message that mentioned it.
     retention: Duration,
 }
 

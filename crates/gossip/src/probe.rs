@@ -1,5 +1,5 @@
 //! Probe datagrams, which only test whether a node's gossip port is reachable. Gossip forwards their payload to
-//! subscribers in this process. They are unencrypted, so that a node with the wrong key can be distinguished from an
+//! subscribers in this process. Probes are unencrypted, so that a node with the wrong key can be distinguished from an
 //! unreachable one.
 
 use tokio::sync::broadcast;
@@ -15,8 +15,8 @@ const BUFFERED_MAX: usize = 1024;
 #[derive(Debug, Clone)]
 pub(crate) struct Probes(broadcast::Sender<Vec<u8>>);
 
-/// Builds a probe datagram for another node's gossip port. Its subscribers receive the payload
-/// ([`crate::Gossip::probes`]).
+/// Builds a probe datagram for another node's gossip port. The receiving node delivers the payload through
+/// [`crate::Gossip::probes`].
 pub fn probe(payload: &[u8]) -> Vec<u8> {
     [MAGIC, payload].concat()
 }
@@ -59,6 +59,6 @@ mod tests {
                 && !probes.try_consume(b"SG\x01")
         );
         assert_eq!(listener.try_recv().ok().as_deref(), Some(&b"hello"[..]));
-        assert!(listener.try_recv().is_err(), "the long one is dropped");
+        assert!(listener.try_recv().is_err(), "the oversized probe is dropped");
     }
 }

@@ -1,4 +1,4 @@
-//! Reassembles messages from their fragments.
+//! Reassembles gossip messages from their fragments, each of which arrives in a separate datagram.
 
 use crate::frame::Fragment;
 use model::NodeId;
@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a message waits for its missing fragments. The next round resends everything anyway.
+/// How long a message waits for its missing fragments. Discarding a message is harmless, because the next gossip round
+/// sends its data again.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of incomplete messages. With up to 60 fragments of 1108 bytes each, they take at most 8.5 MB.
 const PENDING_MAX: usize = 128;
@@ -108,7 +109,7 @@ mod tests {
         assert_eq!(r.add(fragment('a', 1, 2, 3), from(), now), None);
         assert_eq!(r.add(fragment('a', 1, 0, 3), from(), now), None);
         assert_eq!(r.add(fragment('a', 1, 0, 3), from(), now), None);
-        assert_eq!(r.add(fragment('b', 1, 1, 3), from(), now), None, "another sender's");
+        assert_eq!(r.add(fragment('b', 1, 1, 3), from(), now), None, "senders are kept separate");
         assert_eq!(r.add(fragment('a', 1, 1, 3), from(), now), Some(vec![0, 0, 0, 1, 1, 1, 2, 2, 2]));
         assert_eq!(r.add(fragment('a', 2, 0, 1), from(), now), Some(vec![0; 3]));
         assert_eq!(r.take_discarded(), 0);

@@ -112,8 +112,8 @@ impl EncryptedSocket {
 impl Socket for EncryptedSocket {
     /// Never fails: chitchat would only log the error, and gossip tolerates lost datagrams.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        // chitchat periodically contacts dead nodes. After a restart, these include this node's previous generation,
-        // which has the same address. Datagrams sent there would come back and be counted as replays, which looks like
+        // chitchat periodically contacts dead nodes. After a restart, it treats this node's previous instance as a dead
+        // node with the same address. Datagrams sent there would come back and be counted as replays, which looks like
         // an attack.
         if to == self.config.advertise_addr || !self.enabled.load(Ordering::Relaxed) {
             return Ok(());
@@ -237,9 +237,10 @@ impl DatagramReceiver {
         Ok(if is_heartbeat { None } else { self.reassembly.add(fragment, from, now) })
     }
 
-    /// Decodes a complete message, and returns it with the number of nodes omitted because of the member limit.
+    /// Decodes a complete message, and returns it with the number of nodes that [`MemberLimit`] removed from it.
     pub(crate) fn decode(&mut self, message: Vec<u8>, now: Instant) -> Result<(ChitchatMessage, u64), DropCounter> {
-        // A member sent this, but it may be faulty. A panic in chitchat's decoder must not stop this node's gossip.
+        // Even an authenticated member may send a malformed message. A panic in chitchat's decoder must not stop this
+        // node's gossip.
         let read = catch_unwind(AssertUnwindSafe(|| {
             let (message, omitted) = self.member_limit.filter(message, now)?;
             Ok::<_, anyhow::Error>((ChitchatMessage::deserialize(&mut message.as_slice())?, omitted))

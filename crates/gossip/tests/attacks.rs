@@ -1,4 +1,5 @@
-//! Tests of attacks on gossip: datagrams from outsiders or from a malicious member.
+//! Tests of attacks on gossip: datagrams from outsiders or from a malicious member. The prefix `attack_21` refers to
+//! attack 21 in `docs/internals/security.md`.
 
 use crate::common::{self, TestCluster, addr, key, node_id, wait_for_live, wait_until};
 use model::SharedKey;
@@ -72,7 +73,7 @@ async fn attack_21_old_key_or_version_is_rejected() {
     let count = || nodes[0].gossip.counters();
     wait_until("all were processed", || count().malformed == before.malformed + 2).await;
     assert_eq!(count().unknown_key, 1, "the old key is gone");
-    assert_eq!(count().forged - before.forged, 1, "its id is authenticated");
+    assert_eq!(count().forged - before.forged, 1, "the key ID is authenticated");
     wait_for_live(&nodes[0], 0..2).await;
 }
 
@@ -86,7 +87,7 @@ async fn attack_21_outsider_without_key_is_isolated() {
     // The outsider has a member's ID and the right cluster, but not the key.
     let wrong = vec![SharedKey { id: 1, key: [0; 32] }];
     let outsider = cluster.node_in(2, common::id('c'), wrong, Duration::ZERO).await;
-    wait_until("it was rejected", || nodes[0].gossip.counters().forged > 5).await;
+    wait_until("the outsider is rejected", || nodes[0].gossip.counters().forged > 5).await;
     wait_for_live(&outsider, [2]).await;
     assert!(cluster.net.captured().iter().all(|(_, to, _)| *to != addr(2)), "no node responds to it");
     wait_for_live(&nodes[0], 0..2).await;
@@ -99,7 +100,7 @@ async fn attack_21_metadata_flood_takes_bounded_memory() {
     cluster.timings.state_entries_max = 2000;
     let nodes = cluster.nodes(3).await;
     wait_for_live(&nodes[0], 0..3).await;
-    // The member sets and removes more entries than a full cluster could have.
+    // Node 2 keeps adding and removing entries until their tombstones exceed `state_entries_max`.
     let value = "x".repeat(900);
     let mut n = 0;
     while nodes.iter().all(|node| node.gossip.counters().state_overflows == 0) {
@@ -114,7 +115,7 @@ async fn attack_21_metadata_flood_takes_bounded_memory() {
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert!(n < 10_000, "the state grew without limit");
     }
-    // The nodes that restarted are back, and the flood is gone.
+    // Exceeding the limit restarts gossip with empty state. All nodes must then be live again.
     for node in &nodes {
         wait_for_live(node, 0..3).await;
     }

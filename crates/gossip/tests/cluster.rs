@@ -174,7 +174,7 @@ async fn restarted_node_does_not_contact_itself() {
     wait_for_live(&nodes[0], 0..2).await;
     nodes[1].gossip.stop().await;
     wait_for_live(&nodes[0], 0..1).await;
-    // The other node still gossips about the previous generation, which is dead and has the same address.
+    // Restart node 1. Node 0 still gossips about node 1's previous instance, as a dead node with the same address.
     let again = cluster.node(1).await;
     wait_for_live(&again, 0..2).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -233,7 +233,7 @@ async fn partitioned_node_rejoins_through_seeds() {
 async fn seeds_can_be_learned_later() {
     let cluster = TestCluster::new();
     let (first, second) = (cluster.node(1).await, cluster.node(2).await);
-    // Their only seed does not exist.
+    // Their only seed is node 0, which this test does not start.
     tokio::time::sleep(Duration::from_secs(5)).await;
     wait_for_live(&first, [1]).await;
     second.gossip.set_seeds([first.addr, addr(9)].into());

@@ -1,4 +1,4 @@
-//! Tests that invalid datagrams are dropped and have no effect.
+//! Tests that invalid gossip datagrams are dropped and have no effect.
 
 use crate::common::{TestCluster, addr, id, key, node_id, wait_for_live, wait_until};
 use chitchat::{ChitchatId, Serializable as _};
@@ -74,7 +74,7 @@ async fn non_members_are_ignored() {
     cluster.members.send_replace(members);
     wait_for_live(&nodes[0], 0..2).await;
     wait_for_live(&nodes[1], 0..2).await;
-    wait_until("it still tries", || nodes[0].gossip.counters().foreign > 0).await;
+    wait_until("the removed node's datagrams are dropped", || nodes[0].gossip.counters().foreign > 0).await;
     assert!(!nodes[0].gossip.metadata().contains_key(&node_id(2)));
     cluster.members.send_replace((0..3).map(node_id).collect());
     wait_for_live(&nodes[0], 0..3).await;
@@ -102,7 +102,7 @@ async fn clocks_may_differ_by_a_minute_but_not_by_an_hour() {
     let hour = cluster.node_in(2, id('c'), vec![key(1)], Duration::from_secs(3600)).await;
     wait_for_live(&first, 0..2).await;
     wait_for_live(&minute, 0..2).await;
-    wait_until("the third is rejected", || first.gossip.counters().stale > 0 && hour.gossip.counters().received == 0)
+    wait_until("node 2 is rejected as stale", || first.gossip.counters().stale > 0 && hour.gossip.counters().received == 0)
         .await;
     wait_for_live(&hour, [2]).await;
 }
@@ -163,14 +163,15 @@ async fn address_in_use_and_bad_timings_are_reported() {
     start(GossipTimings::default()).await.unwrap();
 }
 
-/// Builds the encrypted fragments of a member's SYN message that lists the nodes `from..to`.
+/// Builds the encrypted datagrams of a SYN message, which starts a gossip round. The message comes from node 1 and
+/// lists the made-up nodes `from..to`.
 fn syn_datagrams(cluster: &TestCluster, keys: &watch::Receiver<Vec<SharedKey>>, from: u16, to: u16) -> Vec<Vec<u8>> {
     let mut message = vec![0x53, 0xb0, 0, 0];
     (to - from).serialize(&mut message);
     for n in from..to {
         let addr = ([10, 7, (n >> 8) as u8, n as u8], 7946).into();
         ChitchatId::new(format!("{n:025}"), 1, addr).serialize(&mut message);
-        // The heartbeat and two versions.
+        // The rest of the node's entry: a heartbeat counter and two version numbers, 8 bytes each.
         [1_u8; 24].serialize(&mut message);
     }
     id::<ClusterId>('c').to_string().serialize(&mut message);

@@ -1,10 +1,11 @@
-//! Decides whether a node should receive traffic or changes, and names the reason if not.
+//! The two health checks of a node: whether it should receive traffic, and whether it can accept changes to the swarm.
+//! A failed check returns an [`UnhealthyReason`].
 
 use model::Availability;
 use std::time::Duration;
 
-/// How long a node stays healthy without contact with a leader. It exceeds the duration of elections and manager
-/// changes.
+/// How long a node stays healthy without contact with a leader. The timeout is long enough to cover a leader election
+/// or a switch to another manager.
 pub const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lifecycle state of a node.
@@ -20,7 +21,7 @@ pub enum NodeLifecycle {
     Leaving,
     /// The node needs the unlock key.
     Locked,
-    /// The node's stored state says that it is a member, but it cannot run as one.
+    /// The node belongs to a swarm according to its stored state, but cannot run as a member.
     Broken,
     /// The node is a worker.
     Worker,
@@ -156,7 +157,8 @@ pub fn check_traffic(health: &NodeHealth) -> Result<(), UnhealthyReason> {
     if health.has_networks { Ok(()) } else { Err(UnhealthyReason::Network) }
 }
 
-/// Checks whether the node can accept changes to the swarm, given whether a leader with a quorum responds.
+/// Checks whether the node can accept changes to the swarm. `leader_responds` is true if the leader responds and has a
+/// quorum.
 ///
 /// # Errors
 /// Returns the reason why it cannot.

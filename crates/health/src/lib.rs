@@ -1,11 +1,10 @@
 //! Unauthenticated health checks and metrics: whether a node should receive traffic, and whether it can accept changes
 //! to the swarm.
 //!
-//! **Owns** the evaluation of a node's health, its status words, the metric names, and the plain HTTP port that serves
-//! them.
+//! This crate evaluates a node's health, defines the status strings and metric names, and serves them over plain HTTP.
 //!
-//! **Must never** reveal a name (of a node or service) or an address, or change anything, because any client that
-//! reaches the port may query it.
+//! Any client that reaches the port can query it. A request must therefore never change state, and a response must
+//! never reveal a node name, a service name or an address.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Metrics in the Prometheus text format. Every label has only a few values.
+//! Renders a node's metrics in the Prometheus text format. All labels have low cardinality.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub struct Metrics {
     pub engine_latency: Option<Duration>,
     /// API responses by status class, from 1xx to 5xx.
     pub api_requests: [u64; 5],
-    /// Route responses by status class. `None` unless this is a route node.
+    /// Responses of the HTTP reverse proxy by status class. `None` if this node does not serve HTTP routes.
     pub route_requests: Option<[u64; 5]>,
 }
 
@@ -39,7 +39,7 @@ pub struct ManagerMetrics {
     pub lag: u64,
     /// The number of leader elections observed since this node became a manager.
     pub elections: u64,
-    /// Hosts whose last certificate order or renewal failed.
+    /// Host names of HTTP routes whose last TLS certificate order or renewal failed.
     pub failing_certificates: u64,
     /// The earliest expiry among the certificates that fail to renew, since the Unix epoch.
     pub failing_certificate_expiry: Option<Duration>,
@@ -95,7 +95,7 @@ impl Metrics {
             text.single(
                 "swarmlite_raft_lag_entries",
                 "gauge",
-                "Log entries that this manager has not applied yet.",
+                "Raft log entries that this manager has received but not yet applied.",
                 m.lag,
             );
             text.single(
@@ -104,10 +104,10 @@ impl Metrics {
                 "Leader elections observed by this manager.",
                 m.elections,
             );
-            let help = "Hosts whose last certificate order or renewal failed.";
+            let help = "Host names of HTTP routes whose last TLS certificate order or renewal failed.";
             text.single("swarmlite_certificates_failing", "gauge", help, m.failing_certificates);
             if let Some(expiry) = m.failing_certificate_expiry {
-                let help = "The earliest expiry among the certificates that fail to renew.";
+                let help = "Earliest expiry time among the TLS certificates of HTTP routes that fail to renew.";
                 text.single("swarmlite_certificates_failing_expiry_timestamp_seconds", "gauge", help, expiry.as_secs());
             }
             m.volumes.render(&mut text);
@@ -120,7 +120,7 @@ impl Metrics {
         if let Some(counts) = self.route_requests {
             text.status_counter(
                 "swarmlite_route_requests_total",
-                "Responses to route requests on this node, by status class.",
+                "Requests that this node served for HTTP routes, by status class.",
                 counts,
             );
         }

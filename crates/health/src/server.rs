@@ -1,4 +1,5 @@
-//! The health port: plain HTTP/1.1, with one request per connection and a short timeout.
+//! The server for `/health`, `/health/manager` and `/metrics`. It uses plain HTTP/1.1, with one request per connection
+//! and a short timeout.
 
 use crate::checks::{NodeHealth, NodeLifecycle, UnhealthyReason, check_changes, check_traffic};
 use crate::metrics::Metrics;
@@ -26,7 +27,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a request head, and its number of headers.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
-/// The timeout for the leader check. AWS health checks time out after 2 s.
+/// The timeout for the leader check. It must be shorter than the 2 s timeout of AWS health checks.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the result of the leader check is cached. Metrics are cached longer, because computing them visits every
 /// task.
@@ -66,7 +67,7 @@ pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn HealthSource>, t
             () = tasks.stopped() => return,
             accepted = seams::accept_with_retry("a connection to the health port", || listener.accept()) => accepted,
         };
-        // Close a connection over the source's limit before spending anything on it.
+        // If the client's address has reached its connection limit, close the connection immediately.
         let Some(slot) = slots.try_acquire(remote.ip()) else { continue };
         let server = server.clone();
         tasks.spawn("health connection", async move {
@@ -92,7 +93,7 @@ impl HealthServer {
             Ok::<_, Infallible>(self.handle(request.method(), request.uri().path()).await)
         });
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "a connection to the health port ended");
+            tracing::debug!(%error, "a connection to the health port failed");
         }
     }
 
@@ -141,7 +142,7 @@ fn build_response(status: StatusCode, content_type: HeaderValue, body: Bytes) ->
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, content_type);
-    // The status can change within a second.
+    // Forbid caching, because the status can change within a second.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

@@ -1,7 +1,8 @@
-//! Determines a caller's role from this manager's applied state (docs/internals/adr/0003, and 0009 for external CAs).
+//! Determines a caller's role from this manager's replica of the cluster state. See docs/internals/adr/0003, and 0009
+//! for external CAs.
 //!
-//! A certificate carries the log index of the cluster state from which it was issued. Once this replica has applied
-//! that index, its own record of the node is authoritative. Until then, it cannot evaluate the certificate, because the
+//! A certificate carries the Raft log index at which a manager approved it. Once this replica has applied that index,
+//! its own record of the node is authoritative. Until then, the replica cannot evaluate the certificate, because the
 //! node may have joined or been promoted in entries that the replica has not applied yet.
 
 use ca::IssuanceClaim;
@@ -49,15 +50,15 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
         Some(node) => Some(node.spec.role),
         // This replica has applied the state that issued the certificate, so a missing node must have been removed.
         None if has_applied(state, issued_from) => None,
-        // The node may have just joined through another manager. Grant the least privilege, and let each service check
-        // again.
+        // The node may have just joined through another manager. Grant the least privilege, and leave further checks to
+        // each RPC service.
         None => Some(Role::Worker),
     }
 }
 
 /// Returns true if the holder of a manager certificate may send Raft messages. A lagging replica may still see a
-/// current manager as a worker, or not know it at all, and would never catch up if it rejected that manager's messages.
-/// The role is therefore checked only once the replica has applied the state that approved the certificate.
+/// current manager as a worker, or not know it at all. If the replica rejected that manager's messages, it would never
+/// catch up. The role is therefore checked only once the replica has applied the state that approved the certificate.
 fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     if was_removed(state, node) {
         return false;
@@ -259,12 +260,12 @@ mod tests {
             approved_at(state, issued).is_some_and(|index| is_raft_peer(state, &id(), index))
         };
         for (case, state, issued, admitted) in [
-            ("the newest, at a lagging replica", &behind, &good, true),
-            ("the newest", &optional, &good, true),
-            ("the newest, when attestations are required", &enforced, &good, true),
+            ("the newest certificate, at a lagging replica", &behind, &good, true),
+            ("the newest certificate", &optional, &good, true),
+            ("the newest certificate, when attestations are required", &enforced, &good, true),
             ("forged", &optional, &forged, false),
             ("forged, when attestations are required", &enforced, &forged, false),
-            ("a worker's, from before the promotion", &optional, &unattested, false),
+            ("a certificate from before the promotion", &optional, &unattested, false),
             ("the highest possible index", &optional, &IssuanceClaim::unattested(u64::MAX), true),
             (
                 "the highest index, when attestations are required",

@@ -1,5 +1,5 @@
-//! Decides when attestations become mandatory. An attestation is a MAC in a certificate that proves that a manager
-//! approved it (docs/internals/adr/0009).
+//! Decides when attestations become mandatory. An attestation is a message authentication code (MAC) in a node
+//! certificate. It proves that a manager approved the certificate (docs/internals/adr/0009).
 //!
 //! Managers start adding attestations when the first external CA is configured, and nodes then renew their unattested
 //! certificates. Once every node reports an attested certificate, unattested ones are rejected, regardless of their
@@ -17,12 +17,14 @@ const LISTED_NODES_MAX: usize = 5;
 /// Returns the progress of making attestations mandatory.
 pub fn progress(state: &Snapshot) -> RolloutProgress {
     if let Some(cluster) = with_attestation_required(state) {
-        let done = "every node has an attested certificate; unattested certificates are now rejected";
+        let done = "every node has an attested certificate (one with proof that a manager approved it); node \
+                    certificates without that proof are now rejected";
         return RolloutProgress::Complete(Box::new(cluster), done);
     }
     describe_pending_nodes(state).map_or(RolloutProgress::Idle, |nodes| {
         RolloutProgress::Waiting(format!(
-            "unattested certificates are still accepted, because they are used by {nodes}"
+            "external CA setup is incomplete: node certificates without proof of a manager's approval (attestation) \
+             are still accepted; waiting for automatic certificate renewal on {nodes}"
         ))
     })
 }
@@ -57,8 +59,8 @@ fn describe_pending_nodes(state: &Snapshot) -> Option<String> {
     (!waiting.is_empty()).then(|| format!("{} of the nodes: {}{more}", waiting.len(), named.join("; ")))
 }
 
-/// Keeps this manager's channels updated with the attestation key, so that they also verify the managers that they
-/// call.
+/// Keeps the attestation key in `channels` up to date. Outgoing connections use the key to verify the certificates of
+/// other managers.
 pub async fn sync_attestation_key(client: Arc<dyn StoreClient>, channels: Channels) {
     let mut changes = client.changes().of_cluster_and_nodes();
     loop {

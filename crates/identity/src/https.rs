@@ -19,8 +19,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of a host's addresses to try.
 const ADDRS_MAX: usize = 4;
-/// The connect timeout while other addresses remain. A host that is unreachable at one address may be reachable at the
-/// next.
+/// The connect timeout for each of a host's addresses except the last. It is short, because the next address may work.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connect timeout for the last address.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +47,7 @@ pub(crate) struct Target {
 #[derive(Clone)]
 pub struct WebClient {
     net: Arc<dyn Net>,
-    /// The TLS configuration, or the reason why this host has none. Plain HTTP works without it.
+    /// The TLS configuration, or the error from building it. The error affects only `https://` requests.
     tls: Result<Arc<ClientConfig>, String>,
 }
 
@@ -110,7 +109,8 @@ pub async fn send(
     exchange(Box::new(stream), to_origin_form(request)?).await
 }
 
-/// Converts a request to origin form, with `Host` and `Connection: close` headers.
+/// Converts a request to origin form (a URI with only the path and query), and adds the `Host` and `Connection: close`
+/// headers.
 fn to_origin_form(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, String> {
     let invalid = |error: &dyn std::fmt::Display| format!("invalid request: {error}");
     let authority = request.uri().authority().map(ToString::to_string).unwrap_or_default();
@@ -135,7 +135,7 @@ pub(crate) async fn connect(
     tls: Arc<ClientConfig>,
 ) -> Result<TlsStream<BoxStream>, String> {
     let name =
-        ServerName::try_from(to.host.clone()).map_err(|_| "its host is not a valid name or address".to_owned())?;
+        ServerName::try_from(to.host.clone()).map_err(|_| "invalid host name or IP address in the URL".to_owned())?;
     let stream = connect_tcp(net, to).await?;
     TlsConnector::from(tls).connect(name, stream).await.map_err(|e| format!("{NO_TLS}: {e}"))
 }
@@ -143,9 +143,9 @@ pub(crate) async fn connect(
 async fn connect_tcp(net: &dyn Net, to: &Target) -> Result<BoxStream, String> {
     let addrs = match to.host.parse::<IpAddr>() {
         Ok(ip) => vec![SocketAddr::from((ip, to.port))],
-        Err(_) => net.resolve(&to.host, to.port).await.map_err(|e| format!("its name cannot be resolved: {e}"))?,
+        Err(_) => net.resolve(&to.host, to.port).await.map_err(|e| format!("its DNS lookup failed: {e}"))?,
     };
-    let mut last = "its name has no address".to_owned();
+    let mut last = "its DNS lookup returned no IP address".to_owned();
     let mut addrs = addrs.into_iter().take(ADDRS_MAX).peekable();
     while let Some(addr) = addrs.next() {
         let timeout = if addrs.peek().is_some() { CONNECT_TIMEOUT } else { LAST_CONNECT_TIMEOUT };
@@ -202,7 +202,7 @@ fn describe_error(error: &hyper::Error) -> String {
 
 impl Target {
     pub(crate) fn parse(url: &str) -> Result<Target, String> {
-        Target::from_uri(&url.parse().map_err(|e| format!("it is not a URL: {e}"))?)
+        Target::from_uri(&url.parse().map_err(|e| format!("invalid URL: {e}"))?)
     }
 
     fn from_uri(uri: &Uri) -> Result<Target, String> {
@@ -215,13 +215,13 @@ impl Target {
     fn with_default_port(uri: &Uri, port: u16) -> Result<Target, String> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if host.is_empty() {
-            return Err("it has no host".into());
+            return Err("the URL has no host name".into());
         }
-        // `Uri` reports an invalid port as a missing one.
+        // `Uri` reports an invalid port as `None`, so check whether the URL's text contains a port.
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let written = authority.rsplit(['@', ']']).next().and_then(|rest| rest.split_once(':'));
         if uri.port_u16().is_none() && written.is_some_and(|(_, port)| !port.is_empty()) {
-            return Err("its port is not a number up to 65535".into());
+            return Err("the port in the URL must be a number up to 65535".into());
         }
         Ok(Target { host, port: uri.port_u16().unwrap_or(port) })
     }

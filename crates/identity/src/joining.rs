@@ -1,4 +1,5 @@
-//! A node's first certificate. The bootstrap node issues its own, and a joining node requests one from the managers.
+//! Obtains a node's first certificate. The node that initializes a swarm issues its own certificate. A joining node
+//! requests a certificate from the managers.
 
 use crate::error::{CertificateError, internal};
 use crate::service::role_name;
@@ -37,7 +38,7 @@ pub struct JoinResult {
     pub gossip_keys: Vec<SharedKey>,
     /// The cluster's Raft timing.
     pub raft_ticks: RaftTicks,
-    /// The unlock key, so that a manager's disk is locked from the start.
+    /// The autolock key, so that a new manager's stored state is locked from its first write.
     pub unlock_key: Option<UnlockKey>,
 }
 
@@ -57,8 +58,8 @@ impl From<CertificateError> for JoinFailure {
 
 // --- bootstrap ---
 
-/// Generates a new cluster's root CA and, if it has external CAs, its attestation key. Attestations are then required
-/// from the first certificate on.
+/// Generates a new cluster's root CA. If the cluster uses external CAs, also generates an attestation key. Every
+/// certificate must then carry an attestation, which proves that a manager approved it.
 ///
 /// # Errors
 /// Fails if the root cannot be generated.
@@ -72,8 +73,8 @@ pub fn generate_initial_root(
     Ok((root, needs_attestation.then(|| AttestationKey { required: true, ..ca::generate_attestation_key(rand) })))
 }
 
-/// Issues the certificate of a manager that starts a cluster alone, from the state at `state_index` (0 for a new
-/// cluster). An external CA is used only if that state lacks the root key.
+/// Issues the certificate of a manager that starts a single-manager cluster. `state_index` is the Raft log index at
+/// which `cluster` was read, or 0 for a new cluster. An external CA is used only if `cluster` lacks the root CA key.
 ///
 /// # Errors
 /// Fails if the certificate cannot be signed.
@@ -148,8 +149,8 @@ pub async fn join(
     Err(last)
 }
 
-/// Asks `manager` to remove the node that it created for `credentials`. The manager does not remove a node that has
-/// already opened a session.
+/// Withdraws a join: asks `manager` to remove the node that it created for `credentials`. The manager keeps the node if
+/// the node's agent has already opened a session.
 ///
 /// # Errors
 /// Returns [`CertificateError::Unavailable`] if the manager does not respond in time, or runs a release that does not
@@ -181,7 +182,7 @@ async fn request_certificate(
     credentials: &JoinCredentials,
 ) -> Result<JoinResult, JoinFailure> {
     let addr = manager.to_string();
-    // Send nothing to a server that does not hold the root in the token.
+    // Before sending the token, verify that the server's root CA matches the digest in the token.
     let root_pem = channels.fetch_root(&addr, &credentials.token).await.map_err(|e| match e {
         rpc::JoinError::WrongRoot(_) | rpc::JoinError::Address(_) => CertificateError::Invalid(e.to_string()),
         rpc::JoinError::NoResponse { .. } => CertificateError::Unavailable(e.to_string()),
@@ -197,8 +198,8 @@ async fn request_certificate(
     };
     let response = rpc::node_ca_client(channel).issue_node_certificate(request).await;
     let response = response.map_err(|status| classify_status(manager, &status))?.into_inner();
-    // The manager has proved that it holds the token's root, so its list of roots is trusted. During a rotation, the
-    // list includes the new root.
+    // The manager was authenticated with the token's root CA, so trust the list of root CAs in its response. During a
+    // rotation, the list includes the new root.
     let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(internal)?;
     if identity.node_id.as_str() != response.node_id || role_name(identity.role) != response.role {

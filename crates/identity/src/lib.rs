@@ -1,11 +1,16 @@
 //! Issuance and validation of node certificates.
 //!
-//! **Owns** both ends of the `NodeCa` service (the requests of joining nodes and members, and a manager's handling of
-//! them), join token verification, the client for external CAs, root CA rotation, the rollout of attestations, and the
-//! mapping from a certificate to its holder's current role.
+//! This crate contains:
 //!
-//! **Must never** store a certificate or act on it, which is the node's job. The `ca` crate creates and parses
-//! certificates, and the `rpc` crate's table defines the role that each call needs.
+//! - the client and server of the `NodeCa` gRPC service, through which nodes obtain and renew certificates
+//! - join token verification
+//! - the client for external CAs
+//! - root CA rotation
+//! - the rollout of attestations, which prove that a manager approved a certificate
+//! - the mapping from a certificate to its holder's current role
+//!
+//! This crate must never store or install a certificate; the `node` crate does that. The `ca` crate creates and parses
+//! certificates, and the `rpc` crate defines the role that each call needs.
 
 #![forbid(unsafe_code)]
 

@@ -13,14 +13,15 @@ use store::StoreClient;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The maximum interval between certificate checks, because the clock may be changed.
+/// The maximum interval between certificate checks. Regular checks are needed because the system clock can jump.
 pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The backoff between failed attempts.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(30) };
-/// The jitter for renewals that all nodes start at once, such as after a change of the root or the validity.
+/// The jitter for renewals that all nodes start simultaneously, such as after a change of the root CA or the validity
+/// period.
 const RENEWAL_JITTER: Duration = Duration::from_secs(2);
-/// The maximum delay between renewals caused only by clock skew. Each renewal restarts the connections between
-/// managers.
+/// The maximum delay between renewals caused only by clock skew. These renewals are spaced out, because each one
+/// restarts the connections between managers.
 const CLOCK_SKEW_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// The tolerance when comparing validity periods, because certificate times are truncated to whole seconds.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
@@ -35,11 +36,12 @@ const EXTERNAL_CA_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 pub struct DesiredCertificate {
     /// The desired role.
     pub role: Option<Role>,
-    /// A manager must renew a certificate that was approved at or before this log index.
+    /// The Raft log index just before the node's latest promotion. A manager certificate that was approved at or before
+    /// this index must be renewed.
     pub granted_after: u64,
-    /// The PEM roots to trust, of which the last signs. Empty if unknown.
+    /// The root CA certificates to trust, in PEM format. The last root signs new certificates. Empty if unknown.
     pub roots_pem: String,
-    /// Whether managers attest the certificates that they approve.
+    /// Whether the certificate needs an attestation, which proves that a manager approved it. Used with external CAs.
     pub attested: bool,
     /// The desired validity period. Zero if unknown.
     pub expiry: Duration,
@@ -52,7 +54,7 @@ pub enum RenewalReason {
     Role,
     /// The certificate predates the node's latest promotion.
     Promotion,
-    /// A different root now signs.
+    /// The root CA that signs new certificates has changed.
     Issuer,
     /// Managers now attest certificates, and this one has no attestation.
     Attestation,
@@ -63,22 +65,22 @@ pub enum RenewalReason {
     /// The certificate is not valid yet, because the issuer's clock was ahead. Members tolerate this, but other peers
     /// may not.
     NotYetValid,
-    /// The certificate's validity starts far in the future. The clocks may have been correct when it was issued and be
-    /// wrong now, for example after a power failure. A certificate issued now would count as expired as soon as the
-    /// clocks are corrected, so this renewal is delayed.
+    /// The certificate's validity starts far in the future. The clocks may have jumped back since it was issued, for
+    /// example after a power failure. This renewal is delayed, because a certificate issued with such clocks would
+    /// expire as soon as they are corrected.
     FarInFuture,
 }
 
 /// The renewal schedule of a node's certificate, kept between checks.
 pub struct RenewalSchedule {
-    /// When to renew for age, since the Unix epoch.
+    /// The time of the regular renewal ([`RenewalReason::Age`]), since the Unix epoch.
     renew_at: Duration,
     /// The pending renewal and its earliest time.
     due: Option<(RenewalReason, Instant)>,
     failures: u32,
 }
 
-/// The managers that a member can request a renewal from.
+/// Requests a certificate renewal from the managers.
 pub struct RenewalClient<'a> {
     /// The local store and signer, while this node is the leader. The leader renews locally, because its certificate
     /// may be too old to open a connection.
@@ -180,9 +182,9 @@ impl RenewalSchedule {
         at.saturating_duration_since(Instant::now())
     }
 
-    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. This has two
-    /// possible causes. The node's session may not have delivered the manager's latest state yet. Or the clocks of the
-    /// node and the manager differ, in which case renewing again would not help.
+    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. Either the
+    /// node's [`DesiredCertificate`] is out of date, or the clocks of the node and the manager differ. In the second
+    /// case, renewing again would not help, so the next renewal is postponed.
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {
@@ -193,7 +195,7 @@ impl RenewalSchedule {
         let (from, until) = identity.validity();
         let (begins, ends, clock) = (ca::format_utc(from), ca::format_utc(until), ca::format_utc(now));
         let text = "by this node's clock; check that the clocks of this node and the managers agree";
-        tracing::warn!(from = begins, until = ends, clock, "a new certificate is {problem} {text}");
+        tracing::warn!(from = begins, until = ends, clock, "the new node certificate is {problem} {text}");
         // An external CA may backdate a certificate so far that little of its validity remains. Limit the delay, so
         // that the certificate does not expire in the meantime.
         let left = until.saturating_sub(now) / 2;
@@ -227,7 +229,7 @@ impl RenewalClient<'_> {
         let mut last = match self.renew_locally(current, &csr_pem, timeout).await {
             Some(Ok(response)) => return parse_response(current, response, &key),
             Some(Err(status)) => rpc::describe(&status),
-            None => "no manager is known".to_owned(),
+            None => "this node does not know the address of any manager".to_owned(),
         };
         for addr in &self.addrs {
             let Ok(channel) = self.channels.manager(addr) else { continue };
@@ -267,7 +269,7 @@ fn parse_response(
     let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(|e| e.to_string())?;
     if identity.node_id != current.node_id || identity.cluster_id != current.cluster_id {
-        return Err("it sent a certificate for a different node or cluster".into());
+        return Err("the manager sent a certificate for a different node or cluster".into());
     }
     let unlock_key = response.unlock_key.and_then(unlock_key);
     Ok(RenewalResult { identity, cluster_version: response.cluster_version, unlock_key })
@@ -311,11 +313,11 @@ mod tests {
         let after = |granted_after| DesiredCertificate { granted_after, ..good.clone() };
         let kept = cluster.spec.node_cert_expiry;
         for (case, reported, now, reason) in [
-            ("all is well", good.clone(), NOW, None),
+            ("up to date", good.clone(), NOW, None),
             ("nothing is known yet", DesiredCertificate::default(), NOW, None),
             ("demoted", desired(&cluster, Role::Worker), later, Some(RenewalReason::Role)),
-            ("promoted again since", after(7), NOW, Some(RenewalReason::Promotion)),
-            ("promoted before", after(6), NOW, None),
+            ("promoted after issuance", after(7), NOW, Some(RenewalReason::Promotion)),
+            ("promoted before issuance", after(6), NOW, None),
             ("another root signs", desired(&rotating, Role::Manager), later, Some(RenewalReason::Issuer)),
             (
                 "attestations are enabled",
@@ -324,25 +326,25 @@ mod tests {
                 Some(RenewalReason::Attestation),
             ),
             ("a longer validity", expiry(kept * 2), NOW, Some(RenewalReason::Validity)),
-            ("a shorter one", expiry(kept / 2), NOW, Some(RenewalReason::Validity)),
+            ("a shorter validity", expiry(kept / 2), NOW, Some(RenewalReason::Validity)),
             ("cut to whole seconds", expiry(kept + Duration::from_millis(900)), NOW, None),
             ("a moment too early", good.clone(), later - Duration::from_secs(1), None),
             ("old enough", good.clone(), later, Some(RenewalReason::Age)),
             (
-                "expired long ago, and no manager in sight",
+                "expired long ago, without contact with a manager",
                 DesiredCertificate::default(),
                 later * 2,
                 Some(RenewalReason::Age),
             ),
-            ("of a clock that was a little ahead", good.clone(), NOW - Duration::from_secs(3600), None),
+            ("clock skew within the 1 h backdating", good.clone(), NOW - Duration::from_secs(3600), None),
             (
-                "of one that was far ahead",
+                "clock skew just beyond the 1 h backdating",
                 good.clone(),
                 NOW - Duration::from_secs(3601),
                 Some(RenewalReason::NotYetValid),
             ),
             (
-                "the same, and no manager in sight",
+                "decades of clock skew, without contact with a manager",
                 DesiredCertificate::default(),
                 NOW / 2,
                 Some(RenewalReason::FarInFuture),
@@ -383,7 +385,7 @@ mod tests {
         assert_eq!(
             (renewal.failed(RenewalReason::Role), renewal.failed(RenewalReason::Role)),
             (BACKOFF.initial, BACKOFF.initial),
-            "an election takes no longer"
+            "the backoff for a role change does not grow"
         );
         assert!(renewal.delay_for(RenewalReason::Issuer, &OsRand) < RENEWAL_JITTER);
     }
@@ -418,7 +420,7 @@ mod tests {
             assert_eq!(
                 renewal.renewal_was_ineffective(RenewalReason::Role, &identity, late),
                 BACKOFF.initial,
-                "a lagging session catches up soon"
+                "an ineffective renewal for a role change is retried promptly"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! A mock Docker Engine: an HTTP server on its own Unix socket that responds as a test specifies, late, or never.
+//! A mock Docker Engine: an HTTP server on a dedicated Unix socket. The test chooses each response, and can delay or
+//! withhold it.
 #![allow(clippy::disallowed_methods)] // the test runs its own server
 
 use std::path::PathBuf;
@@ -65,7 +66,8 @@ impl Drop for MockEngine {
     }
 }
 
-/// Serves one request per connection. Ignores write errors, because the assertions catch a client that disconnected.
+/// Serves one request per connection. Ignores write errors: if the client disconnects too early, the test's assertions
+/// fail.
 async fn serve(mut stream: UnixStream, handler: Arc<Handler>, requests: Arc<Mutex<Vec<String>>>) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

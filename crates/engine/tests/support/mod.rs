@@ -22,8 +22,8 @@ pub(crate) struct Fixture {
     pub(crate) name: String,
 }
 
-/// Locates the test engine as all tests do: `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST`, then the host's own engine,
-/// then the one started by `cargo xtask docker up`.
+/// Returns the address of the test engine. Tries, in order: `SWARMLITE_TEST_DOCKER_HOST`, `DOCKER_HOST`, the host's
+/// default socket, and the engine started by `cargo xtask docker up`.
 pub(crate) fn host() -> String {
     let named = ["SWARMLITE_TEST_DOCKER_HOST", "DOCKER_HOST"].map(|name| std::env::var(name).unwrap_or_default());
     let default_sockets = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
@@ -126,7 +126,7 @@ impl Fixture {
     }
 }
 
-/// Runs a test and removes its containers, also when it fails.
+/// Runs a test and removes its containers, even if the test fails.
 pub(crate) async fn with_fixture<F: Future<Output = ()> + Send + 'static>(
     name: &str,
     test: impl FnOnce(std::sync::Arc<Fixture>) -> F,

@@ -1,3 +1,5 @@
+//! Tests of the health and metrics HTTP server, with in-memory connections and virtual time.
+
 use super::*;
 use crate::metrics::ManagerMetrics;
 use model::Availability;
@@ -72,7 +74,7 @@ impl TestServer {
 
     fn connect(&self, from: [u8; 4]) -> DuplexStream {
         let (client, server) = tokio::io::duplex(64 << 10);
-        self.connections.send((Box::new(server), SocketAddr::from((from, 1)))).expect("it listens");
+        self.connections.send((Box::new(server), SocketAddr::from((from, 1)))).expect("the server is listening");
         client
     }
 
@@ -81,7 +83,7 @@ impl TestServer {
         let mut stream = self.connect(CLIENT);
         stream.write_all(request.as_bytes()).await.expect("sent");
         let mut response = String::new();
-        stream.read_to_string(&mut response).await.expect("an answer");
+        stream.read_to_string(&mut response).await.expect("the server responds");
         response
     }
 
@@ -142,14 +144,14 @@ async fn idle_connections_time_out_and_block_no_others() {
     let request = async |from| {
         let (mut stream, mut response) = (server.connect(from), String::new());
         let _may_be_closed = stream.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;
-        stream.read_to_string(&mut response).await.expect("an end");
+        stream.read_to_string(&mut response).await.expect("the server closes the connection");
         response
     };
     assert_eq!(request(CLIENT).await, "");
     assert!(request(OTHER_CLIENT).await.starts_with("HTTP/1.1 200 "));
     let since = Instant::now();
     for mut stream in idle {
-        assert_eq!(stream.read(&mut [0]).await.expect("an end"), 0);
+        assert_eq!(stream.read(&mut [0]).await.expect("the server closes the connection"), 0);
     }
     assert!(since.elapsed() <= CONNECTION_TIMEOUT);
     assert!(request(CLIENT).await.starts_with("HTTP/1.1 200 "));
