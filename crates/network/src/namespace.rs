@@ -1,7 +1,7 @@
 //! Runs code inside network namespaces.
 //!
-//! A namespace belongs to a thread, so each operation gets a new thread. A thread that has switched namespaces must
-//! never return to the runtime's pool.
+//! Entering a namespace affects the whole calling thread, so it must never happen on a thread of the runtime's pool.
+//! Each operation runs on a new thread instead.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -49,9 +49,9 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     let (done, outcome) = oneshot::channel();
     let runtime = tokio::runtime::Handle::current();
     std::thread::Builder::new().name("swarmlite-net".into()).spawn(move || {
-        // Register sockets that are opened here with the runtime.
+        // Enter the runtime, so that `work` can create tokio sockets.
         let _runtime = runtime.enter();
         let _ = done.send(work());
     })?;
-    outcome.await.unwrap_or_else(|_| Err(io::Error::other("the worker thread panicked")))
+    outcome.await.unwrap_or_else(|_| Err(io::Error::other("internal error: a network setup thread panicked")))
 }

@@ -25,9 +25,10 @@ pub struct Overlay {
     pub tunnel: Option<Tunnel>,
     /// The MAC addresses of remote containers, from which ARP and NDP requests are answered locally.
     pub neighbors: BTreeMap<IpAddr, Mac>,
-    /// The node for each remote MAC address. `None` if only one of its two FDB entries exists.
+    /// The forwarding database (FDB), which maps each remote MAC address to its node's address. In the kernel, a MAC
+    /// address needs one entry on the bridge and one on the tunnel. The value is `None` if one of the two is missing.
     pub fdb: BTreeMap<Mac, Option<IpAddr>>,
-    /// The keys of an encrypted tunnel. The first encrypts, and all decrypt.
+    /// The keys of an encrypted tunnel. The first key is used to encrypt. Any of the keys can be used to decrypt.
     pub keys: Vec<SharedKey>,
     /// The veth pairs of local containers.
     pub veths: BTreeSet<VethName>,
@@ -53,8 +54,8 @@ pub struct Tunnel {
     pub port: u16,
     /// The MTU.
     pub mtu: u32,
-    /// For an encrypted tunnel, this node's data path address, which peers use to identify the receiver when they
-    /// encrypt packets. `None` if the tunnel is not encrypted.
+    /// For an encrypted tunnel, this node's data path address. Peers name it as the receiver when they encrypt packets
+    /// for this node. `None` if the tunnel is not encrypted.
     pub encrypted_for: Option<IpAddr>,
 }
 
@@ -106,8 +107,8 @@ pub enum OverlayChange {
     RemoveVeth(VethName),
 }
 
-/// Returns the ordered steps from the observed to the desired state. Veth pairs are created only when the engine
-/// requests them: a missing one means that its container has ended.
+/// Returns the ordered steps from the observed to the desired state. The steps never create a veth pair: a pair is
+/// created only when Docker Engine requests it. If a pair is missing later, its container has exited.
 pub fn plan_steps(desired: &Overlays, observed: &Overlays) -> Vec<OverlayStep> {
     let mut steps = Vec::new();
     for network in observed.keys().filter(|network| !desired.contains_key(network)) {

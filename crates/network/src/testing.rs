@@ -19,7 +19,7 @@ pub const NODE: &str = "192.0.2.1";
 /// This node's uplink.
 pub const UPLINK: Uplink = Uplink { local: IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), mtu: 1500 };
 
-/// Returns the ID for a number.
+/// Builds an object ID by padding `number` with zeros.
 pub fn id<T: FromStr<Err: std::fmt::Debug>>(number: usize) -> T {
     format!("{number:025}").parse().expect("25 digits are an id")
 }
@@ -39,12 +39,12 @@ pub fn no_networks() -> DesiredNetworks {
     DesiredNetworks::empty(address(NODE), 4789)
 }
 
-/// Builds a network with space-separated subnets, whose first address is the gateway. A name that starts with
-/// `internal` makes it internal, and `ingress` makes it the ingress network.
+/// Builds a network from space-separated subnets. The first host address of each subnet is its gateway. The network is
+/// internal if `name` starts with `internal`. It is the ingress network if `name` is `ingress`.
 pub fn network(number: usize, name: &str, subnets: &str) -> Network {
     let subnets = subnets.split_whitespace().map(|text| {
         let subnet: IpNet = text.parse().expect("a subnet");
-        Subnet { subnet, range: None, gateway: subnet.hosts().next().expect("a host"), reserved: Vec::new() }
+        Subnet { subnet, range: None, gateway: subnet.hosts().next().expect("a host address"), reserved: Vec::new() }
     });
     let spec = NetworkSpec::named(name.parse().expect("a name"));
     Network {
@@ -95,7 +95,7 @@ pub fn publish(desired: &mut DesiredNetworks, ingress: &NetworkId, service: usiz
         mode: PublishMode::Ingress,
         host_ips: Vec::new(),
     };
-    let record = desired.services.get_mut(&(ingress.clone(), id(service))).expect("a service");
+    let record = desired.services.get_mut(&(ingress.clone(), id(service))).expect("the service was added");
     Arc::make_mut(record).ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];
 }
 
@@ -156,7 +156,7 @@ pub fn edit_container(
     number: usize,
     edit: impl FnOnce(&mut EndpointRecord),
 ) {
-    let mut record = desired.endpoints.get(network, &id(number)).expect("a container").unpack();
+    let mut record = desired.endpoints.get(network, &id(number)).expect("the container was added").unpack();
     edit(&mut record);
     desired.endpoints.insert(record.into());
 }

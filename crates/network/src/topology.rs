@@ -1,4 +1,6 @@
-//! Computes the kernel state that this node should have, from the desired networks and the driver's state.
+//! Computes the kernel state that this node should have for its overlay networks. The inputs are the networks that the
+//! managers sent (`DesiredNetworks`) and the local containers that Docker Engine attached through the network driver
+//! (`DriverState`).
 
 mod ingress;
 
@@ -89,7 +91,7 @@ fn remote_addresses<'a>(
     for endpoint in desired.endpoints_on(&network.id).filter(|endpoint| endpoint.data_path() != desired.data_path) {
         found.extend(endpoint.addresses().iter().filter(|at| !here.contains(*at)).map(|at| (at, endpoint)));
     }
-    // A reused address belongs to the ready container, not to the one that is stopping.
+    // A new container may reuse the address of a container that is still stopping. Prefer the ready container.
     let rank = |endpoint: &'a PackedEndpoint| (!endpoint.is_ready, endpoint.task_bytes());
     found.sort_unstable_by(|a, b| a.0.cmp(b.0).then_with(|| rank(a.1).cmp(&rank(b.1))));
     found.dedup_by_key(|(address, _)| **address);

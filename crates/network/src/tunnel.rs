@@ -1,8 +1,9 @@
 //! Encrypted tunnels between nodes. They run in user space, so that they work the same on every kernel.
 //!
-//! Instead of a VXLAN device, the network's bridge has a TAP port that passes frames to this process, which segments,
-//! encrypts and sends them. A received frame is accepted only from the node that hosts its source MAC address. Only
-//! frames for a known remote container are sent, and broadcasts never are.
+//! Instead of a VXLAN device, the network's bridge has a TAP port that passes frames to this process. The process
+//! splits each frame into segments, encrypts them and sends them over UDP. A received frame is accepted only from the
+//! node that hosts its source MAC address. A frame is sent only if its destination is a known remote container.
+//! Broadcasts are never sent.
 
 mod frame;
 #[cfg(any(test, feature = "testing"))]
@@ -31,8 +32,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use tap::Tap;
 
-/// The overhead of a packet without the outer IP header: UDP, encryption, the segment header and the inner Ethernet
-/// header.
+/// The bytes that the tunnel adds to a packet: the UDP header, the encryption overhead, the segment header and the
+/// inner Ethernet header. The outer IP header is not included.
 pub(crate) const OVERHEAD: u32 = 8 + ENCRYPTION_OVERHEAD as u32 + SEGMENT_HEADER_BYTES as u32 + 14;
 
 /// The maximum number of removed tunnels whose replay state is kept.
@@ -44,8 +45,8 @@ pub(crate) struct EncryptedTunnels {
     /// The tunnel of each network, or the error from creating it.
     tunnels: Mutex<BTreeMap<Vni, Result<Arc<EncryptedTunnel>, String>>>,
     sockets: Mutex<BTreeMap<SocketAddr, Weak<SharedSocket>>>,
-    /// The replay state of removed tunnels, oldest first. A tunnel is recreated when a container joins its network
-    /// again, and needs this state to keep rejecting replayed datagrams.
+    /// The replay protection state of removed tunnels, oldest first. When a container joins the network again, the
+    /// tunnel is recreated. The new tunnel needs this state to keep rejecting replayed datagrams.
     removed: Mutex<VecDeque<(Vni, SessionHistory)>>,
 }
 
@@ -80,8 +81,8 @@ impl EncryptedTunnels {
         EncryptedTunnels { rand, tunnels: Mutex::default(), sockets: Mutex::default(), removed: Mutex::default() }
     }
 
-    /// Creates a network's tunnel, as a TAP device with this name in the network's namespace. It starts without peers
-    /// and keys.
+    /// Creates a network's tunnel, as a TAP device named `link` in the network's namespace. It starts without peers and
+    /// keys.
     pub(crate) async fn create(
         &self,
         network: Vni,
@@ -188,7 +189,7 @@ impl EncryptedTunnels {
         self.get(network).map(|endpoint| endpoint.keys.read().clone()).unwrap_or_default()
     }
 
-    /// Sets a network's keys. The first encrypts, and all decrypt.
+    /// Sets a network's keys. The first key is used to encrypt. Any of the keys can be used to decrypt.
     pub(crate) fn set_keys(&self, network: Vni, keys: &[SharedKey]) {
         if let Some(endpoint) = self.get(network) {
             endpoint.incoming.lock().decryptor.set_keys(keys.to_vec());
@@ -201,7 +202,7 @@ impl EncryptedTunnels {
         let reason = match self.tunnels.lock().get(&network) {
             None => return Ok(()),
             Some(Ok(endpoint)) if !endpoint.keys.read().is_empty() => return Ok(()),
-            Some(Ok(_)) => "the managers have sent no key yet",
+            Some(Ok(_)) => "the managers have not sent the encryption key yet",
             Some(Err(reason)) => &reason.clone(),
         };
         Err(io::Error::other(format!("the network is encrypted, but its tunnel on this node is not ready: {reason}")))
@@ -236,7 +237,11 @@ impl EncryptedTunnel {
                 Ok(None) => {}
                 Ok(Some(frame)) => self.send(frame, &mut encryptor, &mut datagrams, rand),
                 Err(error) => {
-                    return tracing::debug!(network = %self.network, %error, "failed to read from an encrypted tunnel's TAP device; stopping");
+                    return tracing::debug!(
+                        network = %self.network,
+                        %error,
+                        "failed to read from an encrypted tunnel's TAP device; the tunnel has stopped sending"
+                    );
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! The nftables scripts for VIPs and published ports.
+//! Tests of the nftables scripts that load-balance virtual IPs (VIPs) and published ports, and of which existing flows
+//! survive a rule change.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -116,7 +117,7 @@ fn connection_survives_while_backend_exists() {
     assert!(!allows(tcp, "10.1.0.2", "10.1.0.13"));
     assert!(allows(tcp, "10.1.0.9", "10.1.0.13"), "the destination is not a VIP");
     let after = VipRules::default();
-    assert!(!after.allows(Some(&now), &flow(tcp, "10.1.0.2", "10.1.0.11")), "its service is gone");
+    assert!(!after.allows(Some(&now), &flow(tcp, "10.1.0.2", "10.1.0.11")), "the service was removed");
 }
 
 #[test]
@@ -238,7 +239,7 @@ fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_net
 // Promise: network-many-ports
 #[test]
 fn rules_for_many_ports_have_linear_cost() {
-    // The script must have few anonymous maps, because the kernel's load time is quadratic in their number.
+    // The script must have few anonymous maps, because the kernel's load time is quadratic in the number of maps.
     for (services, ports, tasks, maps) in [(1, 10_000, 1, 2), (1, 10_000, 200, 2), (2000, 2, 2, 0)] {
         let script = mesh_rules(&with_many_ports(services, ports, tasks), []).full_script();
         assert_eq!(script.as_str().matches(" map { ").count(), maps, "{services} x {ports} x {tasks}");

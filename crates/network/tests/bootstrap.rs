@@ -1,4 +1,4 @@
-//! Load balancing for services that have no healthy task yet.
+//! Tests of load balancing for services that have no healthy task yet.
 
 use swarmlite_network::DesiredNetworks;
 use swarmlite_network::balance::{Rules as _, mesh_rules, vip_rules};

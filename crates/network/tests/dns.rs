@@ -27,7 +27,8 @@ impl Rand for CountingRng {
     }
 }
 
-/// Two networks and an internal one. `web` is on the first two.
+/// Builds the networks `front`, `back` and `internal`, and also returns the ID of `front`. The container `web.1` is on
+/// both `front` and `back`.
 fn sample_networks() -> (DesiredNetworks, NetworkId) {
     let mut desired = no_networks();
     let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
@@ -124,7 +125,7 @@ fn names_resolve_to_their_addresses() {
         ("round", TYPE::AAAA, ""),
         ("web", TYPE::MX, ""),
         ("empty", TYPE::A, ""),
-        // One of its containers runs, and is not healthy yet.
+        // The service has no healthy container, so the name resolves to the container that is already running.
         ("starting", TYPE::A, "10.1.0.31"),
         ("tasks.starting", TYPE::A, "10.1.0.31"),
         // The container has not started yet.
@@ -154,9 +155,11 @@ fn alias_resolves_to_reachable_containers() {
         }
     }
     let names = dns_state(desired);
-    for (name, expected, reason) in
-        [("mq", "10.1.0.11", "it is ready"), ("new", "10.1.0.31", "it runs"), ("next", "", "it is yet to start")]
-    {
+    for (name, expected, reason) in [
+        ("mq", "10.1.0.11", "a ready container is preferred"),
+        ("new", "10.1.0.31", "a running container is used if none is ready"),
+        ("next", "", "the only container has not started"),
+    ] {
         let found = respond_to(&names, &front, CLIENT, Transport::Udp, &query(name, TYPE::A));
         assert_eq!(records(&found), set(expected), "{name}: {reason}");
     }
@@ -176,7 +179,7 @@ fn names_are_scoped_to_the_clients_networks() {
     for name in ["web", "example.com", "8.8.8.8.in-addr.arpa"] {
         assert_eq!(records(&lookup(&names, &hidden, "10.3.0.61", name)), Err(RCODE::NameError), "{name}");
     }
-    // The container is also on an engine network with external connectivity.
+    // The container is also on a local Docker network with external connectivity.
     desired.has_egress.insert((hidden.clone(), address("10.3.0.61")));
     names.update(Arc::new(desired.clone()));
     assert_eq!(lookup(&names, &hidden, "10.3.0.61", "example.com"), QueryOutcome::Forward);
@@ -359,7 +362,7 @@ fn standalone_container_has_names() {
     assert_eq!(found(&names, CLIENT, "tool"), set("10.1.0.71"));
     assert_eq!(found(&names, CLIENT, "helper.front"), set("10.1.0.71"));
     assert_eq!(found(&names, "10.1.0.71", "web"), set("10.1.0.2"));
-    assert_eq!(found(&names, "10.1.0.71", "db"), set("10.2.0.2"), "it is on the other network, too");
+    assert_eq!(found(&names, "10.1.0.71", "db"), set("10.2.0.2"), "`tool` is also on `back`");
     desired.endpoints.remove(&front, &id(71));
     names.update(Arc::new(desired));
     assert_eq!(
@@ -368,9 +371,9 @@ fn standalone_container_has_names() {
     );
 }
 
-/// Builds three networks and a client, which is a task of the stack `ours`. The client's spec lists the networks as
-/// `proxy`, `default` and `audit`, which is neither their order by ID nor by name. Returns the desired state, and each
-/// network with the client's address on it.
+/// Builds three networks and a client, which is a task of the stack `ours`. The client's spec lists the networks in the
+/// order `proxy`, `default`, `audit`. Sorting by ID or by name would give a different order. Returns the desired state,
+/// and each network with the client's address on it.
 fn two_stacks() -> (DesiredNetworks, [(NetworkId, &'static str); 3]) {
     let mut desired = no_networks();
     let client = [(3, "proxy", "10.3.0.11"), (1, "default", "10.1.0.11"), (2, "audit", "10.2.0.11")];
@@ -413,7 +416,7 @@ fn names_prefer_the_own_stack_then_the_network_order() {
         ("theirs_db", "10.3.0.2", "a full name is unique"),
         ("api", "10.3.0.5", "own stack on the shared network"),
         ("api.proxy", "10.3.0.5", "own stack on the shared network"),
-        ("mq", "10.2.0.31", "a host name in the own stack"),
+        ("mq", "10.2.0.31", "a container alias in the client's stack"),
         ("log", "10.1.0.6", "the earlier network"),
         ("auth", "10.3.0.8", "the earlier network"),
     ] {

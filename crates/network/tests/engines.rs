@@ -1,5 +1,5 @@
-//! Containers on two hosts with real Docker Engines reach each other through the driver. Requires root and `dockerd`,
-//! and fails without them.
+//! Tests that Swarmlite's network driver connects containers on two hosts with real Docker Engines. Requires root and
+//! `dockerd`, and fails without them.
 #![allow(clippy::disallowed_methods)] // real processes and files
 
 use crate::common::machines::{self, IMAGE, Lab, Machine, until};
@@ -117,7 +117,7 @@ fn containers_on_two_machines_reach_each_other() {
     assert!(error.contains("Address already in use"), "{error}");
     assert_connectivity(&lab);
 
-    // Kill the driver: containers keep their connectivity, and the engine waits for the next driver.
+    // Kill the driver: containers keep their connectivity, and the engine waits for the driver to restart.
     lab.machines[0].kill_driver();
     assert_connectivity(&lab);
     std::thread::scope(|scope| {
@@ -135,7 +135,7 @@ fn containers_on_two_machines_reach_each_other() {
     });
     assert_connectivity(&lab);
 
-    // Restart an engine, which restarts its containers. After a crash, it does not remove the old endpoints.
+    // Restart an engine, which restarts its containers. A killed engine does not remove their old endpoints.
     for signal in ["-TERM", "-KILL"] {
         lab.machines[1].end_engine(signal);
         lab.machines[1].start_engine();

@@ -1,4 +1,5 @@
-//! Tests against the real kernel, in a private network namespace. They require root, and fail without it.
+//! Tests of `LinuxFabric`, which configures overlay networks in the kernel. Each test runs in a private network
+//! namespace and requires root.
 
 use crate::common::lab;
 use model::{Protocol, Vni};
@@ -9,7 +10,7 @@ use swarmlite_network::linux::LinuxFabric;
 use swarmlite_network::overlay::{Bridge, Overlay, OverlayChange, OverlayStep, Overlays, Tunnel, Veth, plan_steps};
 use swarmlite_network::{Fabric, Mac, Uplink, VethName};
 
-/// Runs a test in an empty network namespace, with a fabric that has a unique name prefix.
+/// Runs a test in an empty network namespace, with a `LinuxFabric` that gives its namespaces a unique name prefix.
 fn in_new_namespace(name: &str, test: impl AsyncFnOnce(&LinuxFabric)) {
     #[allow(deprecated)] // Deprecated only because unsharing file descriptor tables is unsafe.
     let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
@@ -66,7 +67,7 @@ fn kernel_converges_to_desired_state() {
         converge(fabric, &desired).await;
         desired.get_mut(&Vni(4096)).unwrap().tunnel.as_mut().unwrap().port = 4790;
         converge(fabric, &desired).await;
-        // Reuse the VNI immediately, while the kernel may still be removing it.
+        // Reuse the VNI immediately, while the kernel may still be removing the old tunnel.
         converge(fabric, &Overlays::new()).await;
         converge(fabric, &desired).await;
         converge(fabric, &Overlays::new()).await;
@@ -97,7 +98,7 @@ fn kernel_reports_uplink_mtu() {
             "addr add 2001:db8:1::1/64 dev u0 nodad",
             "addr add 2001:db8::1/128 dev lo",
             "route add 2001:db8::2/128 via 2001:db8:1::2",
-            // A stale address on the mesh interface.
+            // An address left on the ingress tunnel, `slwmesh`. That interface must never be chosen as the uplink.
             "link add slwmesh type veth peer name u2",
             "addr add 203.0.113.1/32 dev slwmesh",
         ] {
@@ -107,7 +108,7 @@ fn kernel_reports_uplink_mtu() {
         assert!(error.contains("no interface of this host has it"), "{error}");
         for (data_path, peer, mtu) in [
             ("198.51.100.1", None, 1400),
-            // This address is on the loopback interface and announced to routers.
+            // These addresses are on the loopback interface, so the MTU comes from the route to the peer, if any.
             ("192.0.2.1", Some("192.0.2.2"), 1400),
             ("2001:db8::1", Some("2001:db8::2"), 1400),
             ("192.0.2.1", None, 1500),
@@ -153,14 +154,14 @@ fn kernel_detects_ports_in_use() {
             listen(Type::STREAM, "0.0.0.0:22", false),
             listen(Type::STREAM, "[::]:80", false),
             listen(Type::STREAM, "192.0.2.1:443", false),
-            // An IPv6-only listener, like the IPv6 relay's, does not occupy the IPv4 port.
+            // An IPv6-only listener does not occupy the IPv4 port. Swarmlite uses such listeners to publish on IPv6.
             listen(Type::STREAM, "[::]:8080", true),
             listen(Type::DGRAM, "0.0.0.0:123", false),
-            // Published ports do not shadow systemd-resolved.
+            // systemd-resolved is not a conflict, because ports are not published on its address.
             listen(Type::DGRAM, "127.0.0.53:53", false),
             listen(Type::STREAM, "0.0.0.0:50051", false),
         ];
-        // An outgoing connection.
+        // The source port of an outgoing connection is not reported as taken.
         let outgoing = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         for (step, at) in [(Socket::bind as fn(&_, &_) -> _, "192.0.2.1:40000"), (Socket::connect, "192.0.2.1:22")] {
             step(&outgoing, &at.parse::<SocketAddr>().unwrap().into()).unwrap();
@@ -192,7 +193,7 @@ fn kernel_adds_and_removes_veth_pairs() {
         let name = VethName::from_endpoint_id("0123456789abcdef").unwrap();
         let veth = Veth { name: name.clone(), mac: Mac::derive([ip("10.0.1.5")]).unwrap() };
         let veth = [OverlayStep { network: Vni(4096), change: OverlayChange::AddVeth(veth) }];
-        // Apply it twice, because the engine retries after a failure.
+        // Apply the step twice, because the engine retries after a failure.
         fabric.apply(&veth).await.unwrap();
         fabric.apply(&veth).await.unwrap();
         desired.get_mut(&Vni(4096)).unwrap().veths.insert(name);

@@ -1,5 +1,5 @@
-//! A node's data path on the real kernel, with network namespaces as containers and the test in the engine's role.
-//! Requires root, `ip` and `nft`.
+//! Tests a node's data path (its container networking) on the real kernel. Network namespaces stand in for containers,
+//! and the test sends the network driver requests that Docker Engine would send. Requires root, `ip` and `nft`.
 #![allow(clippy::disallowed_methods)] // the test uses real processes and sockets
 
 use crate::common::lab::{NetnsLab, ip, serve_example};
@@ -107,13 +107,13 @@ fn kernel_new_container_reaches_service_by_name() {
         DriverRequest::CreateNetwork("n".into(), DriverNetwork::from(&network(1, "front", SUBNET))),
     );
 
-    // A newer engine creates the sandbox before `Join`.
+    // A newer engine creates the sandbox (the container's network namespace) before `Join`.
     lab.add(WEB);
     create(&runtime, &data_path, WEB, false);
     driver_request(&runtime, &data_path, DriverRequest::Join(endpoint(WEB), lab.path(WEB)));
     move_in(&lab, WEB);
     lab.serve(WEB);
-    assert_eq!(lab.connect_with_greeting(WEB, "10.0.1.2:80").unwrap().1, WEB, "it reaches itself");
+    assert_eq!(lab.connect_with_greeting(WEB, "10.0.1.2:80").unwrap().1, WEB, "a task reaches itself via its VIP");
 
     // An older engine creates the sandbox after `Join`, and starts the container immediately.
     create(&runtime, &data_path, CLIENT, true);
@@ -135,7 +135,8 @@ fn kernel_new_container_reaches_service_by_name() {
     let is_accepted = || lab.inside(CLIENT, || std::fs::read_to_string(is_accepted).unwrap().trim() == "1");
     until("conntrack accepts out-of-window packets", &is_accepted);
 
-    // External names go to the node's resolvers, or fail so that the engine tries the container's custom servers.
+    // External names are normally forwarded to the node's resolvers. `CLIENT` has custom DNS servers, so it gets
+    // SERVFAIL instead, which makes the engine try those servers.
     assert_eq!(resolve(&lab, WEB, "example.com"), Ok(None));
     assert_eq!(resolve(&lab, CLIENT, "example.com"), Err(RCODE::ServerFailure));
 

@@ -1,4 +1,4 @@
-//! Packet filtering for the swarm's networks, on the real kernel. Requires root, `ip`, `bridge` and `nft`.
+//! Tests of packet filtering for the swarm's networks, on the real kernel. Requires root, `ip`, `bridge` and `nft`.
 #![allow(clippy::disallowed_methods)] // the tests use real sockets
 
 use crate::common::lab::{NetnsLab, ip, run};
@@ -17,7 +17,7 @@ use swarmlite_network::testing::{
 const NODES: [&str; 2] = ["10.1.0.21", "10.1.0.22"];
 const OUTSIDER: &str = "10.1.0.29";
 
-/// Deletes one of Swarmlite's tables, to prove that it was blocking the traffic.
+/// Deletes one of Swarmlite's nftables tables. If traffic passes afterward, that table was blocking it.
 fn delete_table(host: &str, table: &str) {
     ip(&format!("netns exec {host} nft delete table {table}"));
 }
@@ -40,7 +40,7 @@ fn kernel_only_swarm_nodes_can_send_to_tunnels() {
     local.set_desired(&desired);
     local.start_container(&mut lab, DriverNetwork::from(&network(1, "ingress", "10.70.0.0/16")), CONTAINER);
 
-    // A host outside the swarm that knows the VNI and impersonates a node.
+    // Set up a host outside the swarm that knows the VXLAN network identifier (VNI) and impersonates a node.
     let (outsider, mac) = (lab.host(OUTSIDER), "02:53:0a:01:00:15");
     ip(&format!("-n {outsider} link add vx type vxlan id {vni} dstport 4789 local {OUTSIDER} nolearning"));
     ip(&format!("-n {outsider} link set vx address 02:53:0a:01:00:16 up"));
@@ -55,7 +55,7 @@ fn kernel_only_swarm_nodes_can_send_to_tunnels() {
     };
     assert!(!reaches());
 
-    // A local process sends VXLAN packets directly.
+    // A process on the node must not be able to send its own VXLAN packets with the network's VNI.
     let send = |vni: Vni| {
         let socket = lab.inside(NODES[0], || UdpSocket::bind("0.0.0.0:0").unwrap());
         let mut frame = [0; 64];
@@ -112,7 +112,7 @@ fn kernel_outbound_mss_is_clamped_to_node_mtu() {
     for command in [
         format!("netns exec {node} sysctl -qw net.ipv4.ip_forward=1"),
         format!("-n {node} link set eth0 mtu 1400"),
-        // The engine creates the same bridge.
+        // Create the bridge for outbound traffic, as Docker Engine would.
         format!("-n {node} link add docker_gwbridge type bridge"),
         format!("-n {node} addr add 172.18.0.1/16 dev docker_gwbridge"),
         format!("-n {node} link set docker_gwbridge up"),

@@ -1,5 +1,5 @@
-//! Published ports on the real kernel, with two nodes that have a container each, one node without, and an external
-//! client. Requires root, `ip`, `nft` and `iptables`.
+//! Tests of published ports (the routing mesh) on the real kernel. The fixture has three nodes and an external client.
+//! The first two nodes run one container each. Requires root, `ip`, `nft` and `iptables`.
 #![allow(clippy::disallowed_methods)] // the tests run real processes
 
 mod addresses;
@@ -77,7 +77,7 @@ impl MeshFixture {
         }
     }
 
-    /// Connects 20 times, and returns each server that responded with the client address that it saw.
+    /// Connects 20 times. Returns the distinct pairs of (server address, client address as seen by the server).
     fn responders(&self, from: &str, to: &str) -> BTreeSet<(String, String)> {
         let greeting = |_| match self.lab.connect_with_greeting(from, to) {
             Ok((_, at, client)) => (at, client),
@@ -104,6 +104,7 @@ impl MeshFixture {
     }
 }
 
+/// Returns the expected result of `responders` when both containers respond and see the address `client`.
 fn all_seeing(client: &str) -> BTreeSet<(String, String)> {
     CONTAINERS.map(|at| (at.to_owned(), client.to_owned())).into()
 }
@@ -142,7 +143,7 @@ fn kernel_every_node_serves_port_with_client_ip() {
     assert_eq!(
         servers(fixture.responders(CONTAINERS[0], "10.1.0.21:8080")),
         CONTAINERS,
-        "from a container, itself among them"
+        "from a container that is itself a backend"
     );
     assert_eq!(
         servers(fixture.responders(CONTAINERS[0], "10.1.0.22:8080")),
@@ -187,7 +188,7 @@ fn kernel_host_mode_port_is_open_over_ipv6() {
     assert_eq!(
         fixture.lab.connect_with_greeting(CLIENT, "10.1.0.21:8443").unwrap().2,
         CLIENT,
-        "over IPv4 it sees the client"
+        "over IPv4 the container sees the client's address"
     );
     // Replace the port. Established connections continue.
     publish(8444);
@@ -311,8 +312,8 @@ fn kernel_out_of_window_packet_causes_no_reset() {
         socket
     };
     let node: SocketAddrV4 = "10.1.0.21:8080".parse().unwrap();
-    // Sends out-of-window packets from both sides, followed by an echo request. Returns the source address and RST flag
-    // of each packet that the client receives, up to the echo.
+    // Sends out-of-window packets from both sides, then sends data for the server to echo. Returns the source address
+    // and RST flag of each packet that the client receives until the echo arrives.
     let received_after = |stream: &mut TcpStream, at: &str| {
         let SocketAddr::V4(client) = stream.local_addr().unwrap() else { unreachable!() };
         let (mut sniffer, container) = (raw(CLIENT), SocketAddrV4::new(at.parse().unwrap(), 80));
@@ -420,9 +421,9 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
             );
         }
     }
-    // Simulate reloads of a firewall with a default-drop policy. After any external change, a node checks its rules one
-    // extra time. That extra check may happen to repair the first `iptables -F`, so a second one is needed to test that
-    // the node detects the flush.
+    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice on purpose. After the `nft`
+    // flush, a node rechecks its rules once, and that check may also repair the first `iptables -F`. Only the second
+    // `iptables -F` proves that the node detects this kind of flush.
     fixture.nodes.iter().for_each(TestNode::run);
     for reload in ["nft flush ruleset", "iptables -F", "iptables -F"] {
         for host in NODES.map(|node| fixture.lab.host(node)) {
@@ -452,8 +453,9 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
     }
 }
 
-/// A connection that starts during a rule update may miss the first NAT chains, and relies on their `_again` copies.
-/// That race cannot be triggered reliably, so the test flushes the first chains instead.
+/// The mesh's NAT chains have backup copies with the suffix `_again`. A connection that starts during a rule update may
+/// miss the original chains, and the copies then handle it. The test cannot trigger that race reliably, so it flushes
+/// the original chains instead.
 #[test]
 #[ignore = "requires root"]
 fn kernel_connection_survives_rule_update() {
@@ -480,8 +482,8 @@ fn kernel_interface_sysctls_are_restored() {
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "after a resync");
 
     fixture.nodes.iter().for_each(TestNode::run);
-    // Change the setting three times. The nodes' startup checks may revert the first two changes, so only the third is
-    // sure to test the sysctl watcher.
+    // Change the setting three times. The nodes' startup checks may revert the first two changes, so only the third
+    // proves that a running node detects changes.
     for _ in 0..3 {
         disturb(&fixture);
         let since = Instant::now();
@@ -491,7 +493,7 @@ fn kernel_interface_sysctls_are_restored() {
         }
     }
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:8080"), all_seeing(CLIENT), "without a resync");
-    assert_eq!(tunnels(&fixture), before, "the tunnels are the same");
+    assert_eq!(tunnels(&fixture), before, "the tunnels were not recreated");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Nodes behind 1:1 NAT, as in clouds: a router has their data path addresses and forwards packets. Requires root, `ip`
-//! and `nft`.
+//! Tests overlay networks between nodes behind 1:1 NAT, which is common in clouds. Each node's data path address is a
+//! public address, which a router translates to the node's private address. Requires root, `ip` and `nft`.
 #![allow(clippy::disallowed_methods)] // the test uses real sockets
 
 use crate::common::lab::{NetnsLab, ip};
@@ -54,13 +54,14 @@ fn desired_state(is_encrypted: bool) -> (Network, DesiredNetworks) {
     (front, desired)
 }
 
-/// Returns true if a container responds to a ping. TCP and UDP cannot be used: their checksums are offloaded to
-/// hardware that the lab lacks, and NAT then corrupts the tunnel's checksum.
+/// Returns true if a container responds to a ping. The unencrypted tunnel cannot be tested with TCP or UDP. The kernel
+/// leaves their checksums for the network card to complete, but the test has only virtual interfaces. When NAT rewrites
+/// such an incomplete packet, it corrupts the tunnel's checksum.
 fn responds_to_ping(lab: &NetnsLab, from: &str, to: &str) -> bool {
     let mut socket = lab.inside(from, || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)).unwrap());
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let to: SockAddr = SocketAddr::new(address(to), 0).into();
-    // A bridge port starts forwarding shortly after it is up.
+    // Retry, because a new bridge port takes a moment to start forwarding.
     (0..10).any(|_| {
         socket.send_to(&[8, 0, 0xf7, 0xff, 0, 0, 0, 0], &to).unwrap();
         let mut reply = [0; 64];

@@ -1,5 +1,5 @@
-//! Probes on the data path port, between two hosts whose VXLAN devices use that port. Requires root, and fails without
-//! it.
+//! Tests connectivity probes between two hosts. The probes go to the data path port, which the hosts' VXLAN devices
+//! have already bound. Requires root.
 
 #![allow(clippy::disallowed_methods)] // the test uses real sockets
 
@@ -22,9 +22,9 @@ struct ProbeHost {
 }
 
 impl ProbeHost {
-    /// Opens probes on the lab host `at`, with the data path address `data_path`.
+    /// Opens the probe sockets on the lab host `at`, with the data path address `data_path`.
     fn start(lab: &NetnsLab, at: &str, data_path: &str) -> ProbeHost {
-        // A runtime that is built inside the namespace has all its threads there.
+        // Build the runtime inside the namespace, so that its threads inherit the namespace.
         let runtime = lab
             .inside(at, || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
         let data_path = SocketAddr::new(data_path.parse().unwrap(), PORT);

@@ -1,4 +1,5 @@
-//! DNS and VIPs on the real kernel, with network namespaces as containers. Requires root, `ip` and `nft`.
+//! Tests of service DNS and virtual IPs (VIPs) on the real kernel, with network namespaces as containers. Requires
+//! root, `ip` and `nft`.
 #![allow(clippy::disallowed_methods)] // the tests use real threads and sockets
 
 use crate::common::lab::{NetnsLab, check_echo, ip, serve_example, udp_responder};
@@ -57,7 +58,7 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 0);
     check_echo(&mut busy).unwrap();
 
-    // Connections to a lost container are reset immediately, although it sends nothing.
+    // Connections to a lost container are reset immediately, although the container itself can no longer send a reset.
     desired.endpoints.remove(&front, &id(1));
     ip(&format!("-n {} link set eth0 down", lab.host(one)));
     let since = Instant::now();
@@ -79,8 +80,8 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert_eq!(at, three);
     check_echo(&mut itself).unwrap();
 
-    // Flush the first NAT chain, to simulate a connection that misses it during a rule update. The chain's `_again`
-    // copy must translate the connection.
+    // A connection may miss the NAT chain `balance` during a rule update. Simulate that by flushing the chain. Its
+    // backup copy, `balance_again`, must then translate the connection.
     ip(&format!("netns exec {} nft flush chain ip swarmlite balance", lab.host(three)));
     assert_eq!(lab.connect(three, "10.1.0.2:80").unwrap().1, three);
 }
@@ -133,7 +134,7 @@ async fn kernel_pending_connection_moves_to_new_backend() {
     put_container(&mut desired, &front, (1, 1), "web.1", lost, true);
     let mut manager = lab.rule_manager(client);
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    // Cache the container's MAC address, and then make it unresponsive.
+    // Connect once, so that the client caches the container's MAC address. Then make the container drop all packets.
     lab.connect(client, "10.1.0.2:80").unwrap();
     ip(&format!("netns exec {} nft add table ip lost", lab.host(lost)));
     let drop_all = "add chain ip lost in { type filter hook input priority 0 ; policy drop ; }";
@@ -188,7 +189,7 @@ async fn kernel_removed_rules_are_restored() {
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     ip(&format!("netns exec {} nft flush ruleset", lab.host("10.1.0.11")));
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
-    // Include the handles, which change if a rule is recreated.
+    // `nft -a` includes the rule handles, which change if a rule is recreated.
     let list = || {
         let args = ["netns", "exec", &lab.host("10.1.0.11"), "nft", "-a", "list", "ruleset"];
         String::from_utf8(Command::new("ip").args(args).output().unwrap().stdout).unwrap()
@@ -230,7 +231,7 @@ fn kernel_names_resolve_over_udp_and_tcp() {
 
     let upstream = lab.inside("node", || UdpSocket::bind("127.0.0.1:53").unwrap());
     std::thread::spawn(move || serve_example(&upstream));
-    // The daemon's threads are in the node's namespace, and the DNS sockets in the network's.
+    // The daemon's threads run in the node's namespace. The DNS sockets are bound in the network's namespace.
     let runtime = lab.inside("node", || tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap());
     let gateway: SocketAddr = "10.1.0.1:53".parse().unwrap();
     let sockets = lab.inside("br", || {

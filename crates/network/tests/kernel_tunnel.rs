@@ -1,5 +1,5 @@
-//! Encrypted tunnels on the real kernel, with two nodes that have a container each and an eavesdropper between them.
-//! Requires root and `ip`.
+//! Tests of encrypted tunnels on the real kernel. Two nodes run one container each, and an eavesdropper captures the
+//! traffic between the nodes. Requires root and `ip`.
 #![allow(clippy::disallowed_methods)] // the tests use real processes and sockets
 
 use crate::common::lab::{NetnsLab, ip};
@@ -18,7 +18,7 @@ use swarmlite_network::{Fabric as _, FabricError, Mac, VethName};
 use tokio::runtime::Runtime;
 
 const NETWORK: Vni = Vni(4096);
-/// Each node's address, and its container's.
+/// Pairs of (node address, address of the node's container).
 const NODES: [(&str, &str); 2] = [("10.1.0.11", "10.0.1.5"), ("10.1.0.12", "10.0.1.6")];
 const GATEWAYS: [&str; 2] = ["10.0.1.1/24", "fd00:1::1/64"];
 const SECRET: &[u8] = b"nobody on the way may read this; ";
@@ -41,7 +41,7 @@ fn mac(at: &str) -> Mac {
     Mac::derive([address(at)]).unwrap()
 }
 
-/// Returns the desired state of a node whose container reaches the other node's.
+/// Returns the desired state of node `index`, including the forwarding entries for the other node's container.
 fn desired_overlays(index: usize, is_encrypted: bool, keys: &[u32]) -> Overlays {
     let ((node, _), (other, container)) = (NODES[index], NODES[1 - index]);
     let (port, mtu) = if is_encrypted { (4790, 1408) } else { (4789, 1450) };
@@ -128,7 +128,8 @@ impl Eavesdropper {
     }
 }
 
-/// Sends `bytes` from one container to an address of the other, and checks that they arrive unchanged.
+/// Sends about `bytes` bytes from container `from` to the address `at` of container `to`. Checks that the data arrives
+/// unchanged.
 fn transfer(lab: &NetnsLab, (from, to): (&str, &str), at: &str, bytes: usize) {
     let secret = SECRET.repeat(bytes.div_ceil(SECRET.len()));
     let listener = lab.inside(to, || TcpListener::bind("[::]:0").unwrap());
@@ -178,7 +179,7 @@ fn kernel_eavesdropper_sees_no_plaintext() {
         while !has_captured() || !is_encrypted && !eavesdropper.saw_secret.load(Ordering::Relaxed) {
             assert!(
                 since.elapsed() < Duration::from_secs(20),
-                "the eavesdropper sees the traffic, and the secret if it is not encrypted"
+                "the eavesdropper captured too little traffic, or missed the unencrypted secret"
             );
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -220,7 +221,7 @@ fn kernel_keys_rotate_during_a_transfer() {
     nodes.iter().enumerate().for_each(|(index, node)| node.converge(&lab, index, &Overlays::new()));
 }
 
-/// Builds a VXLAN datagram to one container that claims to come from the other.
+/// Builds a plaintext VXLAN datagram for the second container, with the first container as its forged source.
 fn forged(text: &[u8]) -> Vec<u8> {
     let [(_, from), (_, to)] = NODES;
     let [vni0, vni1, vni2, vni3] = (NETWORK.0 << 8).to_be_bytes();
@@ -254,7 +255,7 @@ fn kernel_encrypted_network_rejects_plaintext() {
         }
         let [(sender, container), (receiver, at)] = NODES;
         // Use a TCP transfer to wait until the bridge ports forward traffic, which takes a moment after they are up.
-        // The datagrams below would not be retransmitted if they were lost.
+        // Unlike TCP segments, the datagrams below would be lost if they were sent too early.
         transfer(&lab, (container, at), at, 1);
         let inbox = lab.inside(at, || UdpSocket::bind("0.0.0.0:80").unwrap());
         inbox.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -278,7 +279,7 @@ fn kernel_join_fails_without_a_key() {
     let (mut lab, [node, _]) = nodes("n");
     node.converge(&lab, 0, &desired_overlays(0, true, &[]));
     let error = node.attach_container(&mut lab, 0).unwrap_err();
-    assert!(error.to_string().contains("the managers have sent no key yet"), "{error}");
+    assert!(error.to_string().contains("the managers have not sent the encryption key yet"), "{error}");
     node.converge(&lab, 0, &desired_overlays(0, true, &[1]));
     node.attach_container(&mut lab, 0).unwrap();
     node.converge(&lab, 0, &Overlays::new());

@@ -37,13 +37,13 @@ pub enum AddrError {
     /// The host has no usable address.
     #[error("could not find the system's IP address")]
     NoAddress,
-    /// The data path address is invalid. It must not have a port, because the whole swarm uses the same one (moby
-    /// daemon/cluster/listen_addr.go).
+    /// The data path address is invalid. It must not have a port, because the whole swarm uses the same data path port
+    /// (see moby's daemon/cluster/listen_addr.go).
     #[error(
         "data path address must be a non-zero IP address or a network interface (without a port number), not `{0}`"
     )]
     DataPath(String),
-    /// The advertised address is unspecified, so other nodes cannot use it.
+    /// The advertised address is `0.0.0.0` or `::`, so other nodes cannot use it.
     #[error("advertise address must be a non-zero IP address or network interface (with optional port number)")]
     Unspecified,
 }
@@ -71,13 +71,13 @@ pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) 
 }
 
 /// Returns whether an interface is a bridge or veth pair created by an engine or by Swarmlite. Other hosts cannot reach
-/// those.
+/// the addresses of such interfaces.
 fn is_container_interface(interface: &str) -> bool {
     ["docker", "br-", "veth", "virbr", "slbr", "slw"].iter().any(|prefix| interface.starts_with(prefix))
 }
 
-/// Returns the address to advertise for a node that listens on `listen`: the user's choice, else the listen address if
-/// it is specific, else the host's only address.
+/// Returns the address to advertise for a node that listens on `listen`. Uses the user's setting, `text`, if it is not
+/// empty. The fallback is `listen`, or the host's only usable address if `listen` is a wildcard.
 pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
     if !text.is_empty() {
         let addr = parse(text, listen.port(), interfaces)?;
@@ -108,7 +108,7 @@ pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfa
     }
 }
 
-/// Returns the interface that has an address, unless it is a container interface.
+/// Returns the interface that has the address `ip`, unless it is a container interface.
 pub(crate) fn interface_of(ip: IpAddr, interfaces: &dyn Interfaces) -> Option<String> {
     interfaces
         .addresses()
@@ -125,8 +125,8 @@ pub(crate) fn interface_in(setting: &str) -> Option<&str> {
     (!is_address && !interface.is_empty()).then_some(interface)
 }
 
-/// Returns the interface's new address if `known` is gone, for example after a new DHCP lease. Returns `None` if
-/// `known` is still there or there is no replacement yet.
+/// Returns the interface's new address if it has lost the address `known`, for example after a new DHCP lease. Returns
+/// `None` if `known` is still there or there is no replacement yet.
 pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &dyn Interfaces) -> Option<SocketAddr> {
     // Other hosts cannot reach the link-local address that an interface assigns itself when DHCP does not respond.
     let is_routable = |ip: &IpAddr| match ip {
@@ -146,15 +146,15 @@ pub(crate) fn data_path(text: &str, interfaces: &dyn Interfaces) -> Result<IpAdd
     let bare = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let ip = match bare {
         Ok(ip) => ip,
-        // Interface names contain no colon, so this must be a port.
+        // Interface names contain no colon, so the text includes a port, which is not allowed.
         Err(_) if text.contains(':') => return Err(invalid()),
         Err(_) => parse(text, CONTROL_PORT, interfaces).map_err(|_| invalid())?.ip(),
     };
     if ip.is_unspecified() { Err(invalid()) } else { Ok(ip) }
 }
 
-/// Splits `text` into a host name and a port, if it is syntactically one. Used for text that is neither an address nor
-/// a local interface.
+/// Splits `text` into a host name and a port. Returns `None` if either is malformed. Used for text that is neither an
+/// address nor a local interface.
 pub(crate) fn host_name(text: &str, default_port: u16) -> Option<(&str, u16)> {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)?),

@@ -1,4 +1,4 @@
-//! The inputs that the composition root passes to a node: its context, its configuration and the simulation's injected
+//! The inputs with which the daemon or the simulation starts a node: external dependencies, configuration and injected
 //! bugs.
 
 use crate::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default age at which the data key, which encrypts this node's disk, is rotated. Rotation limits how much an old
-/// copy of the key file can decrypt. It is not needed to avoid nonce collisions, because nonces are 192 random bits.
+/// The default rotation interval of the data key, which encrypts this node's state on disk. Rotation limits how much an
+/// old copy of the key file can decrypt. Nonce collisions are not a reason to rotate, because nonces are 192 random
+/// bits.
 const DATA_KEY_MAX_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The external dependencies of one node.
@@ -27,8 +28,8 @@ pub struct NodeContext {
     pub env: Env,
     /// The container engine.
     pub engine: Arc<dyn Engine>,
-    /// Dials the engine's own API, to which the node's API forwards requests that the swarm does not handle. `None` if
-    /// the engine has no API.
+    /// Connects to the engine's own API. The node forwards API requests there if it does not handle them itself. `None`
+    /// if the engine has no API.
     pub engine_api: Option<Arc<dyn EngineDial>>,
     /// The node's connection to the swarm's networks.
     pub networks: Arc<NodeNetworks>,
@@ -38,7 +39,7 @@ pub struct NodeContext {
     pub raft_logs: Arc<dyn RaftLogOpener>,
     /// The dedicated runtimes for a manager.
     pub threads: ManagerThreads,
-    /// Stores backups of the swarm's state in a repository. `None` for a simulated node, which runs no programs.
+    /// Stores backups of the swarm's state in a repository. `None` for a simulated node, which cannot run `restic`.
     pub restic: Option<Arc<Restic>>,
 }
 
@@ -57,12 +58,12 @@ pub struct NodeConfig {
     pub data_path_port: u16,
     /// Overrides the engine's host name, for running several nodes on one host.
     pub hostname: Option<String>,
-    /// The path of this node's API socket, for containers that mount Docker's socket. With `None`, those containers get
-    /// the engine's socket.
+    /// The path of this node's API socket. A container that mounts Docker's socket gets this socket instead. With
+    /// `None`, the container gets Docker's socket.
     pub api_socket: Option<PathBuf>,
     /// Raft's timings.
     pub raft: RaftConfig,
-    /// The age at which the data key that encrypts this node's disk is rotated.
+    /// The rotation interval of the data key, which encrypts this node's state on disk.
     pub data_key_max_age: Duration,
     /// Injected bugs, for the simulation only.
     pub injected_bugs: InjectedBugs,
@@ -79,7 +80,7 @@ pub struct InjectedBugs {
     pub dispatcher: dispatcher::DispatcherBugs,
     /// Bugs in the agent.
     pub agent: agent::AgentBugs,
-    /// Managers admit removed nodes.
+    /// A bug that makes managers accept nodes that were removed from the swarm.
     pub accept_removed: BugSwitch,
 }
 

@@ -1,4 +1,5 @@
-//! The daemon: runs a [`Node`] on a real host, with the data directory lock, the container engine and the API's socket.
+//! The daemon: runs a [`Node`] on a real host. It locks the data directory, connects to the container engine and serves
+//! the API.
 
 pub(crate) mod api_listener;
 pub(crate) mod dashboard_port;
@@ -70,7 +71,7 @@ pub enum EngineChoice {
         host: String,
         /// The in-memory directory for the containers' secrets and configs.
         run_dir: PathBuf,
-        /// The host's data path process, or `None` for a node without swarm networks.
+        /// The data path process, which runs the host's container networking. `None` for a node without swarm networks.
         data_path: Option<DataPathConfig>,
         /// The host's HTTP proxy process.
         proxy: ProxyConfig,
@@ -81,7 +82,7 @@ pub enum EngineChoice {
 
 /// How long open API connections and the node may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a stopping manager keeps running for the API requests in progress.
+/// How long a stopping manager waits for in-flight API requests to finish.
 const API_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a daemon until `stop` resolves. Calls `ready` once the API is serving.
@@ -125,7 +126,8 @@ pub async fn run_with_socket(
         Some(inherited) => adopt_socket(inherited, group)?,
         None => bind_socket(&config.socket, group).await?,
     };
-    // Networking starts before the node, whose containers may need it immediately, and stops after it.
+    // Networking starts before the node, because the node's containers may need networks immediately. Networking stops
+    // only after the node has stopped.
     let networks = match &config.engine {
         EngineChoice::Docker { host, data_path, proxy, .. } => {
             let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
@@ -177,8 +179,8 @@ pub async fn run_with_socket(
         Some(reason) => tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running"),
     }
     // The API closes before the manager stops, so that new requests queue on systemd's socket until the next daemon
-    // starts. If the requests failed instead, a Traefik instance that polls the API would drop the routes of the
-    // services that it could not read.
+    // starts. Failed requests would be harmful: Traefik, for example, drops a service's routes when it cannot read the
+    // service from the API.
     api_tasks.shutdown(API_DRAIN_TIMEOUT).await;
     node.shutdown().await;
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {

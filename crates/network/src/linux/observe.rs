@@ -14,7 +14,7 @@ use std::io;
 use std::net::IpAddr;
 
 /// The sysctls that make `br_netfilter` pass bridged frames to the firewall. They are on by default in every namespace
-/// and cost a fifth of the throughput, although Swarmlite's rules do not need them.
+/// and reduce throughput by a fifth. Swarmlite's firewall rules do not need them.
 pub(super) const BRIDGE_NF_SYSCTLS: [&str; 3] = [
     "/proc/sys/net/bridge/bridge-nf-call-iptables",
     "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
@@ -55,8 +55,8 @@ pub(super) async fn read_overlay(
         let entries = entries.iter().filter(|entry| entry.state == NeighbourState::Permanent);
         overlay.neighbors.extend(entries.filter_map(|entry| Some((entry.address?, entry.mac))));
     }
-    // Each remote MAC address has two FDB entries. The bridge's entry points to the tunnel, and the tunnel's entry
-    // points to the remote node.
+    // Each remote MAC address has two forwarding database (FDB) entries. The bridge's entry points to the tunnel, and
+    // the tunnel's entry points to the remote node.
     let mut entries = netlink.neighbors_of(tunnel.index, AddressFamily::Bridge).await?;
     entries.sort_unstable_by_key(|entry| entry.mac);
     for pair in entries.chunk_by(|one, next| one.mac == next.mac) {
@@ -72,7 +72,7 @@ pub(super) async fn read_overlay(
     Ok(overlay)
 }
 
-#[allow(clippy::disallowed_methods)] // a kernel file in this thread's namespace
+#[allow(clippy::disallowed_methods)] // /proc/sys must be read on the thread that entered the namespace
 fn is_on(path: &str) -> bool {
     std::fs::read_to_string(path).is_ok_and(|text| text.trim() != "0")
 }

@@ -1,5 +1,6 @@
-//! Connectivity probes on the data path port. The kernel's tunnels already listen on that port, so probes are sent as
-//! ordinary datagrams but received with a raw socket, which sees everything that the host's firewall admits.
+//! Connectivity probes on the data path port. Probes are sent as ordinary UDP datagrams. A UDP socket cannot receive
+//! them, because the kernel's VXLAN tunnels have already bound the port. They are received with a raw socket instead,
+//! which sees every UDP packet that the host's firewall admits.
 
 use super::LinuxFabric;
 use crate::fabric::{Fabric as _, FabricError};
@@ -19,7 +20,7 @@ use tokio::net::UdpSocket;
 
 /// A VXLAN header with VNI 0, which the tunnels drop.
 const TUNNEL_HEADER: [u8; 8] = [0x08, 0, 0, 0, 0, 0, 0, 0];
-/// Identifies a probe, after the VXLAN header.
+/// The bytes that follow the VXLAN header and identify the packet as a probe.
 const MAGIC: [u8; 4] = *b"SLWP";
 const UDP_HEADER_BYTES: usize = 8;
 const IPV4_HEADER_BYTES: usize = 20;
@@ -27,7 +28,7 @@ const IPV6_HEADER_BYTES: usize = 40;
 /// The receive buffer, for bursts of probes from many nodes.
 const RECV_BUFFER_BYTES: usize = 4 << 20;
 
-/// The maximum number of routes to report to the managers. A host with more is a router.
+/// The maximum number of routes to report to the managers. Only a router is expected to have more.
 const MAX_ROUTES: usize = 100;
 
 struct LinuxProbes {
@@ -107,8 +108,9 @@ fn listener(at: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(std::net::UdpSocket::from(socket))
 }
 
-/// Builds a classic BPF filter that drops tunnel traffic, which can reach a million packets per second. Each
-/// instruction has an opcode, the jump offsets for true and false, and an operand.
+/// Builds a classic BPF filter that accepts only probes. It keeps out the tunnel traffic on the same port, which can
+/// reach a million packets per second. Each instruction has an opcode, the jump offsets for true and false, and an
+/// operand.
 fn probe_filter(at: SocketAddr) -> Vec<SockFilter> {
     const ACCEPT_ALL: u32 = u32::MAX;
     let (port, magic) = (u32::from(at.port()), u32::from_be_bytes(MAGIC));
@@ -149,7 +151,7 @@ impl Probes for LinuxProbes {
         loop {
             let length = self.listener.recv(&mut packet).await?;
             let is_ipv4 = self.listener.local_addr()?.is_ipv4();
-            // Repeat the filter's check, because a packet may have arrived before it was attached.
+            // Repeat the filter's check, because a packet may have arrived before the filter was attached.
             let (start, before) = match is_ipv4 {
                 true => (usize::from(packet[0] & 0x0f) * 4, 0),
                 false => (0, IPV6_HEADER_BYTES),

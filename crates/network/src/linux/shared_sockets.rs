@@ -1,4 +1,5 @@
-//! Duplicates of the DNS sockets that another data path process has opened in containers.
+//! Duplicates the DNS sockets of another data path process, so that this process can serve queries on them. A data path
+//! process runs a node's container networking and opens DNS server sockets in each container's network namespace.
 
 use super::container_dns::ContainerNet;
 use crate::balance::DnsRedirect;
@@ -42,7 +43,8 @@ impl ProcessSockets {
         .await
     }
 
-    /// Duplicates the process's DNS sockets in a sandbox. Returns `None` if the sandbox is gone or the process has none there.
+    /// Duplicates the process's DNS sockets in one container. `sandbox` is the path of the container's network
+    /// namespace. Returns `None` if the namespace is gone or the process has no DNS sockets in it.
     pub(crate) async fn share_dns(self: &Arc<Self>, sandbox: &str) -> io::Result<Option<(DnsSockets, Arc<dyn Net>)>> {
         let (path, this) = (PathBuf::from(sandbox), Arc::clone(self));
         let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };
@@ -56,8 +58,9 @@ impl ProcessSockets {
         )))
     }
 
-    /// Duplicates the process's server socket on the resolver address in this thread's network namespace.
-    #[allow(clippy::disallowed_methods)] // a kernel file
+    /// Duplicates the server socket that the process has bound to the DNS resolver address. Searches only the calling
+    /// thread's network namespace.
+    #[allow(clippy::disallowed_methods)] // /proc/thread-self must be read on the calling thread
     fn duplicate(&self, protocol: &str) -> io::Result<Option<OwnedFd>> {
         let address = format!("{:08X}:", u32::from_ne_bytes(DnsRedirect::ENGINE.octets()));
         let table = std::fs::File::open(format!("/proc/thread-self/net/{protocol}"))?;

@@ -1,6 +1,6 @@
-//! The sysctls of the ingress network's interfaces. Other software changes them for all interfaces, so they are
-//! monitored.
-#![allow(clippy::disallowed_methods)] // kernel files in the threads' namespace
+//! Sets the sysctls of the ingress network's interfaces, and restores them when other software overwrites them. Also
+//! raises the host's neighbor table limits.
+#![allow(clippy::disallowed_methods)] // /proc/sys is accessed directly, on dedicated threads
 
 use super::{MIN_WATCH_INTERVAL, WATCH_INTERVAL};
 use crate::balance::{ChangeListener, MESH_LINK};
@@ -21,8 +21,8 @@ const SETTINGS: [(&str, &str, &str); 4] = [
     ("ipv4/conf", "rp_filter", "0"),
 ];
 
-/// The tunnel also needs `accept_local`: a local client that connects to another node may be forwarded back to a local
-/// container.
+/// An extra setting that lets the ingress tunnel accept packets with this host's own source address. Such packets
+/// arrive when a local client connects to another node, and that node forwards the connection to a container here.
 const TUNNEL_SETTING: (&str, &str, &str) = ("ipv4/conf", "accept_local", "1");
 
 fn path(kind: &str, link: &str, setting: &str) -> String {
@@ -63,7 +63,7 @@ fn set_blocking(link: &str) -> io::Result<()> {
     let of_tunnel = (link == MESH_LINK).then_some(TUNNEL_SETTING);
     for (kind, setting, desired) in SETTINGS.into_iter().chain(of_tunnel) {
         let (path, desired) = (path(kind, link, setting), value(setting, desired));
-        // Skip unchanged values, because every write notifies this process's own listener.
+        // Skip unchanged values, because every write wakes `maintain` again.
         if std::fs::read_to_string(&path).is_ok_and(|text| text.trim() == desired) {
             continue;
         }
@@ -75,8 +75,8 @@ fn set_blocking(link: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps the settings in place until it is canceled. Shortly after an interface is created, systemd applies the
-/// distribution's defaults to it (`net.ipv4.conf.*.rp_filter`).
+/// Reapplies the settings whenever they change, until the future is dropped. Setting them once is not enough: shortly
+/// after an interface is created, systemd applies the distribution's defaults to it (`net.ipv4.conf.*.rp_filter`).
 pub(super) async fn maintain() {
     let changes = ChangeListener::ipv4_settings();
     loop {
@@ -85,7 +85,7 @@ pub(super) async fn maintain() {
             Ok(changes) => drop(timeout(WATCH_INTERVAL, changes.next()).await),
             Err(_) => sleep(WATCH_INTERVAL).await,
         }
-        // Avoid a busy loop if another process keeps changing them.
+        // Avoid a busy loop if another process keeps changing the settings.
         sleep(MIN_WATCH_INTERVAL).await;
     }
 }

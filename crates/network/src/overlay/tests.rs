@@ -1,3 +1,5 @@
+//! Tests of `plan_steps`, which computes the changes that bring a node's overlay networks to the desired state.
+
 use super::*;
 
 fn ip(text: &str) -> IpAddr {
@@ -75,7 +77,7 @@ fn new_tunnel_restores_all_entries() {
     let desired = Overlays::from([(Vni(4096), sample())]);
     let mut observed = desired.clone();
     observed.get_mut(&Vni(4096)).unwrap().tunnel.as_mut().unwrap().port = 4790;
-    assert_eq!(plan_steps(&desired, &observed).len(), 1 + 1 + 2 + 3);
+    assert_eq!(plan_steps(&desired, &observed).len(), 1 + 1 + 2 + 3, "tunnel + keys + FDB entries + neighbors");
     assert_eq!(converged(&observed, &desired), desired);
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn desired_ingress(desired: &DesiredNetworks, state: &DriverState, up
         result.containers.extend(containers.map(|(name, endpoint)| (name, endpoint.ingress_container())));
     }
     let network = desired.networks.values().find(|network| network.spec.ingress);
-    // A swarm without published ports or routes leaves the host unchanged.
+    // A swarm without published ports or HTTP routes leaves the host unchanged.
     let is_used =
         |network: &&std::sync::Arc<Network>| !result.containers.is_empty() || desired.uses_ingress(&network.id);
     if let Some(network) = network.filter(is_used).filter(|n| !n.spec.is_encrypted()) {
@@ -46,8 +46,8 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
         port: desired.port,
         mtu: overlay_mtu(&DriverNetwork::from(network), uplink),
         mac: Mac(own.mac),
-        // A data path address that is on no local interface may belong to another host, such as a NAT router, so use an
-        // alias instead.
+        // If no local interface has the data path address, the address may belong to another host, such as a NAT
+        // router. In that case, give the tunnel a substitute address (the alias).
         address: if uplink.local == desired.data_path { own.address } else { own.alias() },
     });
     result.peers =
@@ -57,7 +57,8 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
             result.routes.insert(IngressRoute::to(container), peer.address);
         }
     }
-    // Only a node with containers needs return routes.
+    // A return route sends a container's replies back to the node that forwarded the request. A node without containers
+    // needs no return routes.
     for peer in peers.values().filter(|_| !result.containers.is_empty()) {
         result.routes.insert(IngressRoute::return_path(peer.mark), peer.address);
         result.policies.insert(RoutingPolicy::Marked(peer.mark));

@@ -1,3 +1,5 @@
+//! Tests of `desired_overlays`, which computes the kernel state that a node needs for its overlay networks.
+
 use super::*;
 use crate::driver::Endpoint;
 use crate::testing::{NODE, UPLINK, address as ip, edit_container, front, id, network, no_networks};
@@ -75,6 +77,7 @@ fn attached_container_keeps_unknown_network() {
 fn encrypted_network_never_uses_vxlan() {
     let mut desired = front(SUBNET, [("10.0.1.6", "192.0.2.2")]);
     let network = Arc::make_mut(desired.networks.get_mut(&id::<NetworkId>(1)).unwrap());
+    // The presence of the option enables encryption, whatever its value.
     network.spec.options.insert("encrypted".into(), "false".into());
     let known = DriverNetwork::from(&*network);
     let tunnel = Tunnel { local: ip(NODE), port: 4790, mtu: 1500 - 92, encrypted_for: Some(ip(NODE)) };
@@ -85,7 +88,7 @@ fn encrypted_network_never_uses_vxlan() {
     let record = KeysRecord { network: id(1), keys: vec![SharedKey { id: 1, key: [1; 32] }] };
     desired.keys.insert(id(1), Arc::new(record));
     assert_eq!(overlay_for(&desired, DriverState::default()).keys.len(), 1);
-    // Behind 1:1 NAT, the local address differs from the one that peers authenticate.
+    // Behind 1:1 NAT, the tunnel binds to a private address, but peers still encrypt for the public address.
     let private = Uplink { local: ip("10.1.0.5"), ..UPLINK };
     let behind_nat = desired_overlays(&desired, &DriverState::default(), private).remove(&vni()).unwrap().tunnel;
     assert_eq!(behind_nat, Some(Tunnel { local: private.local, ..tunnel.clone() }));

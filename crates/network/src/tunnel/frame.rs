@@ -1,12 +1,13 @@
-//! Segmentation and reassembly of frames, without I/O. With offloading, the kernel passes frames of up to 64 KiB. They
-//! are split into segments that fit the MTU, and reassembled by the receiver.
+//! Segmentation and reassembly of Ethernet frames for encrypted tunnels, without I/O. With segmentation offload, the
+//! kernel gives the tunnel's TAP device frames of up to 64 KiB. They are split into segments that fit the MTU, and
+//! reassembled by the receiver.
 
 use std::ops::Range;
 
 /// The size of the offload header before each frame (`struct virtio_net_hdr`).
 pub(super) const OFFLOAD_BYTES: usize = 10;
-/// The maximum size of a frame with its offload header. The kernel exceeds 64 KiB only if an administrator enables
-/// that.
+/// The maximum size of a frame with its offload header. The kernel produces packets larger than 64 KiB only if an
+/// administrator raises its limit.
 pub(super) const MAX_FRAME_BYTES: usize = OFFLOAD_BYTES + ETHERNET_BYTES + 65_536;
 /// The size of a segment's header, which holds its index and offload information.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 10;
@@ -17,7 +18,7 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 const NEEDS_CHECKSUM: u8 = 1;
 const FIN_AND_PUSH: u8 = 0x09;
 
-/// The work that the kernel has left to the device for a frame: computing the checksum and segmenting.
+/// A frame's parsed offload header. It specifies whether the frame still needs a checksum or segmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Offload {
     /// Whether the checksum covers only the pseudo-header so far.
@@ -53,7 +54,8 @@ pub(super) struct Segment<'a> {
     data: &'a [u8],
 }
 
-/// Reassembles consecutive segments into a frame. If segments are lost, the rest is delivered as shorter frames.
+/// Reassembles consecutive segments into a frame. If segments are lost, the remaining segments are delivered as shorter
+/// frames.
 ///
 /// `S` identifies a datagram's position in its sender's sequence; a tunnel uses the session ID and datagram number.
 #[derive(Debug, Default)]
@@ -202,8 +204,8 @@ impl<'a> Segment<'a> {
 // === impl Reassembler ===
 
 impl<S: PartialEq> Reassembler<S> {
-    /// Adds a segment, given its sequence position and that of its successor. Calls `deliver` with each finished frame,
-    /// including its offload header.
+    /// Adds a segment. `source` is the sequence position of the segment's datagram, and `next` is the position of the
+    /// sender's next datagram. Calls `deliver` with each finished frame, including its offload header.
     pub(super) fn add(&mut self, segment: &Segment<'_>, (source, next): (S, S), mut deliver: impl FnMut(&[u8])) {
         let fits = self.frame.len() + segment.data.len() <= MAX_FRAME_BYTES;
         let follows = |now: &PartialFrame<S>| {
@@ -249,8 +251,8 @@ impl<S: PartialEq> Reassembler<S> {
     }
 }
 
-/// Rewrites the headers of a run of segments so that it forms a valid frame. Returns `None` if the headers are
-/// malformed.
+/// Turns part of a frame into a valid frame by rewriting its headers. The part starts at segment index `first`. Returns
+/// `None` if the headers are malformed.
 fn fix_partial_headers(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -> Option<()> {
     let headers = offload.header_len(frame)?;
     let data = frame.len() - headers;
@@ -303,7 +305,7 @@ fn put(bytes: &mut [u8], at: Range<usize>, number: u16) -> Option<()> {
     Some(())
 }
 
-/// Computes the unfolded Internet checksum (RFC 1071) of at most a few kilobytes.
+/// Computes the unfolded Internet checksum (RFC 1071) of `bytes`, which must be at most a few kilobytes long.
 fn sum(bytes: &[u8]) -> u32 {
     let (pairs, odd) = bytes.as_chunks();
     let pairs = pairs.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum::<u32>();

@@ -12,8 +12,8 @@ pub fn split_frame(frame: &[u8]) -> Vec<Vec<u8>> {
     Segment::split(frame).map(encode).collect()
 }
 
-/// Reassembles the segments of consecutive datagrams into frames. Like a tunnel, it drops those that are malformed or
-/// have no MAC addresses.
+/// Reassembles the segments of consecutive datagrams into frames. Like a tunnel, it drops segments that are malformed
+/// or have no MAC addresses.
 pub fn reassemble_frames(segments: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let (mut reassembler, mut frames) = (Reassembler::default(), Vec::new());
     for (position, bytes) in segments.iter().enumerate() {

@@ -92,7 +92,7 @@ mod tests {
                 let number = if is_ahead { newest + step } else { newest.saturating_sub(step) };
                 newest = newest.max(number);
                 let expected = newest - number <= MAX_REORDER_DISTANCE && !taken.contains(&number);
-                proptest::prop_assert_eq!(window.accept(number), expected, "{} of {}", number, newest);
+                proptest::prop_assert_eq!(window.accept(number), expected, "number {}, newest {}", number, newest);
                 taken.insert(number);
             }
         }

@@ -1,13 +1,15 @@
 //! Encryption and decryption of tunnel datagrams, without I/O.
 //!
 //! ```text
-//! header:     version u8 | network u24 | key id u32 | session 12 | number u32
-//! encrypted:  a segment of a frame      (+ tag 16)
+//! header:     version u8 | network u24 | key id u32 | session id (12 bytes) | number u32
+//! encrypted:  a segment of a frame | authentication tag (16 bytes)
 //! AAD:        header | the receiver's address
 //! ```
-//! Numbers are big-endian. No combination of key and nonce is ever reused, although many nodes share a network's key
-//! and no node persists any state. To ensure this, each sender picks a random session ID, derives a key from that ID,
-//! and uses a counter as the nonce.
+//! Integers are big-endian.
+//!
+//! AES-GCM must never use a nonce twice with the same key. A counter alone cannot ensure that, because many nodes share
+//! a network's key and no node persists its counter. Each sender therefore starts a session: it picks a random session
+//! ID and derives a session key from that ID and the network's key. The nonce is the datagram's number in the session.
 
 use super::frame::Segment;
 use super::replay_window::ReplayWindow;
@@ -27,8 +29,8 @@ pub(super) const ENCRYPTION_OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
 /// The maximum number of sessions that keep a derived key and a full replay window. A node starts a session when it
 /// begins to send on a network, with each new key, and after 2^32 datagrams.
 const MAX_ACTIVE_SESSIONS: usize = 4096;
-/// The maximum total number of tracked sessions. Further ones are rejected until the key rotates, because evicting one
-/// would allow replays.
+/// The maximum total number of tracked sessions. At this limit, new sessions are rejected until the key rotates.
+/// Sessions are never evicted to make space, because an evicted session's datagrams could be replayed.
 const MAX_SESSIONS: usize = 262_144;
 
 /// A random session identifier.
@@ -152,7 +154,7 @@ impl Encryptor {
         Encryptor { next, key: derive_session_key(&session, key) }
     }
 
-    /// Returns true if the session can continue with this key. Otherwise, the caller must start a new one.
+    /// Returns true if the session can continue with this key. Otherwise, the caller must start a new session.
     pub(super) fn can_continue(&self, key: &SharedKey) -> bool {
         self.next.is_some_and(|next| next.key == key.id)
     }
@@ -173,7 +175,7 @@ impl Encryptor {
 // === impl Decryptor ===
 
 impl Decryptor {
-    /// Creates a decryptor without keys that rejects the datagrams recorded in `history`.
+    /// Creates a decryptor that has no keys yet. It treats the datagrams recorded in `history` as replays.
     pub(super) fn new(local: IpAddr, history: SessionHistory) -> Decryptor {
         Decryptor { local, keys: Vec::new(), active: BTreeMap::new(), order: VecDeque::new(), history }
     }
@@ -185,7 +187,7 @@ impl Decryptor {
         std::mem::take(&mut self.history)
     }
 
-    /// Sets the keys. Datagrams under any other key are rejected from now on.
+    /// Sets the keys. Datagrams encrypted with any other key are rejected from now on.
     pub(super) fn set_keys(&mut self, keys: Vec<SharedKey>) {
         let key = |keys: &[SharedKey], id: u32| keys.iter().find(|key| key.id == id).map(|key| key.key);
         self.active.retain(|(id, _), _| key(&keys, *id) == key(&self.keys, *id));
@@ -195,8 +197,8 @@ impl Decryptor {
     }
 
     /// Decrypts a datagram in place. The replay state changes only if the datagram is authentic and `is_sender_valid`
-    /// accepts it. Otherwise, a copy sent from another address could arrive first, and the original would be rejected
-    /// as a replay.
+    /// accepts it. This protects against an attacker whose copy of a datagram arrives first, from another address. If
+    /// the copy were recorded, the original would be rejected as a replay.
     pub(super) fn decrypt<'a>(
         &mut self,
         header: &PacketHeader,

@@ -1,4 +1,5 @@
-//! The UDP socket between nodes, which batches datagrams of equal size with GSO and GRO.
+//! The UDP socket that carries encrypted tunnel traffic between nodes. It sends and receives datagrams of equal size in
+//! batches, using generic segmentation offload (GSO) and generic receive offload (GRO).
 
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt};
 use nix::sys::socket::{cmsg_space, sockopt};
@@ -54,7 +55,7 @@ impl TunnelSocket {
             if sent.is_ok() {
                 return;
             }
-            // The path does not support GSO, or not with this size, so send the datagrams one by one.
+            // The network path does not support GSO for datagrams of this size. Send the datagrams one by one.
         }
         for datagram in datagrams.chunks(datagram_size) {
             if let Err(error) = self.send_blocking(|| self.socket.send_to(datagram, to)) {

@@ -1,4 +1,5 @@
-//! Simulated containers without an engine: network namespaces that are joined by a bridge in another namespace.
+//! A test fixture that simulates containers and hosts without Docker Engine. Each is a network namespace, and a bridge
+//! in a separate namespace connects them.
 
 use super::machines;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -11,7 +12,8 @@ use std::process::Command;
 use std::time::Duration;
 use swarmlite_network::balance::{Namespace, RuleManager, Rules};
 
-/// A test network: a bridge with the gateway address, and a namespace for each other address.
+/// A test network: a bridge with the gateway address, and one namespace per simulated host. Hosts are named by their IP
+/// addresses.
 pub(crate) struct NetnsLab {
     name: String,
     hosts: Vec<String>,
@@ -64,7 +66,8 @@ impl NetnsLab {
         std::thread::scope(|scope| scope.spawn(on_thread).join().unwrap())
     }
 
-    /// Starts a TCP server that greets each client with the server's and the client's address, and then echoes.
+    /// Starts a TCP server on port 80. It sends a greeting that holds the server's address and the client's address,
+    /// and then echoes what it receives.
     pub(crate) fn serve(&self, at: &'static str) {
         let listener = self.inside(at, || TcpListener::bind("0.0.0.0:80").unwrap());
         std::thread::spawn(move || {
@@ -140,7 +143,7 @@ impl Drop for NetnsLab {
     fn drop(&mut self) {
         let all = std::fs::read_dir("/run/netns").into_iter().flatten().flatten().map(|entry| entry.file_name());
         for name in all.filter_map(|name| name.into_string().ok()) {
-            // The namespaces of a node's networks have the node's name as a prefix.
+            // Also delete the overlay namespaces that a host created. Their names start with the host's name.
             let belongs_to =
                 |host: &String| name.strip_prefix(host).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'));
             if self.hosts.iter().any(belongs_to) {

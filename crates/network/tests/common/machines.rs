@@ -1,5 +1,5 @@
-//! Test hosts, each with a network namespace on a private switch and a Docker Engine. Dropping the [`Lab`] removes
-//! them.
+//! Test hosts that each run a Docker Engine in their own namespaces. A private bridge (the switch) connects the hosts.
+//! Dropping the [`Lab`] removes them.
 #![allow(clippy::disallowed_methods)] // the fixture uses real processes and files
 
 use std::fs;
@@ -28,7 +28,7 @@ pub(crate) struct Machine {
     /// The PID of the host's init process.
     first: u32,
     engine: Option<Child>,
-    /// The driver's socket, which the test holds open as systemd would.
+    /// The network driver's listening socket, which the test holds open as systemd would.
     socket: OwnedFd,
     driver: Option<Child>,
 }
@@ -189,8 +189,8 @@ impl Machine {
         run(Command::new("sh").arg("-c").arg(script).current_dir(&self.dir)).unwrap();
     }
 
-    /// Builds a command that runs a test of this binary on the host, with the host's directory in `variable` and the
-    /// driver's socket as standard input.
+    /// Builds a command that runs one test of the current test binary on the host. The environment variable named by
+    /// `variable` holds the host's directory. Standard input is the driver's socket.
     pub(crate) fn this_test(&self, test: &str, variable: &str) -> Command {
         let mut command = self.command(std::env::current_exe().unwrap());
         command.args(["--exact", test, "--include-ignored", "--nocapture"]).env(variable, &self.dir);
@@ -198,7 +198,7 @@ impl Machine {
         command
     }
 
-    /// Runs the test on the host as its network driver.
+    /// Starts the host's network driver by running `test` there. The test must act as the driver if `variable` is set.
     pub(crate) fn start_driver(&mut self, test: &str, variable: &str) {
         self.driver = Some(self.this_test(test, variable).spawn().unwrap());
     }
@@ -208,7 +208,7 @@ impl Machine {
         stop_process(self.driver.take().unwrap(), "-KILL");
     }
 
-    /// Returns Swarmlite's remaining network namespaces and interfaces.
+    /// Returns the network namespaces and interfaces that Swarmlite has left on this host.
     pub(crate) fn left(&self) -> Vec<String> {
         let links = run(self.command("ip").args(["-br", "link"])).unwrap();
         let links = links.lines().filter(|line| line.starts_with("slw")).map(str::to_owned);

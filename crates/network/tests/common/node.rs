@@ -1,4 +1,5 @@
-//! A node's data path in a network namespace. The fixture plays the engine's role.
+//! A test fixture that runs a node's data path (its container networking) in a network namespace. The fixture replaces
+//! Docker Engine: it calls the network driver and configures the containers' interfaces.
 
 use super::lab::{NetnsLab, ip};
 use seams::{Env, MemoryDisk, Tasks};
@@ -46,7 +47,7 @@ fn open(
 impl TestNode {
     /// Starts a node at one of the lab's addresses.
     pub(crate) fn start(lab: &NetnsLab, at: &str) -> TestNode {
-        // A runtime that is built inside the namespace has all its threads there.
+        // Build the runtime inside the namespace, so that its threads inherit the namespace.
         let runtime = lab.inside(at, || tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap());
         let (host, desired, disk) = (lab.host(at), watch::Sender::new(None), Arc::new(MemoryDisk::default()));
         let (data_path, tasks) = open(&runtime, &host, &disk, desired.subscribe());

@@ -1,4 +1,4 @@
-//! The addresses and ports that a service is published on: IPv6, host IPs and large ranges.
+//! Tests of the addresses and ports that a service is published on: IPv6, host IPs and large ranges.
 
 use super::*;
 use model::PortConfig;
@@ -45,8 +45,8 @@ impl MeshFixture {
 fn kernel_published_port_answers_over_ipv6() {
     let mut fixture = MeshFixture::new("v6");
     fixture.enable_ipv6();
-    // Give a node a second address. A UDP reply must come from the address that the client sent to, or the client drops
-    // it.
+    // Give a node a second address. A UDP reply must come from the request's destination address. The client drops a
+    // reply from any other address.
     ip(&format!("-n {} addr add fd00::121/64 dev eth0 nodad", fixture.lab.host(NODES[0])));
     for to in ["[fd00::21]:8080", "[fd00::121]:8080", "[fd00::23]:8080"] {
         fixture.assert_open(CLIENT, to);
@@ -156,8 +156,8 @@ fn kernel_ten_thousand_ports_open_and_close() {
     let mut original = Vec::new();
     fixture.edit_ports(|ports| {
         original.clone_from(ports);
-        // Each TCP port has a target port with a different number. Each UDP port has a target port with the same
-        // number, and stays below the tunnel's port 4789.
+        // For TCP, the published and target port numbers differ. For UDP, they are equal. The UDP range ends below
+        // 4789, which the VXLAN tunnel uses.
         let tcp =
             (0..6000).map(|n| PortConfig { published_port: 10_000 + n, target_port: 1 + n, ..original[0].clone() });
         let udp = (1..=4000).map(|n| PortConfig { published_port: n, target_port: n, ..original[1].clone() });
@@ -166,7 +166,8 @@ fn kernel_ten_thousand_ports_open_and_close() {
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:10079"), all_seeing(CLIENT));
     fixture.assert_closed(CLIENT, "10.1.0.23:10080");
     assert!(CONTAINERS.contains(&udp_responder(&fixture.lab.udp_socket(CLIENT, "10.1.0.23:80")).unwrap().as_str()));
-    // Remove the lowest port. The shared nftables chain is named after it, so the chain is replaced.
+    // Remove the lowest port. The TCP ports share an nftables chain that is named after their lowest port, so this
+    // change replaces the chain.
     fixture.edit_ports(|ports| drop(ports.remove(0)));
     assert_eq!(fixture.responders(CLIENT, "10.1.0.23:10079"), all_seeing(CLIENT));
     fixture.edit_ports(|ports| *ports = original);

@@ -1,4 +1,4 @@
-//! Isolation between tasks with published ports and the engine's bridge networks.
+//! Tests that the routing mesh preserves the isolation of Docker Engine's bridge networks.
 
 use super::*;
 
@@ -6,8 +6,8 @@ const DATABASE: &str = "172.30.0.2";
 const NEIGHBOR: &str = "172.31.0.2";
 
 impl MeshFixture {
-    /// Adds a bridge to the first node, and a server with the address `at` (`x.y.0.2`) behind the bridge port `port`.
-    /// The bridge gets the address `x.y.0.1`.
+    /// Adds a bridge to the first node and connects a server to it through the interface `port`. The server's address
+    /// `at` must have the form `x.y.0.2`. The bridge gets the address `x.y.0.1`.
     fn add_bridge(&mut self, bridge: &str, port: &str, at: &'static str) {
         let (node, host, gateway) = (self.lab.host(NODES[0]), self.lab.add(at), at.replace(".0.2", ".0.1"));
         for command in [
@@ -52,7 +52,7 @@ fn kernel_task_reaches_only_published_ports_on_bridges() {
     );
     fixture.lab.connect(task, "172.30.0.2:80").expect_err("the port is not published");
     ip(&format!("netns exec {} nft delete table bridge swarmlite_mesh", fixture.lab.host(NODES[0])));
-    assert_eq!(fixture.lab.connect(task, "172.30.0.2:80").unwrap().1, DATABASE, "only our rules block it");
+    assert_eq!(fixture.lab.connect(task, "172.30.0.2:80").unwrap().1, DATABASE, "only that table blocked the port");
 }
 
 // Promise: network-isolation
@@ -61,8 +61,7 @@ fn kernel_task_reaches_only_published_ports_on_bridges() {
 fn kernel_upgrade_restores_isolation_and_keeps_connections() {
     let mut fixture = MeshFixture::new("iu");
     fixture.add_bridge("br-internal", "veth1a2b3c4", DATABASE);
-    // Install the rules of an engine with an internal network, and the `SWARMLITE` chain as the previous release wrote
-    // it.
+    // Install Docker Engine's rules for an internal network. Also install the previous release's `SWARMLITE` chain.
     fixture.iptables(&[
         "-P FORWARD DROP",
         "-N DOCKER-USER",
@@ -75,7 +74,7 @@ fn kernel_upgrade_restores_isolation_and_keeps_connections() {
         "-A FORWARD -j SWARMLITE",
         "-A FORWARD -j DOCKER-FORWARD",
     ]);
-    fixture.lab.connect(DATABASE, "172.30.0.1:8080").expect("the previous rules bypass the engine's");
+    fixture.lab.connect(DATABASE, "172.30.0.1:8080").expect("the old chain bypasses the engine's rules");
     let mut streams = [(CLIENT, "10.1.0.21:8080"), (CLIENT, "10.1.0.22:8080")]
         .map(|(from, to)| fixture.lab.connect(from, to).unwrap().0);
     fixture.nodes[0].restart();

@@ -29,8 +29,8 @@ const GROUP_FILE: &str = "/etc/group";
 /// Access settings for the API, apart from the socket path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ApiAccess {
-    /// The name or ID of the group that may use the socket. `None` means `swarmlite`, or only root if that group does
-    /// not exist.
+    /// The name or ID of the group that may use the socket. `None` selects the group `swarmlite`. If `swarmlite` does
+    /// not exist, only root has access.
     pub socket_group: Option<String>,
     /// The API's TCP port, if enabled.
     pub tcp: Option<ApiTcp>,
@@ -38,7 +38,8 @@ pub struct ApiAccess {
     pub dashboard: Option<DashboardTcp>,
 }
 
-/// The settings of the API's TCP port. All are required, because access to the API is equivalent to root on the host.
+/// The settings of the API's TCP port. Mutual TLS is mandatory, because access to the API is equivalent to root on the
+/// host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiTcp {
     /// The listen address.
@@ -56,7 +57,8 @@ pub struct ApiTcp {
 pub struct DashboardTcp {
     /// The listen address.
     pub addr: SocketAddr,
-    /// The PEM file of the CA that signs client certificates, or `None` to accept only logins.
+    /// The PEM file of the CA that signs client certificates, or `None` to disable client certificates, so that users
+    /// must sign in.
     pub ca: Option<PathBuf>,
     /// The PEM file with the server certificate and its intermediates.
     pub cert: PathBuf,
@@ -114,7 +116,7 @@ fn find_user(text: &str, uid: u32) -> Option<&str> {
     })
 }
 
-/// Binds the socket. At no point can anyone but its owner and the group open it.
+/// Binds the socket. Only its owner and the group can open it, even while it is being set up.
 #[allow(clippy::disallowed_methods)] // daemon only; the simulation has its own listener
 pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiSocket, DaemonError> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -125,8 +127,8 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
     let gid = socket_group(group)?;
     let dir = path.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).map_err(failed)?;
-    // A new socket's mode depends on the umask. It is therefore created in a private directory, and moved once it has
-    // the right mode.
+    // A new socket's mode depends on the umask. The socket is therefore created in a private directory, and moved to
+    // `path` once it has the right mode.
     let staging_dir = dir.join(format!(".sw{}", std::process::id()));
     let _leftover = std::fs::remove_dir_all(&staging_dir);
     std::fs::DirBuilder::new().mode(0o700).create(&staging_dir).map_err(failed)?;
@@ -141,7 +143,8 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
         remove_socket(path);
         // Never overwrites a file, in case --socket was mistyped.
         if std::fs::symlink_metadata(path).is_ok() {
-            return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "a file with that name already exists")));
+            let reason = "a file with that name already exists; move the file, or choose another socket path";
+            return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, reason)));
         }
         std::fs::rename(&staged, path).map_err(failed)?;
         Ok(ApiSocket(listener))
@@ -156,7 +159,8 @@ pub(crate) fn adopt_socket(inherited: StdUnixListener, group: Option<&str>) -> R
     let path = socket_path(&inherited).unwrap_or_default();
     let failed = |source| DaemonError::Socket { path: path.clone(), source };
     if path.as_os_str().is_empty() {
-        return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, "the service manager's socket has no path")));
+        let reason = "the socket passed by systemd has no file path; set ListenStream= to a path in the socket unit";
+        return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, reason)));
     }
     set_group(&path, socket_group(group)?, group)?;
     inherited.set_nonblocking(true).and_then(|()| UnixListener::from_std(inherited)).map(ApiSocket).map_err(failed)
@@ -240,7 +244,7 @@ pub(crate) async fn load_server_cert(cert: &Path, key: &Path, env: &Env) -> Resu
     })?;
     let doubt = server_cert.cert.first().and_then(|leaf| ca::server_certificate_problem(leaf, env.clock.unix_now()));
     if let Some(doubt) = doubt {
-        tracing::warn!(file = %cert.display(), doubt, "clients will not accept this certificate");
+        tracing::warn!(file = %cert.display(), doubt, "clients will not accept this TLS server certificate");
     }
     Ok(server_cert)
 }
@@ -250,7 +254,7 @@ pub(crate) async fn load_client_cas(path: &Path, env: &Env) -> Result<Vec<Certif
     let file = read_file(path, &*env.disk).await?;
     let found = file.certificates().map_err(|error| tls_file_error(path, error))?;
     if let Some(doubt) = found.iter().find_map(ca::ca_certificate_problem) {
-        tracing::warn!(file = %path.display(), doubt, "this CA certificate cannot verify clients");
+        tracing::warn!(file = %path.display(), doubt, "this CA certificate cannot verify client certificates");
     }
     Ok(found.to_vec())
 }
@@ -380,7 +384,8 @@ mod tests {
         let (client, served) = tokio::join!(UnixStream::connect(&path), socket.accept());
         assert!(client.is_ok() && served.is_ok());
         drop(socket);
-        // A container that has the socket mounted reaches the next daemon, because connections queue until it starts.
+        // A container that has the socket mounted reaches the next daemon, because connections queue until that daemon
+        // starts.
         let waiting = UnixStream::connect(&path).await;
         let next = adopt_socket(inherited, Some(&group)).expect("taken again");
         assert!(waiting.is_ok() && next.accept().await.is_ok());

@@ -1,4 +1,5 @@
-//! The dashboard's TLS port, for clients with a certificate or a login issued by the swarm.
+//! The dashboard's TLS port. A browser authenticates with a client certificate or with a login token that the swarm
+//! issued.
 
 use crate::Node;
 use crate::daemon::api_listener::{
@@ -19,15 +20,15 @@ use store::{Delta, Event, Object};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// The maximum number of browser connections, in total and per source. A browser opens six.
+/// The maximum number of browser connections, in total and per source address. A browser opens up to six connections.
 const MAX_CONNECTIONS: usize = 512;
 const MAX_CONNECTIONS_PER_SOURCE: usize = 64;
 /// The timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The buffer size of the in-process connection to the API.
 const PIPE_BYTES: usize = 64 << 10;
-/// The token of clients that authenticate with a certificate. It is not secret; it only proves that the request comes
-/// from the dashboard's own page and not from another site.
+/// The fixed token of clients that authenticate with a certificate. It is not secret and only prevents cross-site
+/// request forgery: another site's page cannot add a token to a request.
 const CERTIFICATE_TOKEN: &str = "certificate";
 
 /// The dashboard's port, bound before the node starts.
@@ -124,7 +125,7 @@ impl DashboardBackend for BrowserSession {
             tokio::select! {
                 biased;
                 // Revoking the login closes this pipe, which ends all requests in progress. That includes log streams
-                // and shells, even though the API has already handed off their connection.
+                // and shells, even if their connection has been upgraded and has left the API's HTTP server.
                 () = wait_for_revocation(&node, login) => {}
                 _ended = tokio::io::copy_bidirectional(&mut outside, &mut inside) => {}
             }
@@ -133,8 +134,8 @@ impl DashboardBackend for BrowserSession {
     }
 }
 
-/// Returns the caller that a login token currently identifies, and the login ID. Fails if this node cannot look up
-/// logins, because the login may be valid later or on another node.
+/// Returns the caller that a login token currently identifies, and the login ID. Returns `None` for an invalid token.
+/// If this node cannot look up logins, it returns an error instead, because the token may still be valid.
 fn caller_of_login(node: &Node, token: &str) -> io::Result<Option<(Caller, String)>> {
     let state = api::Swarm::store(node).map_err(io::Error::other)?.local();
     let now = Timestamp::from_unix(node.context().env.clock.unix_now());
@@ -146,7 +147,7 @@ fn caller_of_login(node: &Node, token: &str) -> io::Result<Option<(Caller, Strin
     }))
 }
 
-/// Resolves when a login is revoked, or this node can no longer look up logins. Never resolves without a login.
+/// Resolves when a login is revoked, or this node can no longer look up logins. Never resolves if `login` is `None`.
 async fn wait_for_revocation(node: &Node, login: Option<String>) {
     let Some(id) = login else { return std::future::pending().await };
     loop {

@@ -1,4 +1,5 @@
-//! Locks that give one daemon, and one data path process, exclusive use of a data directory.
+//! Lock files in the data directory. They ensure that at most one daemon and one data path (networking) process use the
+//! directory at a time.
 
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
@@ -6,7 +7,7 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 
 /// Opens a lock file, creating the data directory with owner-only access if needed.
-#[allow(clippy::disallowed_methods)] // the lock is held on an open file, which seams::Disk does not have
+#[allow(clippy::disallowed_methods)] // locking needs an open file handle, which seams::Disk does not provide
 pub(crate) fn lock_file(data_dir: &Path, path: &Path) -> Result<File, DaemonError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let failed = |source| DaemonError::DataDir { path: data_dir.to_owned(), source };
@@ -14,7 +15,7 @@ pub(crate) fn lock_file(data_dir: &Path, path: &Path) -> Result<File, DaemonErro
     File::options().read(true).write(true).create(true).truncate(false).open(path).map_err(failed)
 }
 
-/// Locks the data directory for this process. The lock is released however the process exits.
+/// Locks the data directory for this process. The lock is released when the process exits, even if it crashes.
 pub(crate) fn lock(data_dir: &Path) -> Result<File, DaemonError> {
     use std::io::{Read as _, Write as _};
     let failed = |source| DaemonError::DataDir { path: data_dir.to_owned(), source };

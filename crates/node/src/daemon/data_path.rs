@@ -34,7 +34,8 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval for checking whether the previous data path process has exited.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long the engine's requests may take at shutdown. A request may be waiting for an address.
+/// How long the engine's requests may take at shutdown. A request may be waiting for the managers to allocate an IP
+/// address.
 const REQUEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long all other work may take at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,9 +69,13 @@ async fn connect(
     tasks: &Tasks,
 ) -> Result<(), String> {
     if engine.contains("://") && !engine.starts_with("unix://") {
-        return Err(format!("its engine, {engine}, may be on another host: run the daemon on the engine's host"));
+        return Err(format!(
+            "Docker Engine at {engine} may be on another host; run the swarmlite daemon on the engine's host and set \
+             --docker-host to a Unix socket"
+        ));
     }
-    let DataPathConfig { dir, command } = config.cloned().ok_or("its daemon was started without a --network-socket")?;
+    let DataPathConfig { dir, command } =
+        config.cloned().ok_or("the daemon's --network-socket setting is empty, which disables swarm networks")?;
     let (desired, heard) = (networks.for_data_path(tasks), networks.synced.subscribe());
     let layout = Layout::new(&dir);
     let stand_in = stand_in(layout.networks(), desired.clone(), tasks.clone());
@@ -83,8 +88,8 @@ async fn connect(
     Ok(())
 }
 
-/// Returns a callback with which the daemon answers containers' DNS queries while the data path process is being
-/// replaced. The callback reads the driver's `state` file but never writes it.
+/// Returns a callback to run while the data path process is being replaced. It lets the daemon answer containers' DNS
+/// queries in the meantime. The callback reads the driver's `state` file but never writes it.
 fn stand_in(state: PathBuf, desired: watch::Receiver<Option<Arc<DesiredNetworks>>>, tasks: Tasks) -> StandIn {
     Box::new(move |pid| {
         let (state, desired, tasks) = (state.clone(), desired.clone(), tasks.child());
@@ -99,8 +104,8 @@ fn stand_in(state: PathBuf, desired: watch::Receiver<Option<Arc<DesiredNetworks>
 
 /// Starts a process that outlives this one and does not receive the terminal's Ctrl-C.
 pub(crate) fn spawn(command: &[OsString]) -> io::Result<()> {
-    let (program, args) =
-        command.split_first().ok_or_else(|| io::Error::other("no command is configured to start the process"))?;
+    let empty = || io::Error::other("internal error: the command that starts the data path or HTTP proxy is empty");
+    let (program, args) = command.split_first().ok_or_else(empty)?;
     let mut command = Command::new(program);
     command.args(args);
     for variable in ["NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"] {
@@ -176,15 +181,15 @@ pub async fn run_data_path(
         is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
     };
     tracing::info!(is_replaced, "the data path process is stopping");
-    // Drains the engine's requests while the daemons are still connected, because a request may be waiting for an
-    // address.
+    // Drains the engine's requests while the daemons are still connected, because a request may be waiting for a daemon
+    // to supply an IP address.
     if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
         tracing::warn!("the network driver is stopping before it has answered all of Docker Engine's requests");
     }
     if let Ok(data_path) = &backend
         && let Err(error) = data_path.reconcile().await
     {
-        tracing::warn!(%error, "failed to reconcile networks before exiting; leaving them unchanged");
+        tracing::warn!(%error, "the data path process failed to apply pending network changes before exiting");
     }
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
         tracing::warn!("some of the data path's background tasks did not stop in time");
@@ -197,7 +202,7 @@ pub async fn run_data_path(
 }
 
 /// Stops the data path process that uses `dir` and reverts its changes to the host. Call it once the daemons that used
-/// the process are permanently gone. Returns `false` if containers still need it.
+/// the process are permanently gone. Returns `false` if containers still need the process.
 ///
 /// # Errors
 /// Fails if the process cannot be reached.
@@ -206,7 +211,7 @@ pub async fn retire_data_path(dir: &Path) -> io::Result<bool> {
 }
 
 /// Acquires the data path lock, waiting for an exiting process to release it. Returns `None` if the existing process
-/// keeps running. The lock is released however this process exits.
+/// keeps running. The lock is released when this process exits, even if it crashes.
 async fn acquire_lock(layout: &Layout) -> Result<Option<File>, DaemonError> {
     let (file, since) = (lock_file(layout.root(), &layout.networks_lock())?, Instant::now());
     loop {
@@ -242,9 +247,11 @@ async fn open_on_kernel(
 async fn listen(path: &Path) -> Result<UnixListener, String> {
     match bind_socket(path, Some("0")).await {
         Ok(socket) => Ok(socket.into()),
-        Err(DaemonError::SocketInUse { path }) => {
-            Err(format!("another process is already the engine's network driver at {}", path.display()))
-        }
+        Err(DaemonError::SocketInUse { path }) => Err(format!(
+            "another process, probably another swarmlite instance, is listening on the network driver socket {}; \
+             stop that process",
+            path.display()
+        )),
         Err(DaemonError::Socket { path, source }) => Err(format!(
             "the daemon cannot listen on the network driver socket {}: {source}; run the daemon as root",
             path.display()
@@ -268,7 +275,7 @@ async fn open_data_path(
     Ok(data_path)
 }
 
-/// Runs the data path inside the node's own process, following the managers' updates, until `tasks` stops.
+/// Runs the data path inside the node's own process. The data path applies the managers' updates until `tasks` stops.
 ///
 /// # Errors
 /// Fails if the driver's saved state cannot be read.

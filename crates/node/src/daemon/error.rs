@@ -25,12 +25,12 @@ pub enum DaemonError {
     Locked {
         /// The directory.
         path: PathBuf,
-        /// ` (process N)`, if the process is known.
+        /// The text ` (process N)`, or an empty string if the other daemon's PID is unknown.
         pid: String,
     },
     /// The engine is unreachable.
     #[error(
-        "{source} (start the Docker Engine, set its address with --docker-host, or try swarmlite without one with --engine embedded)"
+        "{source} (start the Docker Engine, set its address with --docker-host, or use --engine embedded to try swarmlite with simulated containers)"
     )]
     Engine {
         /// The cause.

@@ -1,4 +1,5 @@
-//! Supplies the health port with the node's status. The port serves before the node starts and after it stops.
+//! Supplies the health port with the node's status. This HTTP port serves health checks and metrics. It opens before
+//! the node starts and closes after the node has stopped.
 
 use crate::manager::Manager;
 use crate::node::Node;
@@ -39,7 +40,7 @@ struct NodeSource {
 // === impl HealthPort ===
 
 impl HealthPort {
-    /// Starts serving at `addr`. Returns the bound address, including the port that the system chose if it was 0.
+    /// Starts serving at `addr`. Returns the bound address. If the port in `addr` is 0, the system chooses a port.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.

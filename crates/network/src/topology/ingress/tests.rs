@@ -1,3 +1,5 @@
+//! Tests of `desired_ingress`, which computes a node's tunnel, routes and routing policies for the ingress network.
+
 use super::*;
 use crate::driver::{DriverState, Endpoint};
 use crate::testing::{
@@ -72,6 +74,7 @@ fn node_behind_nat_uses_alias_address() {
 #[test]
 fn local_container_gets_return_routes() {
     let found = desired_ingress(&desired_state(true).0, &attached_state(), UPLINK);
+    // Each of the two peers adds one policy and one return route.
     assert_eq!((found.containers.len(), found.policies.len(), found.routes.len()), (1, 6 + 2, 1 + 2));
     let container = found.containers.values().next().unwrap().as_ref().unwrap();
     assert_eq!(container.address.to_string(), "10.0.0.5");
@@ -83,7 +86,7 @@ fn unused_ingress_leaves_host_unchanged() {
     assert_eq!(
         crate::topology::desired_overlays(&desired_state(true).0, &attached_state(), UPLINK).len(),
         0,
-        "no bridge either"
+        "the ingress network gets no overlay bridge"
     );
     // A container that is still running keeps its connectivity.
     let mut gone = desired_state(false).0;

@@ -1,3 +1,5 @@
+//! Tests of how encrypted tunnels split Ethernet frames into segments and reassemble them.
+
 use super::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -5,7 +7,7 @@ use proptest::prelude::*;
 /// A TCP segment on the wire: its sequence number, whether FIN or PSH is set, and its payload.
 type TcpSegment = (u32, bool, Vec<u8>);
 
-/// Builds a TCP frame as the kernel passes it, to be split into segments of `size` bytes.
+/// Builds a TCP frame in the format of a TAP device. Its offload header requests segments of `size` bytes.
 fn tcp(is_v6: bool, size: u16, data: &[u8]) -> Vec<u8> {
     let mut frame = vec![2; 12];
     let length = 24 + data.len();
@@ -148,7 +150,7 @@ proptest! {
 
     #[test]
     fn malformed_input_does_not_panic(mut bytes in vec(any::<u8>(), 0..200), kind in 0_u8..6, transport in 0_u8..90) {
-        // Plant a plausible offload type and transport offset, so that many inputs get past header parsing.
+        // Set a plausible offload type and transport offset, so that many inputs get past header parsing.
         if let Some(offload) = bytes.first_chunk_mut::<OFFLOAD_BYTES>() {
             (offload[1], offload[6], offload[7]) = (kind, transport, 0);
         }

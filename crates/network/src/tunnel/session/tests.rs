@@ -1,3 +1,5 @@
+//! Tests of the encryption of tunnel datagrams: authentication, replay protection and key rotation.
+
 use super::super::frame::OFFLOAD_BYTES;
 use super::*;
 
@@ -59,7 +61,7 @@ fn datagram_decrypts_once_at_its_receiver() {
 #[test]
 fn modified_datagram_is_rejected() {
     let datagram = encrypt(&mut Encryptor::new(NETWORK, &key(1), [1; 12]), "some text", 2);
-    // The VNI selects the decryptor, and is authenticated with the rest of the header.
+    // Modify each byte in turn. The whole header is authenticated, including the network identifier (VNI).
     for at in 0..datagram.len() {
         let mut changed = datagram.clone();
         changed[at] ^= 1;
@@ -126,7 +128,7 @@ fn replay_is_rejected_after_many_other_sessions() {
 fn copy_from_another_node_changes_no_state() {
     let mut receiver = decryptor_at(2, &[1]);
     let mut encryptor = Encryptor::new(NETWORK, &key(1), [1; 12]);
-    // The first datagram starts a session, and the second belongs to a known one.
+    // The first datagram starts a session, and the second belongs to that existing session.
     for sessions in [0, 1] {
         let datagram = encrypt(&mut encryptor, "text", 2);
         let header = PacketHeader::read(&datagram).unwrap();

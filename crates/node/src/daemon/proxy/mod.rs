@@ -1,8 +1,9 @@
 //! The node's HTTP proxy for services with routes. It is a separate process, so that it keeps serving while the daemon
 //! is upgraded, killed or partitioned.
 //!
-//! The daemon starts it when the managers assign routes to this node, and sends it every change. A proxy from a
-//! different build is replaced by a new one that takes over its ports, so no connection is refused in between.
+//! The daemon starts the proxy when the managers assign routes to this node, and sends it every change. If the running
+//! proxy is from a different Swarmlite build, the daemon starts a new proxy. The new proxy takes over the listening
+//! ports, so no connection is refused during the switch.
 
 mod process;
 
@@ -56,7 +57,7 @@ pub struct ProxyConfig {
 /// Stops the proxy that uses `dir`. Call it once the daemons that used the proxy are permanently gone.
 pub async fn retire_proxy(dir: &Path) {
     if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
-        tracing::warn!(%error, "failed to ask the proxy to stop");
+        tracing::warn!(%error, "failed to ask the HTTP proxy to stop");
     }
 }
 
@@ -139,13 +140,14 @@ fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
 }
 
 /// Returns the addresses of the containers on the ingress network, excluding those that have exited or whose node is
-/// down. Returns `None` while this is unknown.
+/// down. Returns `None` if this node has not received the ingress network.
 fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
     Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect())
 }
 
-/// Returns the services with routing labels and their ready tasks, and the details of each service by name.
+/// Builds the proxy's configuration for each service in `routed`, including the service's ready tasks. Also returns the
+/// details of each service, keyed by name.
 fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service>, BTreeMap<String, ServiceDetails>) {
     let ingress = ingress(desired);
     let mut ready: BTreeMap<&ServiceId, Vec<&PackedEndpoint>> = BTreeMap::new();
@@ -180,7 +182,7 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
 
 /// Returns an error message if a service publishes one of the proxy's ports, and therefore receives the requests meant
 /// for the proxy. Only custom ports are checked: the managers already warn about the default ports, but do not know a
-/// node's custom ones.
+/// node's custom ports.
 fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<String> {
     proxy_ports.into_iter().filter(|port| !WEB_PORTS.contains(port)).find_map(|port| {
         let is_match = |p: &model::PortConfig| {
@@ -308,8 +310,8 @@ impl ProxySupervisor {
             loop {
                 match handshake(&self.socket).await {
                     Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(stream),
-                    // Start a proxy if a running one can hand over the ports, or if the ports are free. If another
-                    // program, such as Traefik, holds them, the proxy starts as soon as that program releases them.
+                    // Start a proxy if the ports are free, or if the previous proxy can hand them over. If another
+                    // program, such as Traefik, holds the ports, keep polling until they are free.
                     previous if !is_started && (previous.is_ok() || self.port_error().is_none()) => {
                         spawn(&self.config.command)?;
                         is_started = true;
@@ -325,7 +327,7 @@ impl ProxySupervisor {
             }
         };
         let timed_out = |_| {
-            let unknown = || "the proxy was started but does not respond: see its log for the reason".to_owned();
+            let unknown = || "the HTTP proxy was started but does not respond; see its log for the reason".to_owned();
             io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
         };
         timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?
