@@ -97,7 +97,7 @@ async fn events_start_at_the_time_of_the_call() {
         b.wait_until(&id, |s| s.phase == ContainerPhase::Exited).await;
         let mut actions = Vec::new();
         while actions.last().is_none_or(|a| a != "die") {
-            let event = timeout(Duration::from_secs(10), events.next()).await.expect("timed out waiting for an event").unwrap();
+            let event = timeout(Duration::from_secs(10), events.next()).await.expect("no event in 10 s").unwrap();
             assert_eq!(event.id, id);
             actions.push(event.action);
         }

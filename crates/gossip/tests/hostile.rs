@@ -102,7 +102,7 @@ async fn clocks_may_differ_by_a_minute_but_not_by_an_hour() {
     let hour = cluster.node_in(2, id('c'), vec![key(1)], Duration::from_secs(3600)).await;
     wait_for_live(&first, 0..2).await;
     wait_for_live(&minute, 0..2).await;
-    wait_until("node 2 is rejected as stale", || first.gossip.counters().stale > 0 && hour.gossip.counters().received == 0)
+    wait_until("node 2 is rejected", || first.gossip.counters().stale > 0 && hour.gossip.counters().received == 0)
         .await;
     wait_for_live(&hour, [2]).await;
 }
