@@ -1,4 +1,5 @@
-//! TCP routes: connections on the TLS port that reach a task by server name, with or without TLS termination.
+//! Forwards connections for TCP routes. A TCP route matches connections on the TLS port by server name (SNI) and sends
+//! them to a task of a swarm service. The proxy either terminates TLS or passes it through.
 
 use crate::backend::LoadGuard;
 use crate::forward::Forwarder;
@@ -27,7 +28,7 @@ pub(crate) struct TcpClient {
     pub(crate) server_name: String,
     /// The bytes that the proxy has consumed and that the task must receive first.
     pub(crate) replay: Vec<u8>,
-    /// Whether the task expects PostgreSQL's request for TLS before these bytes.
+    /// Whether the task expects PostgreSQL's request for TLS before the bytes in `replay`.
     pub(crate) is_postgres: bool,
 }
 
@@ -44,7 +45,8 @@ impl Forwarder {
         let connected = self.connect_tcp(route, &client.server_name, client.address, record).await;
         record.count_response(connected.is_none());
         record.set_status(if connected.is_some() { 0 } else { StatusCode::SERVICE_UNAVAILABLE.as_u16() });
-        let (mut task, _busy) = connected.ok_or_else(|| io::Error::other("no task accepts connections"))?;
+        let (mut task, _busy) =
+            connected.ok_or_else(|| io::Error::other("failed to connect to any task of the TCP route"))?;
         let header =
             route.proxy_protocol.map(|version| proxy_protocol::header(version, client.address, self.https_port));
         let (header, replay) = (header.transpose()?.unwrap_or_default(), std::mem::take(&mut client.replay));

@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A request body. The size and progress of a client's body are tracked.
+/// A request body that is sent to a backend. If `limits` is set, its size and progress are tracked.
 #[derive(Default)]
 pub(crate) struct Upload {
     body: Option<Incoming>,
@@ -25,11 +25,12 @@ pub(crate) struct Upload {
     tasks: Option<Arc<Tasks>>,
 }
 
-/// The total and idle timeouts for draining an unread request body. The proxy drains the body because a client whose
-/// connection is closed while it is still sending may never read the response (RFC 9112, 9.6).
+/// The total and idle timeouts for draining an unread request body. The proxy drains the body instead of closing the
+/// connection, because a client that is still sending could otherwise miss the response (RFC 9112, 9.6).
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request that fails after its client has paused the upload for this long does not count as an error of the task.
+/// An upload is stalled once the client has sent no data for this long. If the request then fails, the failure is not
+/// counted as a backend error.
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 
 struct BodyLimits {
@@ -106,7 +107,8 @@ impl Upload {
         }
     }
 
-    /// Returns a weak reference that can be upgraded for as long as part of the body may still have to be sent.
+    /// Returns a weak reference that shows whether the upload is still in progress. It cannot be upgraded if the body
+    /// is empty or this `Upload` has been dropped.
     pub(crate) fn pending_handle(&self) -> Weak<Tasks> {
         self.tasks.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
@@ -123,8 +125,8 @@ impl Drop for Upload {
 
 /// Drains the body of a request that is not forwarded, because the client may already be sending it.
 pub(crate) fn discard(request: Request<Incoming>, tasks: &Tasks) {
-    // A client that sent `Expect` withholds the body until it receives 100 Continue, which reading the body would
-    // trigger.
+    // A client that sent `Expect` withholds the body until it receives 100 Continue. Do not read such a body, because
+    // reading makes hyper send 100 Continue.
     if !request.headers().contains_key(EXPECT) {
         read_to_end(request.into_body(), tasks);
     }

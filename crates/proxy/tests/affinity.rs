@@ -1,4 +1,5 @@
-//! Backend connections that NTLM or Negotiate has authenticated.
+//! Tests of backend connection affinity. NTLM and Negotiate authenticate a whole connection, so the proxy must never
+//! share an authenticated backend connection between clients.
 
 use crate::flow_control::{http2_backend, http2_client};
 use crate::{Message, PORT, TestProxy, ok_response, send_request};

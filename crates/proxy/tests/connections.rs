@@ -1,4 +1,4 @@
-//! Reuse and closing of connections.
+//! Tests of how the proxy reuses and closes connections.
 
 use crate::{Message, PORT, TestProxy, echo_request, ok_response, send_request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Barrier;
 use tokio::time::Instant;
 
-/// Generous, because a busy host is slow. Every wait ends as soon as its condition holds.
+/// The time limit for each wait, long enough for a busy host. Every wait ends as soon as its condition holds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: proxy-tasks
@@ -54,7 +54,7 @@ async fn client_reads_413_after_sending_whole_body() {
     let world = TestProxy::new().await;
     let task = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
     world.set_service(&[("swarmlite.route", "a.org"), ("swarmlite.route.body-max", "5")], vec![task]);
-    // Larger than all buffers on the path.
+    // The body does not fit in the socket and proxy buffers, so the write completes only if the proxy drains it.
     let body = vec![b'x'; 64 << 20];
     let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -80,7 +80,7 @@ async fn serve_with_barrier(stream: TcpStream, all: Arc<Barrier>) {
 
 #[tokio::test]
 async fn idle_http2_connections_shrink_to_one() {
-    // One more than the proxy sends on one connection.
+    // The proxy sends at most 100 concurrent requests on a backend connection, so this many need a second connection.
     const CALLS: usize = 101;
     let world = TestProxy::new().await;
     let address = IpAddr::from([127, 82, 0, 2]);

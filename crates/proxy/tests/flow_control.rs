@@ -1,4 +1,4 @@
-//! Stalled HTTP/2 streams must not block other streams.
+//! Tests of HTTP/2 flow control in the proxy: a stalled stream must not block other streams.
 
 use crate::{PORT, TestProxy};
 use bytes::Bytes;
@@ -18,10 +18,11 @@ use tokio::time::timeout;
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent streams that a backend allows on one connection.
 const BACKEND_STREAMS: u32 = 16;
-/// Larger than the buffers of one stream.
+/// A body size that exceeds the buffers of one stream.
 const LARGE: usize = 4 << 20;
 
-/// Starts an HTTP/2 backend with hyper's default windows. `respond` receives each request and the number of its connection.
+/// Starts an HTTP/2 backend with hyper's default flow-control windows. `respond` receives each request and the index of
+/// the connection that it arrived on.
 pub(crate) async fn http2_backend<F: Future<Output = Bytes> + Send + 'static>(
     world: &TestProxy,
     host: u8,

@@ -1,4 +1,4 @@
-//! Routes and middlewares that labels configure.
+//! Tests of the proxy routes and middlewares that are configured through Traefik and `swarmlite.route` service labels.
 
 use crate::{Message, PORT, TestProxy, call, echo_request, ok_response, serve_grpc};
 use ca::WebCertificate;
@@ -54,7 +54,7 @@ async fn traefik_labels_configure_middlewares() {
     assert_eq!(
         world.get(&get("b.org", "")).await.status(),
         "403",
-        "the undefined middleware might require authentication"
+        "a router with an undefined middleware must deny access, in case the middleware was meant to authenticate"
     );
     let redirect = world.get(&get("c.org", "")).await;
     let there = ("307", Some("https://c.org/app/x"));

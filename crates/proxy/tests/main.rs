@@ -1,4 +1,5 @@
-//! Integration tests with a proxy, clients and backends on loopback addresses.
+//! Integration tests of the reverse proxy, and the helpers that the test modules share. The proxy, its clients and its
+//! backends all use loopback addresses. Each backend stands in for a task of a swarm service.
 
 #![allow(clippy::disallowed_methods)] // the tests use real sockets
 
@@ -61,9 +62,9 @@ impl TestProxy {
         TestProxy { proxy, http_address: at[0], https_address: at[1], tasks }
     }
 
-    /// Routes `a.org` to these tasks. The first `here` of them are local.
-    fn route(&self, here: usize, addresses: &[IpAddr]) {
-        let task = |(at, address): (usize, &IpAddr)| TaskAddress { address: *address, is_local: at < here };
+    /// Routes `a.org` to these tasks. The first `local_count` tasks are on the proxy's node.
+    fn route(&self, local_count: usize, addresses: &[IpAddr]) {
+        let task = |(at, address): (usize, &IpAddr)| TaskAddress { address: *address, is_local: at < local_count };
         let tasks = addresses.iter().enumerate().map(task).collect();
         self.set_service(&[("swarmlite.route", "a.org")], tasks);
     }
@@ -75,7 +76,7 @@ impl TestProxy {
         self.proxy.configure(Config { services, ..Config::default() });
     }
 
-    /// Opens a TLS connection for `host` that trusts these certificates.
+    /// Opens a TLS connection for `host`. The client trusts the `trusted` certificates and offers the ALPN `protocol`.
     async fn tls(&self, host: &str, trusted: &[&str], protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         for pem in trusted {
@@ -141,8 +142,8 @@ impl Message {
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        let is_it = |line: &&String| line.to_lowercase().starts_with(&format!("{name}:"));
-        self.head.iter().find(is_it).map(|line| line.split_once(':').unwrap().1.trim())
+        let has_name = |line: &&String| line.to_lowercase().starts_with(&format!("{name}:"));
+        self.head.iter().find(has_name).map(|line| line.split_once(':').unwrap().1.trim())
     }
 
     fn status(&self) -> &str {
@@ -311,7 +312,7 @@ async fn serves_tls_alpn_challenge() {
         world.proxy.configure(Config { acme_responses: answers, ..Config::default() });
     };
     tokio::join!(validating, configuring);
-    // RFC 8737, 3: SHA-256 of the key authorization, in an octet string.
+    // The certificate must contain the SHA-256 digest of the key authorization as a DER octet string (RFC 8737, 3).
     let digest = ring::digest::digest(&ring::digest::SHA256, b"token.key");
     let expected = [&[0x04, 0x20][..], digest.as_ref()].concat();
     assert!(recorder.0.lock().windows(expected.len()).any(|part| part == expected));
@@ -355,12 +356,12 @@ async fn serve_grpc(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
     drop(serving.serve_connection(TokioIo::new(stream), service).await);
 }
 
-/// Makes three gRPC calls with `scheme` on one connection, and checks that the backend sees the scheme `to_task`.
+/// Makes three gRPC calls with `scheme` on one connection, and checks that the backend sees `backend_scheme`.
 async fn call(
     world: &TestProxy,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     scheme: &str,
-    to_task: &str,
+    backend_scheme: &str,
 ) {
     let stream = TokioIo::new(stream);
     let (mut client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
@@ -372,7 +373,7 @@ async fn call(
         let response = http_body_util::BodyExt::collect(response.into_body()).await.unwrap();
         assert_eq!(response.trailers().unwrap()["grpc-status"], "0");
         let body = String::from_utf8(response.to_bytes().to_vec()).unwrap();
-        assert_eq!(body, format!("{to_task}://a.org/pkg.Service/Call HTTP/2.0 Some(\"trailers\")"));
+        assert_eq!(body, format!("{backend_scheme}://a.org/pkg.Service/Call HTTP/2.0 Some(\"trailers\")"));
     }
 }
 
@@ -478,7 +479,7 @@ async fn early_response_does_not_block_upload() {
         ended.send(()).unwrap();
     });
     world.route(1, &[address]);
-    // Larger than all buffers on the path.
+    // The body does not fit in the socket and proxy buffers, so the write completes only if the proxy drains it.
     let body = vec![b'x'; 64 << 20];
     let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -627,7 +628,7 @@ async fn certificate_enables_https_and_redirect() {
     let task = world.spawn_backend(echo_request).await;
     world.route(0, &[task]);
     let plain = "GET /x?y=z HTTP/1.1\nHost: a.org\n\n";
-    assert_eq!(world.get(plain).await.status(), "200", "until there is a certificate");
+    assert_eq!(world.get(plain).await.status(), "200", "plain HTTP is served until the host has a certificate");
     let [a, b] = ["a.org", "b.org"].map(|name| ca::self_signed(name, SystemClock.unix_now(), &OsRand).unwrap());
     assert!(world.tls("a.org", &[&a], "http/1.1").await.is_err(), "the host has no certificate yet");
     let route = |host: &str| Service {
@@ -659,7 +660,7 @@ async fn certificate_enables_https_and_redirect() {
         response.body
     );
     let other = send_request(&mut stream, "GET / HTTP/1.1\nHost: b.org\n\n").await;
-    assert_eq!(other.status(), "421", "another host has another certificate");
+    assert_eq!(other.status(), "421", "the certificate of this connection does not cover b.org");
 
     let stream = TokioIo::new(world.tls("b.org", &[&a, &b], "h2").await.unwrap());
     let (mut client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();

@@ -1,4 +1,5 @@
-//! Compression, error pages, headers for the task, and rules that match headers, queries and clients.
+//! Tests of the proxy's response compression, custom error pages and headers sent to backends. Also tests router rules
+//! that match on a header, a query parameter or the client's IP address.
 
 use crate::{Message, PORT, TestProxy, echo_request, ok_response, service};
 use http::{Request, Response};

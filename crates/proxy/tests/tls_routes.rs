@@ -1,4 +1,4 @@
-//! TLS options for each host, and TCP routes by server name.
+//! Tests of the proxy's per-host TLS options, and of TCP routes, which match on the TLS server name (SNI).
 
 use crate::{Message, PORT, RecordingVerifier, TestProxy, ok_response, send_request, service};
 use ca::WebCertificate;
@@ -41,14 +41,15 @@ async fn connect(
     TlsConnector::from(Arc::clone(client)).connect(name.try_into().unwrap(), stream).await
 }
 
-/// Requests `a.x.org` on a connection for `name`. Returns `None` if the proxy rejects the connection.
+/// Connects with the TLS server name `name`, sends a request with `Host: a.x.org`, and returns the status. Returns
+/// `None` if the proxy rejects the connection.
 async fn status(world: &TestProxy, client: &Arc<ClientConfig>, name: &'static str) -> Option<u16> {
     let mut stream = BufReader::new(connect(world, client, name).await.ok()?);
     stream.write_all(b"GET / HTTP/1.1\r\nHost: a.x.org\r\n\r\n").await.ok()?;
     Message::read(&mut stream).await?.status().parse().ok()
 }
 
-/// Starts a proxy with a certificate for `*.x.org`, on which `a.x.org` and `a.org` have these options.
+/// Starts a proxy with a certificate for `*.x.org`. The TLS `options` (YAML) apply to the hosts `a.x.org` and `a.org`.
 async fn proxy_with_options(options: &str) -> TestProxy {
     let world = TestProxy::new().await;
     let labels = "traefik.http.routers.a.rule=Host(`a.x.org`) || Host(`a.org`)
@@ -153,6 +154,6 @@ async fn passthrough_replays_a_fragmented_hello() {
         task.read_to_end(&mut received).await.unwrap();
         assert_eq!(received, hello);
         task.write_u8(7).await.unwrap();
-        assert_eq!(stream.read_u8().await.unwrap(), 7, "the other direction stays open");
+        assert_eq!(stream.read_u8().await.unwrap(), 7, "the client can still read after closing its write side");
     }
 }

@@ -1,4 +1,5 @@
-//! Request metrics, the access log, sleeping services and canary traffic.
+//! Tests of the proxy's request metrics, access log and canary traffic split. Also tests that a request wakes a
+//! sleeping service (a service that is scaled to zero).
 
 use crate::{Message, PORT, TestProxy, ok_response, send_request, service};
 use model::ServiceTraffic;
@@ -113,6 +114,7 @@ async fn upgraded_connection_stays_in_flight() {
     let mut stream = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let upgrade = "GET / HTTP/1.1\nHost: a.org\nConnection: upgrade\nUpgrade: x\n\n";
     assert_eq!(send_request(&mut stream, upgrade).await.status(), "101");
+    // Discard the metrics so far, so that the upgraded connection is open throughout the next sample.
     traffic(&world);
     assert_eq!(world.get(GET).await.status(), "429");
     let sample = world.proxy.take_traffic();

@@ -1,4 +1,5 @@
-//! Requests and responses that work through a published port also work through a route.
+//! Tests that the proxy is transparent. HTTP traffic that works when sent directly to a service's published port must
+//! also work through the proxy.
 
 use crate::flow_control::http2_client;
 use crate::{Message, TestProxy, ok_response, send_request};

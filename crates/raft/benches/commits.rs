@@ -1,5 +1,6 @@
-//! Measures committed writes per second with real disks and gRPC on loopback, with and without encryption: `cargo bench
-//! -p swarmlite-raft`.
+//! Measures committed writes per second with real disks and gRPC on loopback, with and without encryption.
+//!
+//! Run with `cargo bench -p swarmlite-raft`.
 #![allow(clippy::disallowed_methods)] // measures with the real clock
 
 #[path = "../tests/support/mod.rs"]
@@ -17,6 +18,7 @@ fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|f| f.parse::<u64>().ok()).unwrap_or_default();
+    // These fields are `utime` and `stime`, in clock ticks of 10 ms.
     Duration::from_millis((ticks(11) + ticks(12)) * 10)
 }
 

@@ -4,8 +4,8 @@
 //! fixed value works: short timeouts depose every leader, and long timeouts delay the replacement of a dead leader.
 //! This module therefore leaves the timeouts alone and gives openraft a virtual clock:
 //!
-//! * The clock pauses while the process is stalled. A process that was suspended or starved of CPU does not know what
-//!   its peers did meanwhile. Their messages are in its socket buffers, and are read before any timeout fires.
+//! * The clock pauses while the process is stalled. While a process is suspended or starved of CPU, messages from its
+//!   peers queue up in its socket buffers. The pause lets the process read them before any timeout fires.
 //! * The clock runs up to [`MAX_SLOWDOWN`] times slower after signs that peers are alive but late. Without such signs,
 //!   it returns to normal speed.
 //!
@@ -20,7 +20,7 @@ const MAX_SLOWDOWN: f64 = 8.0;
 /// The maximum slowdown caused by missing responses or a local stall. It is lower than `MAX_SLOWDOWN`, because a peer
 /// that does not respond is more often down than late.
 const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
-/// The slowdown factor decreases by one for each such period of running time (real time, excluding stalls).
+/// How long the slowdown factor takes to decrease by one. Time in which the process is stalled does not count.
 const DECAY_TIME: Duration = Duration::from_secs(4);
 /// A leader that was unresponsive for more than this many lease periods is treated as down rather than late.
 const MAX_LATE_LEASES: u32 = 5;
@@ -53,14 +53,14 @@ pub(crate) struct AdaptiveClock {
     /// The longest expected interval between two readings of the clock while a timer runs. If more time passes, the
     /// process is assumed to have been stalled for the extra time.
     max_step: Duration,
-    /// The number of running timers. If there are none, nothing has to read the clock before `next_update`, so the time
-    /// until then does not count as a stall.
+    /// The number of running timers. A running timer reads the clock regularly. Without timers, the next reading is not
+    /// expected until `next_update`, and only a delay beyond that time can count as a stall.
     timers: usize,
     /// The real time at which [`AdaptiveClock::update`] is due.
     next_update: Duration,
     /// The configured heartbeat interval.
     heartbeat: Duration,
-    /// The configured leader lease.
+    /// The leader lease: how long after a heartbeat a follower neither campaigns nor votes.
     lease: Duration,
     /// The longest gap between heartbeats that causes no slowdown. It is well within the configured election timeout.
     punctual: Duration,
@@ -94,7 +94,7 @@ impl AdaptiveClock {
         // Starts at one day, so that subtracting a timeout from an instant cannot underflow.
         let now = Duration::from_secs(86_400);
         AdaptiveClock {
-            // Two of openraft's ticks.
+            // Two intervals of openraft's tick timer, which fires about five times per heartbeat interval.
             max_step: config.heartbeat * 2 / 5,
             timers: 0,
             next_update: Duration::ZERO,
@@ -116,7 +116,8 @@ impl AdaptiveClock {
         self.max_step.mul_f64(self.factor)
     }
 
-    /// Advances to the real time `clock` and returns the current instant.
+    /// Advances the virtual clock and returns the current instant. Here and in the other methods, `clock` is the real
+    /// time since the `AdaptiveClock` was created.
     pub(crate) fn advance(&mut self, clock: Duration) -> AdaptiveInstant {
         let passed = clock.saturating_sub(self.last_reading);
         let idle = if self.timers == 0 { self.next_update.saturating_sub(self.last_reading) } else { Duration::ZERO };
@@ -130,8 +131,8 @@ impl AdaptiveClock {
         if stalled >= self.lease {
             // If this host is short of CPU, its peers probably are too.
             self.raise(stalled.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
-            // Start a grace period, in which no timeout fires, only if the previous one has ended. Otherwise, timeouts
-            // might never fire in a process that stalls repeatedly.
+            // No timeout fires during a grace period. Never extend a grace period that is still running, or repeated
+            // stalls could postpone timeouts indefinitely.
             if grace_over {
                 self.grace_until = self.now.running + self.max_step();
             }
@@ -150,7 +151,7 @@ impl AdaptiveClock {
         self.timers -= 1;
     }
 
-    /// Returns the running time that remains until `end`, at the real time `clock`.
+    /// Returns the running time that remains until `end`.
     pub(crate) fn remaining(&mut self, clock: Duration, end: AdaptiveInstant) -> Duration {
         let now = self.advance(clock);
         (end - now).mul_f64(self.factor).max(self.grace_until.saturating_sub(now.running))
@@ -188,8 +189,8 @@ impl AdaptiveClock {
     /// Updates the clock from the member's status. Call this once per heartbeat interval.
     ///
     /// Returns whether to enable openraft's tick timer, which checks the election timeout. The timer is not needed
-    /// while heartbeats are on time. If they stop, this method notices within 2.5 heartbeat intervals of the last
-    /// heartbeat, which is before the leader's lease ends.
+    /// while heartbeats are on time. If heartbeats stop, this method returns true at most 2.5 intervals after the last
+    /// one arrived. The timer is therefore running again before the leader's lease ends.
     pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
         self.advance(clock);
         self.next_update = clock + self.heartbeat;
@@ -349,12 +350,12 @@ mod tests {
         let mut member = TestMember::new();
         member.heartbeat_after(ms(10));
         for _ in 0..100 {
-            assert_eq!(member.heartbeat_after(ms(180)), 1.0, "these are punctual");
+            assert_eq!(member.heartbeat_after(ms(180)), 1.0, "timely heartbeats cause no slowdown");
         }
         let factor = member.heartbeat_after(ms(1000));
         let config = RaftConfig::default();
         let wait = (config.election_max + config.election_min).mul_f64(factor);
-        assert!(wait >= ms(1950), "twice the silence: {wait:?}");
+        assert!(wait >= ms(1950), "the election timeout should be about twice the heartbeat gap: {wait:?}");
         for _ in 0..60 {
             member.heartbeat_after(ms(180));
         }

@@ -1,8 +1,9 @@
 //! CheckQuorum: a leader that has lost its majority pauses its appends, so that the other members can replace it.
 //!
-//! A follower neither campaigns nor votes while it receives its leader's heartbeats, and openraft's leader does not
-//! step down automatically. In a partial partition, a leader that still reaches a few followers can therefore keep them
-//! from voting, even though they could form a majority with other members.
+//! Every append (an AppendEntries request, including a heartbeat) renews the leader's lease on a follower. Until the
+//! lease expires, the follower neither campaigns nor votes. In addition, openraft's leader does not step down
+//! automatically. In a partial partition, a leader that still reaches a few followers can therefore keep them from
+//! voting, even though they could form a majority with other members.
 //!
 //! The transport calls [`CheckQuorum::allows`] before it sends an append. openraft's `quorum_loss_probe_interval` is
 //! not used, for two reasons:
@@ -22,12 +23,12 @@ use std::time::Duration;
 /// The number of lease periods without a response from a majority before the first pause. A shorter gap may only mean
 /// that the followers are slow.
 const GRACE_LEASES: u32 = 5;
-/// The length of a pause, in leases. It is long enough for a follower to campaign, which takes at most two leases on
-/// the follower's clock. By the time the leader pauses, that clock is at most twice as slow as the leader's (see
-/// `adaptive_clock`).
+/// The length of a pause, in lease periods. It must be long enough for a follower to start an election, which takes up
+/// to two lease periods. That number is doubled because each member has its own variable-speed clock (see
+/// `adaptive_clock`). At worst, the follower's clock runs at half the speed of the leader's when the pause begins.
 const PAUSE_LEASES: u32 = 4;
-/// The time between two pauses, in leases. During this time the leader sends appends again, to regain its majority or
-/// learn of its successor.
+/// The time between two pauses, in lease periods. During this time the leader sends appends again, to regain its
+/// majority or learn of its successor.
 const PROBE_LEASES: u32 = 2;
 
 /// The two kinds of append. Over gRPC, each has its own connection.
@@ -52,13 +53,15 @@ struct Leadership {
     term: u64,
     /// The last confirmation by a majority, or the start of the term.
     confirmed: AdaptiveInstant,
-    /// During a pause: the members that have asked for a pre-vote since it began.
+    /// During a pause: the members that have asked for a pre-vote since the pause began. `None` at other times.
     candidates: Option<BTreeSet<u64>>,
 }
 
 /// The error for an append that is held back.
 #[derive(Debug, thiserror::Error)]
-#[error("the leader has lost its majority and pauses its appends so that another manager can be elected")]
+#[error(
+    "the leader has lost quorum and has paused heartbeats and log replication so that another manager can be elected"
+)]
 pub(crate) struct Paused;
 
 // === impl CheckQuorum ===
@@ -87,8 +90,9 @@ impl CheckQuorum {
         pauses
     }
 
-    /// Records a member's pre-vote request. That member keeps receiving log entries during a pause: it needs them to
-    /// win this leader's vote, and its acknowledgment may restore the majority.
+    /// Records a member's pre-vote request. That member keeps receiving log entries during a pause, because this leader
+    /// can vote only for a member whose log is up to date. The member's acknowledgments may also restore this leader's
+    /// majority.
     pub(crate) fn pre_vote_from(&self, member: u64) {
         if let Some(Leadership { candidates: Some(candidates), .. }) = &mut *self.leadership.lock() {
             candidates.insert(member);
@@ -124,6 +128,7 @@ mod tests {
         // A leader may lose its majority before the first acknowledgement.
         for confirmed in [Some(after(0)), None] {
             let check = CheckQuorum::new(&RaftConfig::default());
+            // One character per lease period: `s` for sending, `-` for paused.
             let phase = |n| if check.update(after(n), Some(1), confirmed) { '-' } else { 's' };
             assert_eq!((0..18).map(phase).collect::<String>(), "sssss----ss----ss-");
         }

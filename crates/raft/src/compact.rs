@@ -12,13 +12,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<RT: AsyncRuntime> Raft<RT> {
     /// Takes a snapshot that covers `index` and purges the log through that entry, waiting up to `limit`. A follower
-    /// that is further behind will need the snapshot.
+    /// that lacks any purged entry must then catch up from the snapshot.
     ///
     /// # Errors
-    /// Fails if the member stops or `limit` elapses, for example because entries await a majority or a follower is
-    /// still reading them. A later call resumes the work.
+    /// Fails if the member stops or `limit` elapses. Compaction can time out if the entries are not committed yet or
+    /// are still being replicated to a follower. A later call resumes the work.
     pub async fn compact_through(&self, index: u64, limit: Duration) -> Result<(), WaitError> {
-        let what = || format!("the log to be purged up to entry {index}");
+        let what = || format!("the Raft log to be compacted up to entry {index}");
         let compacted = RT::timeout(limit, self.compact(index));
         compacted.await.unwrap_or_else(|_| Err(WaitError::Timeout { what: what(), waited: limit }))
     }

@@ -16,7 +16,8 @@ pub struct RaftConfig {
     pub election_max: Duration,
     /// The number of applied entries between snapshots.
     pub snapshot_every: u64,
-    /// The number of entries kept in the log behind a snapshot, so that a slightly lagging follower needs no snapshot.
+    /// The number of entries that stay in the log although a snapshot covers them. They let a slightly lagging follower
+    /// catch up without a snapshot transfer.
     pub keep_behind_snapshot: u64,
     /// How long a follower with an outstanding append may show no progress before the leader restarts the stream.
     pub append_timeout: Duration,
@@ -60,11 +61,11 @@ impl Default for RaftConfig {
 
 impl RaftConfig {
     /// Scales the timeouts for members with higher latency: the heartbeat interval by `heartbeat_tick`, and the
-    /// election timeouts by `election_tick / 10`. The values 1 and 10 change nothing.
+    /// election timeouts by `election_tick / 10`. `with_ticks(1, 10)` changes nothing.
     ///
-    /// `election_tick` is raised to at least ten times `heartbeat_tick`. A vote request times out after the minimum
-    /// election delay, and a heartbeat after one interval, so a shorter election timeout would make elections time out
-    /// in transit and repeat.
+    /// `election_tick` is raised to at least ten times `heartbeat_tick`, which keeps `election_min` above `heartbeat`.
+    /// Both settings are also request timeouts: `election_min` for votes, and `heartbeat` for heartbeats. With a
+    /// smaller `election_min`, vote requests could keep timing out on a network that is fast enough for heartbeats.
     #[must_use]
     pub fn with_ticks(self, heartbeat_tick: u32, election_tick: u32) -> RaftConfig {
         let beats = heartbeat_tick.max(1);
@@ -111,8 +112,8 @@ impl RaftConfig {
             max_payload_entries: 1024,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_add(self.keep_behind_snapshot),
-            // Disables openraft's automatic purging in favor of `purge_due`. The automatic purging assumes that no
-            // manual purge removes more entries than openraft's own policy would.
+            // Disables openraft's automatic purging in favor of `purge_due`. Automatic purging assumes that the log is
+            // never purged further than its policy allows, and on-demand compaction breaks that assumption.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             // A removed leader hands over as soon as its removal has reached the followers.
@@ -149,7 +150,7 @@ mod tests {
             (25, 0, Some(5)),
             (100, 76, None),
             (100, 75, Some(80)),
-            // A manual purge went further.
+            // On-demand compaction has already purged the trailing entries.
             (100, 100, None),
             (u64::MAX, 0, Some(u64::MAX - 20)),
         ] {

@@ -78,11 +78,12 @@ impl EncryptedLog {
         self.keyring.open(&entry_context(index), row).map_err(|e| damaged(format_args!("log entry {index}: {e}")))
     }
 
-    /// Reads and decrypts a record. The purge record is prefixed with its index.
+    /// Reads and decrypts a record. The plaintext of the `Purged` record starts with the last purged index (8 bytes).
     async fn read_record(&self, key: MetaKey) -> io::Result<Option<(KeyId, Bytes)>> {
         let Some(row) = self.inner.read_meta(key).await? else { return Ok(None) };
         let to_error = |e: DecryptError| damaged(format_args!("the record {key:?}: {e}"));
-        let id = key_id_of(&row).ok_or_else(|| damaged(format_args!("the record {key:?} is not encrypted")))?;
+        let id = key_id_of(&row)
+            .ok_or_else(|| damaged(format_args!("its metadata record {key:?} should be encrypted but is not")))?;
         self.keyring.open(record_context(key), row).map(|plain| Some((id, plain))).map_err(to_error)
     }
 
@@ -94,8 +95,8 @@ impl EncryptedLog {
         self.encrypt_record(MetaKey::Purged, &[up_to.to_be_bytes().as_slice(), purged].concat())
     }
 
-    /// Returns the last entry that needs a key older than the current one, if any. Once the log is purged through that
-    /// entry, it needs no older key.
+    /// Returns the index of the last entry that is encrypted with an old key, if any. Once the log is purged through
+    /// that index, all remaining entries use the current key.
     pub fn last_entry_with_old_key(&self) -> Option<u64> {
         let last_index_by_key = self.last_index_by_key.lock();
         let current = self.keyring.current();
@@ -161,7 +162,8 @@ impl LogStore for EncryptedLog {
 
     async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
         let rows = {
-            // Records the key before the entry can reach the disk, so that a later key rotation sees it.
+            // Record each entry's key before the entry can reach the disk, so that a key rotation knows that the key is
+            // still in use.
             let mut last_index_by_key = self.last_index_by_key.lock();
             let seal = |(entry, index): (&Bytes, u64)| {
                 let (key, row) = self.keyring.seal(&entry_context(index), entry);

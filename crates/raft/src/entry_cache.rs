@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 /// The maximum encoded size of the cached entries. A follower that is further behind is served from disk.
 const MAX_BYTES: usize = 2 << 20;
-/// The maximum number of cached entries, because small ones use more memory than their encoded size.
+/// The maximum number of cached entries. `MAX_BYTES` alone is not enough, because a small entry uses more memory than
+/// its encoded size.
 const MAX_ENTRIES: usize = 1024;
 
-/// The tail of the log: either empty, or consecutive entries that end with the last one.
+/// The tail of the log: a run of consecutive entries that ends with the log's last entry. The cache may also be empty.
 pub(crate) struct EntryCache<RT: AsyncRuntime>(Arc<Mutex<CacheState<RT>>>);
 
 struct CacheState<RT: AsyncRuntime> {
@@ -56,7 +57,7 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         }
     }
 
-    /// Empties the cache, for when the end of the log is unknown.
+    /// Empties the cache. Call this when the end of the log is unknown.
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
@@ -78,8 +79,8 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         }
     }
 
-    /// Returns the entries of a range as the log would: up to its end or `bytes_max`, but at least one. Returns `None`
-    /// if the start of the range is not cached.
+    /// Returns the entries in `range`, limited to a total size of `bytes_max`. The first entry is returned even if it
+    /// exceeds that limit. Returns `None` if the start of the range is not cached.
     pub(crate) fn read(&self, range: &Range<u64>, bytes_max: usize) -> Option<Vec<Entry<RT>>> {
         let state = self.0.lock();
         let first = state.entries.front()?.0.log_id.index;

@@ -1,4 +1,4 @@
-//! Error types, one for each operation.
+//! The error types of this crate, one for each operation on a Raft member. Each swarm manager runs one member.
 
 use crate::Member;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// the Raft member stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot apply the committed entry {index}: {reason}; this manager is stopping so that its state does not diverge from the others: upgrade it"
+    "cannot apply the committed entry {index}: {reason}; this manager is stopping so that its state does not diverge from the other managers; upgrade Swarmlite on this node"
 )]
 pub struct ApplyError {
     /// The entry's log index.
@@ -54,11 +54,11 @@ pub enum StartError {
     #[error("invalid Raft settings: {0}")]
     Config(String),
     /// The log, the snapshot or the state machine failed to load.
-    #[error("cannot start Raft from its disk: {0}")]
+    #[error("cannot start Raft from the data on disk: {0}")]
     Storage(String),
     /// The log was purged up to a snapshot that is missing.
     #[error(
-        "cannot start Raft from its disk: the newest snapshot covers the log up to entry {covered}, but the log was purged up to entry {purged}: a snapshot is missing. Restore the file, or remove this node from the swarm on another manager (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged disks\" in the manual)"
+        "cannot start Raft from the data on disk: the newest snapshot covers the log up to entry {covered}, but the log was purged up to entry {purged}: a snapshot is missing. Restore the snapshot file, or remove this node from the swarm on another manager (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged disks\" in the manual)"
     )]
     MissingSnapshot {
         /// The last purged entry.
@@ -96,7 +96,7 @@ pub enum ProposeError {
         leader: Option<(u64, Member)>,
     },
     /// The command does not fit in an entry. Nothing was appended.
-    #[error("a command of {bytes} bytes is too large for the Raft log (at most {} bytes)", crate::COMMAND_BYTES_MAX)]
+    #[error("a change of {bytes} bytes is too large for the Raft log (at most {} bytes)", crate::COMMAND_BYTES_MAX)]
     TooLarge {
         /// The command's size.
         bytes: usize,
@@ -104,8 +104,8 @@ pub enum ProposeError {
     /// The member had stopped before the proposal was made. Nothing was appended.
     #[error("Raft has stopped: {0}")]
     Stopped(String),
-    /// The command may have been applied, or may still be.
-    #[error("the outcome of the proposal is unknown: {reason}")]
+    /// The command may have been applied, or may be applied later.
+    #[error("the outcome of the change is unknown (it may still take effect): {reason}")]
     Unknown {
         /// The cause.
         reason: String,
@@ -136,7 +136,7 @@ pub enum ReadError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
     /// The wait timed out.
-    #[error("still waiting for {what} after {waited:?}")]
+    #[error("timed out after {waited:?} waiting for {what}")]
     Timeout {
         /// A description of the condition.
         what: String,
@@ -214,7 +214,7 @@ pub enum MembershipError {
         /// The time spent waiting.
         waited: Duration,
     },
-    /// The change may have been made, or may still be.
+    /// The change may have been made, or may take effect later.
     #[error("the outcome of the membership change is unknown: {reason}")]
     Unknown {
         /// The cause.

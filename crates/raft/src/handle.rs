@@ -1,4 +1,5 @@
-//! The handle to a Raft member.
+//! [`Raft`], the handle to this manager's Raft member. It starts and stops the member, proposes commands and confirms
+//! linearizable reads. It also reports the member's view ([`RaftView`]): its role, term, peers and log positions.
 
 use crate::adaptive_clock::MemberStatus;
 use crate::check_quorum::CheckQuorum;
@@ -32,7 +33,7 @@ use std::time::Duration;
 
 /// The interval at which a pending read checks for a membership change.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The minimum interval between two watched views that differ only in their log positions.
+/// While only log positions change, [`Raft::watch`] publishes at most one view per interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// openraft's error for a read that it cannot confirm.
@@ -184,16 +185,16 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// Proposes a command and waits up to `limit` until it is applied locally.
     ///
     /// # Errors
-    /// [`ProposeError::Unknown`] if the command may have been applied or may still be. With any other error, it was not
-    /// appended.
+    /// [`ProposeError::Unknown`] if the command may have been applied or may be applied later. With any other error,
+    /// the command was not appended.
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
         self.propose_inner(None, command, limit).await
     }
 
     /// Like [`Raft::propose`], but the command is appended in `term` or not at all, even if this member leads again in
-    /// a later term. A leader proposes all its own decisions this way. The entries of a term precede the first entry of
-    /// every later leader. Once a new leader has applied its own first entry, it has therefore seen all decisions of
-    /// earlier leaders, and no more can arrive.
+    /// a later term. Leaders propose their own decisions this way, so that a stale decision can never be appended after
+    /// a later leader's first entry. Once a new leader has applied its first entry, it has therefore seen every
+    /// decision of earlier leaders.
     ///
     /// # Errors
     /// As for [`Raft::propose`]. [`ProposeError::NotLeader`] means that the term has ended permanently.
@@ -223,7 +224,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 let why = self.stop_reason().unwrap_or_else(|| "no response".into());
                 Err(ProposeError::Unknown { reason: format!("Raft stopped: {why}") })
             }
-            Err(_) => Err(ProposeError::Unknown { reason: format!("no acknowledgement within {limit:?}") }),
+            Err(_) => Err(ProposeError::Unknown { reason: format!("not confirmed by Raft within {limit:?}") }),
         }
     }
 
@@ -263,15 +264,15 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     /// Waits for a response from other members for up to `limit` on the adaptive clock. That clock pauses while the
-    /// process is stalled and slows down while managers respond late, so a response that is already in the socket
-    /// buffer is not discarded.
+    /// process is stalled and slows down while managers respond late. A response that arrived during a stall is
+    /// therefore read before the timeout fires.
     pub async fn adaptive_timeout<F: Future + Send>(&self, limit: Duration, response: F) -> Option<F::Output> {
         self.clock.timeout::<RT, F>(limit, response).await
     }
 
-    /// Returns the log index that a linearizable read must observe, confirmed by a majority after the call began.
-    /// Concurrent callers share a round of heartbeats. Wait for the index with [`Raft::wait_applied`], on this or
-    /// another manager.
+    /// Returns the log index that a linearizable read must observe. Before returning, this member confirms with a
+    /// majority that it is still the leader. Concurrent callers share a round of heartbeats. Wait for the index with
+    /// [`Raft::wait_applied`], on this or another manager.
     ///
     /// # Errors
     /// Fails if this member is not the leader, or no majority confirms it within `limit` on the [adaptive
@@ -280,8 +281,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         if let Some(reason) = self.stop_reason() {
             return Err(ReadError::Stopped(reason));
         }
-        // A majority must acknowledge heartbeats sent from now on. Wait once for the whole `limit` instead of retrying
-        // with shorter timeouts, because a retry could not use the acknowledgments of heartbeats sent before it.
+        // A majority must acknowledge heartbeats sent from now on. Make one attempt that lasts for the whole `limit`.
+        // With several shorter attempts, each would have to ignore late acknowledgments from the previous attempt.
         let majority = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
         match self.adaptive_timeout(limit, self.confirm_read_index(majority)).await {
             Some(Ok(index)) => Ok(index),
@@ -379,8 +380,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.with_metrics(|m| m.running_state.as_ref().err().map(describe_fatal::<RT>))
     }
 
-    /// Triggers a purge of the log through `index`, as far as a snapshot covers it, without waiting. A leader purges
-    /// once no follower is reading those entries.
+    /// Triggers a purge of the log through `index`, without waiting for it. Only entries that a snapshot covers are
+    /// purged. A leader postpones the purge while it is replicating those entries to a follower.
     ///
     /// # Errors
     /// Fails if the member has stopped.
@@ -509,9 +510,9 @@ async fn run_maintenance<RT: AsyncRuntime>(
     }
 }
 
-/// Checks the disk before openraft does. openraft's own error does not say why a snapshot is damaged. openraft may also
-/// not notice that the newest snapshot is missing, and would then start from an older snapshot, with a gap in the
-/// state.
+/// Validates the newest snapshot and checks that it covers every purged entry, before openraft starts. openraft's own
+/// error does not say why a snapshot is damaged. openraft may also not notice that the newest snapshot is missing, and
+/// would then start from an older snapshot, with a gap in the state.
 async fn check_storage<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: LogAdapter<RT>) -> Result<(), StartError> {
     let storage = |e: std::io::Error| StartError::Storage(e.to_string());
     let newest = files.newest::<RT>().await.map_err(storage)?;
@@ -537,8 +538,8 @@ fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> 
 impl Raft<TokioRuntime> {
     /// Watches the view until `tasks` or the member stops.
     ///
-    /// A new view is published only when the member's state changes, so the durations in a view date from the last
-    /// change. Log positions may also lag briefly. Call [`Raft::view`] for current values.
+    /// A new view is published only when the member's state changes, so elapsed times in a view (such as the time since
+    /// a follower responded) can be stale. Log positions may also lag briefly. Call [`Raft::view`] for current values.
     pub fn watch(&self, tasks: &seams::Tasks) -> tokio::sync::watch::Receiver<RaftView> {
         let (mut metrics, clock) = (self.inner.metrics(), self.clock.clone());
         let (first, mut fingerprint) = {
@@ -561,9 +562,9 @@ impl Raft<TokioRuntime> {
                 if out.send(view).is_err() {
                     return;
                 }
-                // Pause to limit the rate of views, but end the pause early if `group` reports a change. openraft
-                // updates `group` before `metrics`, so the next view may not contain that change yet. In that case
-                // another view must follow without delay, so skip the next pause.
+                // Pause to limit the rate of views, but end the pause early if `group` reports a new term, role, leader
+                // or membership. After such a change, skip the next pause too. openraft updates `group` before
+                // `metrics`, so it can take two views for the change to appear.
                 if !std::mem::take(&mut group_changed) {
                     group_changed = tokio::time::timeout(PROGRESS_INTERVAL, group.changed()).await.is_ok();
                 }

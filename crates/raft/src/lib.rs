@@ -1,6 +1,6 @@
 //! Raft: replicates opaque commands to a majority of managers and applies them in the same order everywhere.
 //!
-//! **Owns** openraft, which no other crate uses: the durable log and vote on sled, snapshot files, the gRPC transport
+//! **Owns** all use of openraft. This covers the durable log and vote on sled, snapshot files, the gRPC transport
 //! between managers, group membership, leadership and its transfer, and linearizable reads.
 //!
 //! **Must never** interpret what it replicates. A command is bytes, and only the caller's [`StateMachine`] reads it.
@@ -20,8 +20,8 @@
 //! # Acknowledgments
 //!
 //! [`Raft::propose`] returns `Ok` once a majority has synced the command to disk and this member has applied it. Any
-//! `Err` other than [`ProposeError::Unknown`] means that the command was not appended and never will be. Every other
-//! outcome is `Unknown` and is never reported as a failure.
+//! `Err` other than [`ProposeError::Unknown`] means that the command was not appended and never will be. If the command
+//! might still be applied, the error is always `Unknown`.
 #![forbid(unsafe_code)]
 
 mod adaptive_clock;
@@ -67,8 +67,8 @@ pub use state_machine::{SnapshotFn, StateMachine};
 pub use types::Member;
 pub use view::{Follower, RaftView, Role};
 
-/// The maximum size of a command. It exceeds any transaction (1.5 MiB, SwarmKit's `MaxTransactionBytes`), yet lets an
-/// append with its metadata fit in one gRPC message.
+/// The maximum size of a command. It is larger than the largest store transaction (1.5 MiB, SwarmKit's
+/// `MaxTransactionBytes`), and small enough for an AppendEntries request to fit in one gRPC message.
 pub const COMMAND_BYTES_MAX: usize = 1600 * 1024;
 /// The maximum size of a gRPC message between managers (SwarmKit's `GRPCMaxMsgSize`).
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

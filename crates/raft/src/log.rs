@@ -1,4 +1,5 @@
-//! The storage trait for the Raft log, and openraft's storage implemented on it.
+//! Raft log storage. [`LogStore`] is the trait for storage backends, and [`LogAdapter`] implements openraft's storage
+//! traits on top of it.
 
 use crate::entry_cache::EntryCache;
 use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
@@ -31,14 +32,14 @@ pub enum MetaKey {
 /// An ordered log of byte strings with consecutive indexes, plus three metadata records. It is deliberately minimal:
 /// callers define what an entry means, and implementations define how to make it durable.
 ///
-/// An implementation must preserve order: an earlier call becomes durable no later than a later one, and callbacks run
-/// in the order of the appends. After a crash, a prefix of the calls has taken effect.
+/// An implementation must preserve order: writes become durable in the order of the calls, and callbacks run in the
+/// order of the appends. After a crash, a prefix of the calls has taken effect.
 #[async_trait]
 pub trait LogStore: Send + Sync + 'static {
     /// Returns the indexes of the first and last entry, or `None` if the log is empty.
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>>;
-    /// Returns the entries of a range in order, stopping at the end of the log or at `bytes_max`, but with at least one
-    /// entry if there is one. A checksum mismatch is an error.
+    /// Returns the entries of a range in order, stopping at the end of the log or at a total size of `bytes_max`. The
+    /// first entry is returned even if it exceeds that size. A checksum mismatch is an error.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>>;
     /// Appends entries starting at index `first`. They are readable when this returns and durable when `synced` is
     /// called.
@@ -51,13 +52,14 @@ pub trait LogStore: Send + Sync + 'static {
     async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>>;
     /// Durably writes a record.
     async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
-    /// Writes a record that becomes durable with the next sync. Losing it costs work but does not affect correctness.
+    /// Writes a record that becomes durable with the next sync. Losing the record in a crash causes extra work but does
+    /// not affect correctness.
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
 }
 
-/// The maximum total size of the entries in one append to a follower. Even with the largest possible entry added, the
-/// append fits in a gRPC message. The limit is low so that a slow link makes progress, because unacknowledged data is
-/// resent after an interruption.
+/// The maximum total size of the entries in one append to a follower. A single entry may exceed this limit, but still
+/// fits in a gRPC message. The limit is low because an interrupted append is resent in full. On a slow link, large
+/// appends might never complete.
 const MAX_READ_BYTES: usize = 128 << 10;
 
 /// openraft's log storage and reader over a [`LogStore`].
@@ -103,7 +105,10 @@ fn decode_entry<RT: AsyncRuntime>(index: u64, row: &[u8]) -> io::Result<Entry<RT
     let entry: Entry<RT> = decode(&format!("Raft log entry {index}"), row)?;
     match entry.log_id.index == index {
         true => Ok(entry),
-        false => Err(io::Error::other(format!("Raft log entry {index} claims to be entry {}", entry.log_id.index))),
+        false => Err(io::Error::other(format!(
+            "the Raft log is damaged: expected entry {index}, but found entry {} in its place",
+            entry.log_id.index
+        ))),
     }
 }
 
@@ -144,7 +149,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for LogAdapter<RT> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<RT>>, io::Error> {
-        let purged: Option<LogId<RT>> = self.meta(MetaKey::Purged, "the end of the purged Raft log").await?;
+        let purged: Option<LogId<RT>> = self.meta(MetaKey::Purged, "the ID of the last purged Raft log entry").await?;
         let last = match self.store.bounds().await? {
             Some((_, last)) => self.entries(last..last + 1, usize::MAX).await?.pop().map(|e| e.log_id()),
             None => None,

@@ -23,8 +23,8 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 // === impl Raft (membership) ===
 
 impl<RT: AsyncRuntime> Raft<RT> {
-    /// Adds a learner, which receives the log but does not vote. Idempotent. Returns the log index of a membership that
-    /// contains it.
+    /// Adds a learner, which receives the log but does not vote. Idempotent. Returns a log index at which the
+    /// membership includes the learner.
     ///
     /// # Errors
     /// Fails if the ID belongs to another node, or this member is not the leader.
@@ -41,7 +41,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Promotes a learner to voter once it has caught up with the log. Returns the log index of the membership.
+    /// Promotes a learner to voter once it has caught up with the log. Returns a log index at which the change is in
+    /// effect.
     ///
     /// # Errors
     /// [`MembershipError::NotCaughtUp`] if it does not catch up within `limit`; [`MembershipError::QuorumWouldBeLost`]
@@ -62,9 +63,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.change(&view, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true, left).await
     }
 
-    /// Removes a member, and returns the log index. Succeeds if the member is already gone. A leader that removes
-    /// itself steps down once the removal is committed; call [`Raft::transfer_leadership`] first for the shortest
-    /// interruption.
+    /// Removes a member, and returns a log index at which the change is in effect. Succeeds if the member is already
+    /// gone. A leader that removes itself steps down once the removal is committed; call [`Raft::transfer_leadership`]
+    /// first for the shortest interruption.
     ///
     /// # Errors
     /// [`MembershipError::QuorumWouldBeLost`] if the remaining voters would have no reachable majority.
@@ -84,7 +85,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.change(&view, ChangeMembers::RemoveNodes(BTreeSet::from([id])), true, limit).await
     }
 
-    /// Changes a member's address, and returns the log index.
+    /// Changes a member's address, and returns a log index at which the change is in effect.
     ///
     /// # Errors
     /// Fails if there is no such member, or this member is not the leader.
@@ -168,9 +169,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Makes one membership change, waiting up to `limit` while another is in progress. The change starts only if the
-    /// term is still that of `view`, because the caller validated the change against the members' reachability and
-    /// progress in that view.
+    /// Makes one membership change, waiting up to `limit` while another is in progress. The caller has validated the
+    /// change against the members' reachability and progress in `view`. That information is outdated after an election,
+    /// so the change starts only if the term is still `view.term`.
     async fn change(
         &self,
         view: &RaftView,
@@ -194,8 +195,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Waits until the view shows the membership committed at `index`. The view is published shortly after the
-    /// response, and a caller's next change is validated against it.
+    /// Waits until the view shows the membership committed at `index`. openraft acknowledges a change shortly before it
+    /// updates the view. Without this wait, the caller's next change could be validated against the old membership.
     async fn wait_for_membership(&self, index: u64) {
         let started = RT::Instant::now();
         let is_visible = || {
@@ -215,8 +216,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         retain: bool,
         limit: Duration,
     ) -> Result<u64, MembershipError> {
-        // An outgoing leader makes no more changes, because openraft does not expect them from a non-voter. Its
-        // successor will make them.
+        // A leader that has been removed from the voters leaves further changes to the next leader, because openraft
+        // does not expect changes from a non-voter.
         if !self.view().voters.contains(&self.raft_id()) {
             return Err(MembershipError::InProgress);
         }
@@ -234,7 +235,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             Ok(Ok(done)) => Ok(done.log_id.index),
             Ok(Err(RaftError::APIError(e))) => Err(self.change_error(e)),
             Ok(Err(RaftError::Fatal(e))) => Err(MembershipError::Unknown { reason: format!("Raft stopped: {e}") }),
-            Err(_) => Err(MembershipError::Unknown { reason: format!("no acknowledgement within {limit:?}") }),
+            Err(_) => Err(MembershipError::Unknown { reason: format!("not confirmed by Raft within {limit:?}") }),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Disaster recovery on the disk of a stopped member: reading its state, and turning it into a new single-member group
 //! after the old one has lost its majority.
 //!
-//! [`OfflineStorage::force_new_group`] orders its writes so that every prefix leaves a consistent disk. The first write
-//! is the member's vote for itself in a much later term. At that point the member can still return to its old group.
-//! The second write is the snapshot, whose membership is this member alone; this atomic write is the commit point.
-//! Purging the old log is only cleanup, which openraft completes at the next start if necessary.
+//! [`OfflineStorage::force_new_group`] orders its writes so that the disk stays consistent if a crash interrupts them.
+//! The first write is the member's vote for itself in a much later term. At that point the member can still return to
+//! its old group. The second write is the snapshot, whose membership is this member alone; this atomic write is the
+//! commit point. Purging the old log is only cleanup, which openraft completes at the next start if necessary.
 
 use crate::log::{LogAdapter, LogStore};
 use crate::snapshot_file::SnapshotFiles;
@@ -24,19 +24,19 @@ use std::time::Duration;
 
 type RT = TokioRuntime;
 
-/// The minimum number of terms by which a new group is ahead of the old one. The old group may have held elections that
-/// this disk never saw, but not a million.
+/// The minimum number of terms by which a new group is ahead of the old one. The old group may have held more elections
+/// after this disk was last written. A margin of about a million terms covers them.
 const TERMS_AHEAD: u64 = 1 << 20;
-/// The minimum number of log indexes by which a new group is ahead of the old one. Agents compare positions and must
-/// never consider the new group older, however long the old one kept running after this disk was written. At 1,000
-/// writes per second, the old group would need two years to catch up.
+/// The minimum number of log indexes by which a new group is ahead of the old one. The agent on each node compares log
+/// positions to detect stale state. The new group must therefore be ahead even if the old group kept running after this
+/// disk was last written. At 1,000 writes per second, the old group would need two years to catch up.
 const INDEXES_AHEAD: u64 = 1 << 36;
-/// A new group's term is at least this value times the Unix time in milliseconds. A group created later therefore
-/// starts ahead of any earlier one, even from an older copy of the disk, because no group holds a thousand elections
-/// per second.
+/// A new group's term is at least this value times the Unix time in milliseconds. This minimum grows by a thousand
+/// terms per second, faster than any group holds elections. A new group therefore starts ahead of all earlier groups,
+/// even if it is created from an old copy of the disk.
 const TERMS_PER_MS: u64 = 1;
 /// Like [`TERMS_PER_MS`], for log indexes: no group writes a million entries per second. Clients see indexes as JSON
-/// numbers, which are exact up to 2^53, enough until the year 2248.
+/// numbers, which are exact up to 2^53. Indexes stay below that limit until the year 2248.
 const INDEXES_PER_MS: u64 = 1 << 10;
 /// The maximum number of entries per read. The log reader also limits the bytes.
 const READ_BATCH_ENTRIES: u64 = 4096;
@@ -70,17 +70,18 @@ pub enum OfflineError {
         snapshot: u64,
     },
     /// The state machine rejected the snapshot or an entry.
-    #[error("cannot rebuild the state: {0}")]
+    #[error("cannot rebuild the swarm state from the Raft snapshot and log: {0}")]
     State(String),
     /// The new group would not start ahead of the position on disk.
-    #[error("cannot start a new Raft log at {requested:?}: it must start after the existing log ({on_disk:?})")]
+    #[error("cannot start a new Raft log at {requested:?}: it must start after the end of the old log ({on_disk:?})")]
     NotAhead {
         /// The requested starting position.
         requested: LogPosition,
         /// The position on disk.
         on_disk: LogPosition,
     },
-    /// A write failed, and the disk holds either the old group or the new one. Replay it and try again.
+    /// A write failed, and the disk holds either the old group or the new one. Call [`OfflineStorage::replay`] and try
+    /// again.
     #[error("cannot write the Raft state to the disk: {0}")]
     Write(#[source] io::Error),
 }
@@ -116,9 +117,9 @@ impl OfflineStorage {
         OfflineStorage { log: LogAdapter::new(log.clone()), store: log, files: SnapshotFiles::new(disk, snapshot_dir) }
     }
 
-    /// Replays the disk into an empty state machine: the snapshot, then every log entry. This includes entries not
-    /// known to be committed, because only the lost majority could tell whether they were. Some of those entries may
-    /// have been acknowledged, and none was reported as failed.
+    /// Replays the disk into an empty state machine: the snapshot, then every log entry. Entries that are not marked as
+    /// committed are applied too, because the old group may have committed and acknowledged them without this member
+    /// knowing. Applying them is safe: no client was told that they failed.
     ///
     /// # Errors
     /// Fails if the disk is empty, or data is damaged or missing.
@@ -174,9 +175,10 @@ impl OfflineStorage {
         Ok(covered)
     }
 
-    /// Rewrites the disk as a new group whose only member is `me`, with an unused Raft ID and with `state` at position
-    /// `at` (see [`LogPosition::of_next_group`]). The old log entries are discarded. After a failure or crash, the disk
-    /// holds either the old group or the new one; replay it and try again from its current position.
+    /// Rewrites the disk as a new group whose only member is `me`. `raft_id` must never have been used before. The
+    /// group starts from the snapshot `state`, at position `at` (see [`LogPosition::of_next_group`]). The old log
+    /// entries are discarded. After a failure or crash, the disk holds either the old group or the new one; replay it
+    /// and try again from its current position.
     ///
     /// # Errors
     /// Fails if a write fails, or the disk is not behind `at`.
@@ -236,7 +238,7 @@ mod tests {
         let ahead = |a: LogPosition, b: LogPosition| a.term > b.term && a.index > b.index;
         let years = |n: u64| Duration::from_secs(n * 365 * 24 * 3600);
         for now in [Duration::ZERO, years(50), years(200)] {
-            // Ahead of the old group, even if it kept running for a year after this copy.
+            // The replacement is ahead even if the old group kept running for a year after the disk was copied.
             let first = at(3, 42).of_next_group(now);
             assert!(ahead(first, at(100_000, 365 * 86_400 * 1000)), "{first:?}");
             assert!(first.index < 1 << 53);

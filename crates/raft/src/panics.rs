@@ -1,8 +1,8 @@
 //! Panic handling. A panic in code that this crate calls becomes an error, and a panic in openraft marks the member as
 //! stopped.
 //!
-//! openraft reports why it stops, unless its core panics. Its metrics then end without an error, and could show this
-//! member as the leader forever.
+//! openraft normally reports in its metrics why it has stopped. If its core task panics, however, the metrics channel
+//! closes without reporting an error. Uncorrected, the last metrics could show this member as the leader forever.
 
 use crate::types::TypeConfig;
 use openraft::RaftMetrics;

@@ -1,4 +1,5 @@
-//! Messages between members as opaque bytes, for transports other than gRPC.
+//! Runs Raft over a custom [`PeerTransport`], which the simulation uses instead of gRPC. The transport carries requests
+//! between members ([`PeerCall`]) as opaque bytes.
 
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
@@ -60,7 +61,7 @@ pub trait PeerTransport: Send + Sync + 'static {
     async fn call(&self, target: u64, member: &Member, call: PeerCall) -> Result<Bytes, PeerError>;
 }
 
-/// The members' addresses, from the latest known membership. openraft keeps its client for a member when only the
+/// The members' addresses, from the latest known membership. openraft does not create a new client when a member's
 /// address changes, so every call looks the address up here.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerAddresses(Arc<Mutex<BTreeMap<u64, Member>>>);
@@ -102,8 +103,8 @@ impl PeerAddresses {
         self.0.lock().insert(id, member.clone());
     }
 
-    /// Records a whole membership. Absent members are kept until there are too many, because they may be in a newer
-    /// membership that is not applied yet.
+    /// Records the addresses of `members`. Other stored addresses are kept, because they may belong to a newer
+    /// membership that is not applied yet. They are dropped only once the map exceeds `MAX_PEER_ADDRESSES`.
     pub(crate) fn insert_all<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
         let mut addresses = self.0.lock();
         if addresses.len() > MAX_PEER_ADDRESSES {
@@ -155,7 +156,7 @@ type Rpc<RT> = RPCError<TypeConfig<RT>>;
 impl<RT: AsyncRuntime> Peer<RT> {
     async fn exchange<R: DeserializeOwned>(&self, limit: Duration, call: PeerCall) -> Result<R, Rpc<RT>> {
         let Some(member) = self.addresses.get(self.target) else {
-            return Err(RPCError::Unreachable(Unreachable::from_string("the target is no longer a member")));
+            return Err(RPCError::Unreachable(Unreachable::from_string("the peer is no longer in the Raft group")));
         };
         let response = self.transport.call(self.target, &member, call);
         match TypeConfig::<RT>::timeout(limit, response).await {

@@ -1,4 +1,5 @@
-//! The runtime given to openraft: a wrapper that measures time with the member's [`AdaptiveClock`].
+//! The runtime given to openraft: a wrapper that measures time with the member's [`AdaptiveClock`]. That clock pauses
+//! while the process is stalled and slows down while peers respond late, which extends Raft's timeouts.
 
 use crate::adaptive_clock::{AdaptiveClock, AdaptiveInstant, MemberStatus};
 use crate::config::RaftConfig;
@@ -25,11 +26,11 @@ pub(crate) struct ClockHandle {
     clock: Mutex<AdaptiveClock>,
 }
 
-/// Counts as a running timer of the clock until it is dropped.
+/// A guard that registers a running timer with the clock, and unregisters it on drop.
 struct TimerGuard<'a>(&'a ClockHandle);
 
 /// A runtime whose instants, deadlines and timeouts use the current task's adaptive clock. Plain sleeps, such as retry
-/// delays, use real time, and so does a task that belongs to no member.
+/// delays, use real time. In a task without an adaptive clock, all timers use real time.
 #[derive(Debug)]
 pub(crate) struct AdaptiveRuntime<RT>(RT);
 
@@ -77,8 +78,8 @@ impl ClockHandle {
     }
 
     /// See [`AdaptiveClock::update`].
-    pub(crate) fn update(&self, look: MemberStatus) -> bool {
-        self.clock.lock().update((self.elapsed)(), look)
+    pub(crate) fn update(&self, status: MemberStatus) -> bool {
+        self.clock.lock().update((self.elapsed)(), status)
     }
 
     /// Returns the future's output, or `None` if `limit` elapses first on this clock.
@@ -96,7 +97,8 @@ impl ClockHandle {
         self.clone().sleep_until::<RT>(self.now()).await;
     }
 
-    /// Sleeps until `at`. It reads the clock often enough that the sleep is not mistaken for a stall.
+    /// Sleeps until `at`. The clock treats a long gap between two readings as a process stall, so this method sleeps in
+    /// short steps and reads the clock after each.
     async fn sleep_until<RT: AsyncRuntime>(self: Arc<Self>, at: AdaptiveInstant) {
         let mut guard = None;
         loop {

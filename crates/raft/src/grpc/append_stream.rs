@@ -1,13 +1,13 @@
 //! The leader's side of one stream of append requests and their responses.
 //!
-//! openraft treats a log entry as sent once the request stream has taken it. A request stream that outlived its
-//! responses would keep taking entries that are never acknowledged. One value therefore owns both directions: dropping
-//! the responses, for any reason, also drops the requests, and openraft passes the unacknowledged entries to the next
+//! openraft treats a log entry as sent once the request stream has taken it. If the request stream outlived the
+//! response stream, it would keep taking entries that are never acknowledged. [`AppendStream`] therefore owns both
+//! streams, so that they are always dropped together. openraft then passes the unacknowledged entries to the next
 //! stream.
 //!
-//! A peer that supports receipts (progress messages, see the `receipts` module) gets large appends in chunks, paced to
-//! its link ([`SendWindow`]), and times out only when no data arrives at all. Other peers get whole messages, with a
-//! timeout that grows with their size.
+//! A receipt is a message in which the peer reports how many bytes it has received. If the peer supports receipts,
+//! large appends are sent in chunks, paced by a [`SendWindow`]. The stream then times out only if neither receipts nor
+//! responses arrive. Without receipts, each append is sent whole, and the timeout grows with the bytes in flight.
 
 use super::RECEIPTS_HEADER;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};
@@ -33,7 +33,8 @@ use tonic::{Request, Status, Streaming};
 type Requests = mpsc::Receiver<proto::AppendRequest>;
 type AppendResult = Result<StreamAppendResult<C>, RpcError>;
 
-/// The maximum size of a first append that is sent before it is known whether the peer supports receipts.
+/// The first append of a stream is sent immediately if it has at most this size. A larger append waits until the
+/// response headers show whether the peer supports receipts.
 const MAX_EARLY_BYTES: usize = 16 << 10;
 /// The lowest assumed throughput to a peer without receipts.
 const MIN_BYTES_PER_SECOND: u32 = 16 << 10;

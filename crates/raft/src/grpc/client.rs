@@ -170,7 +170,8 @@ impl ChannelCache {
     }
 }
 
-/// Resolves when [`Dial::generation`] changes, which means that existing channels must be replaced.
+/// Resolves when [`Dial::generation`] changes, which means that existing channels must be replaced because their TLS
+/// certificate was renewed.
 fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'static {
     let mut generation = dial.generation();
     generation.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -190,8 +191,10 @@ fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'sta
 impl GrpcPeer {
     fn client(&self) -> Result<RaftClient<Channel>, RpcError> {
         let unreachable = |text: String| RPCError::Unreachable(Unreachable::from_string(text));
-        let member =
-            self.addresses.get(self.target).ok_or_else(|| unreachable("the target is no longer a member".into()))?;
+        let member = self
+            .addresses
+            .get(self.target)
+            .ok_or_else(|| unreachable("the peer is no longer in the Raft group".into()))?;
         let channel = self.channels.get(self.target, member, self.lane).map_err(unreachable)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(crate::MESSAGE_BYTES_MAX)
@@ -272,8 +275,9 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // polled. Dialing first would retry an unreachable peer, and log each failure, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
-            // It is enough to check the quorum here, because each heartbeat and each retry is a new call. A replication
-            // stream that is already open goes idle, because the log does not grow without a majority.
+            // A leader that has lost its majority pauses its appends. Every heartbeat and every retry is a new call,
+            // and so passes through this check. An open replication stream needs no check: it has nothing to send,
+            // because the log does not grow without a majority.
             self.check_quorum
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;
@@ -281,8 +285,8 @@ impl RaftNetworkV2<C> for GrpcPeer {
                 let response = self.heartbeat(first).await?;
                 return Ok(Box::pin(stream::iter([Ok::<_, RpcError>(response)])) as BoxStream<'s, _>);
             }
-            // Subscribes before the channel is chosen, so that a generation change in between ends the stream
-            // immediately. Requests that openraft has not handed over by then go to the next stream.
+            // End the stream when its channel must be replaced. openraft sends the remaining requests on the next
+            // stream. Subscribe before `self.client()` selects the channel, so that no generation change is missed.
             let input = input.take_until(Box::pin(generation_changed(&*self.channels.dial)));
             let request = |requests| self.request_with_receipts(requests);
             let appends = AppendStream::open(self.client()?, request, first, input, self.append_timeout).await?;

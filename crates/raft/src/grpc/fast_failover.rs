@@ -1,8 +1,9 @@
 //! Starts an election without waiting for a timeout when the leader's process has died.
 //!
-//! The kernel closes the connections of a dead process, and refuses new ones. It does neither for a process that is
-//! merely slow, so a busy host causes no extra election. The election starts with a pre-vote, which fails as long as a
-//! majority still hears the leader.
+//! The kernel closes the connections of a dead process, and refuses new ones. When the leader's replication stream
+//! ends, a follower therefore connects to the leader, and starts an election if the connection is refused. A leader
+//! that is merely slow still accepts connections, so a busy host causes no extra election. The election starts with a
+//! pre-vote, which fails as long as a majority still receives the leader's heartbeats.
 
 use super::client::{ConnectOutcome, GrpcNetwork};
 use super::error::C;
@@ -17,7 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// How many times to connect to the leader. The first attempts may use a connection that has not been closed yet.
+/// The maximum number of attempts to reach the leader. Early attempts may reuse the old connection, and then fail with
+/// an error other than "connection refused".
 const PROBES: u32 = 5;
 /// The delay between those attempts.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);

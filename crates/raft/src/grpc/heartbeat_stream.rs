@@ -1,7 +1,7 @@
 //! The leader's side of a stream that carries one heartbeat at a time.
 //!
-//! openraft requests a new stream for each heartbeat, and opening one costs both members more than the heartbeat itself.
-//! The transport therefore keeps the stream open.
+//! openraft requests a new stream for each heartbeat, but opening a gRPC stream is more work for both sides than
+//! handling the heartbeat. The transport therefore keeps one stream open and reuses it.
 //!
 //! The leader uses heartbeat responses to confirm linearizable reads, so a late response must never be mistaken for the
 //! response to a newer heartbeat. The future that sends a heartbeat therefore owns the stream until the response

@@ -29,8 +29,8 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 /// Opens channels to other members. The implementation handles TLS, verifies the peer against the member's `node_id`,
-/// and configures keep-alive. It must detect a connection that a partition has cut, or a follower stays behind
-/// indefinitely.
+/// and configures keep-alive. Keep-alive must detect connections broken by a network partition. Otherwise, replication
+/// to a follower could stall indefinitely.
 pub trait Dial: Send + Sync + 'static {
     /// Returns a new channel that connects on first use and reconnects after a failure. Each call yields a separate
     /// connection, so that heartbeats do not queue behind bulk data. The transport caches and shares the channels.
@@ -39,9 +39,9 @@ pub trait Dial: Send + Sync + 'static {
     /// Fails if the address is invalid.
     fn channel(&self, raft_id: u64, member: &Member) -> std::io::Result<Channel>;
 
-    /// Returns a value that changes when existing channels should be replaced even though they still work, because
-    /// their certificate was renewed. Calls in flight continue; streams end cleanly and restart on a new channel.
-    /// Returns `None` if this never happens.
+    /// Returns a counter that changes when the TLS certificate is renewed. The transport then replaces its channels,
+    /// even though they still work. Calls in flight continue; streams end cleanly and restart on a new channel. Returns
+    /// `None` if channels never need to be replaced.
     fn generation(&self) -> Option<watch::Receiver<u64>> {
         None
     }
@@ -49,7 +49,8 @@ pub trait Dial: Send + Sync + 'static {
 
 /// The metadata key for the Raft ID of the intended recipient.
 const TARGET_HEADER: &str = "swarmlite-raft-target";
-/// The metadata key with which a client requests receipts and a server confirms that it sends them.
+/// The metadata key that negotiates receipts (messages that report how many bytes the server has received). A client
+/// sets the key to request receipts, and a server sets it to confirm support.
 const RECEIPTS_HEADER: &str = "swarmlite-raft-receipts";
 
 // === impl Raft ===

@@ -1,7 +1,7 @@
-//! Opens connections before they are needed.
+//! Opens connections to the other Raft members before they are needed.
 //!
-//! Between members that are short of CPU, each step of a TLS handshake waits until both ends are scheduled. If a new
-//! leader had to connect first, its followers would learn of it only seconds after the election.
+//! On hosts that are short of CPU, a TLS handshake can take seconds, because every step waits for a process to be
+//! scheduled. Without open connections, the handshakes would delay a new leader's first heartbeats by that long.
 
 use super::client::GrpcNetwork;
 use super::error::C;

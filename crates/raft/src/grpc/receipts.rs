@@ -1,5 +1,6 @@
-//! Receipts: progress messages between responses, which report how many bytes have arrived and that a request is still
-//! being processed. They let the sender distinguish a slow link or disk from a dead peer.
+//! Adds receipts to the response stream of a Raft gRPC call. A receipt is a progress message that reports how many
+//! bytes the server has received. The server sends receipts while data arrives and while it processes a request. They
+//! let the client distinguish a slow link or disk from a dead peer.
 
 use super::RECEIPTS_HEADER;
 use futures::stream::{self, BoxStream};
@@ -39,7 +40,7 @@ pub(super) fn wants_receipts<T>(request: &Request<T>) -> bool {
 }
 
 /// Builds the response stream of a call, with receipts if the caller requested them. `message` builds a message from a
-/// response body and the number of bytes received so far. An empty body makes it a receipt.
+/// response body and the number of bytes received so far. A message with an empty body is a receipt.
 pub(super) fn respond<A, R>(
     with_receipts: bool,
     interval: Duration,

@@ -1,5 +1,6 @@
-//! Delay-based congestion control for bulk transfers to a peer. It keeps the link full without building a queue,
-//! because heartbeats share the link and would wait behind that queue at the bottleneck.
+//! Delay-based congestion control for bulk transfers to a peer. [`SendWindow`] limits the bytes in flight, so that a
+//! transfer uses the available bandwidth without building a queue in the network. Such a queue would delay Raft
+//! heartbeats, which share the link.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 const WINDOW_MIN: u64 = 8 << 10;
 /// The maximum window. HTTP/2 flow control does not allow more unread data than this.
 const WINDOW_MAX: u64 = 512 << 10;
-/// A chunk whose round trip exceeds the minimum by this much has waited in a queue.
+/// A chunk counts as delayed by queueing if its round-trip time (RTT) exceeds the minimum RTT by more than this.
 const MAX_QUEUE_DELAY: Duration = Duration::from_millis(30);
 /// The bounds on the size of one chunk.
 const CHUNK_MIN: u64 = 2 << 10;
@@ -34,8 +35,8 @@ pub(super) struct SendWindow {
     min_rtt: Option<(Duration, Instant)>,
     /// Whether sending is paused until almost nothing is in flight, to measure a new minimum RTT.
     draining: bool,
-    /// Delivery rates in bytes per second, with their sample times. A monotonic queue: each entry is the maximum of
-    /// itself and all later samples.
+    /// Delivery rates in bytes per second, with their sample times. A new sample evicts all slower samples, so the
+    /// front entry is always the recent maximum.
     max_rates: VecDeque<(f64, Instant)>,
 }
 
@@ -86,7 +87,7 @@ impl SendWindow {
 
     /// Records the total bytes acknowledged. The window doubles every round trip until a chunk is delayed. After that
     /// it shrinks while chunks are delayed, and otherwise grows slowly. Queueing is not the only cause of delay, so the
-    /// window never shrinks below what the link recently delivered in an acceptable round-trip time.
+    /// window never shrinks below the bandwidth-delay product: `recent maximum rate * (minimum RTT + MAX_QUEUE_DELAY)`.
     pub(super) fn on_ack(&mut self, total: u64, now: Instant) {
         let total = total.clamp(self.acked, self.sent);
         let (bytes_in_flight, newly_acked) = (self.sent - self.acked, total - self.acked);
@@ -143,10 +144,10 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
-    /// Simulates twenty seconds of sending. `round` maps the time at which a chunk is sent, measured from the start, to
-    /// its round-trip time. Receipts stay in order. Returns the bytes acknowledged in each second, and the longest time
-    /// that a chunk spent queued and being transmitted.
-    fn simulate(bytes_per_second: u32, mut round: impl FnMut(Duration) -> Duration) -> ([u64; 20], Duration) {
+    /// Simulates twenty seconds of sending. `rtt_at(t)` is the round-trip time of a chunk that is sent `t` after the
+    /// start. Receipts stay in order. Returns the bytes acknowledged in each second, and the longest time that a chunk
+    /// spent queued and being transmitted.
+    fn simulate(bytes_per_second: u32, mut rtt_at: impl FnMut(Duration) -> Duration) -> ([u64; 20], Duration) {
         let started = Instant::now();
         let (mut window, mut now, mut free_at, mut longest) = (SendWindow::new(), started, started, Duration::ZERO);
         let (mut receipts, mut receipt_at, mut seconds) = (VecDeque::new(), started, [0; 20]);
@@ -156,7 +157,7 @@ mod tests {
                 window.on_sent(bytes, now);
                 free_at = free_at.max(now) + Duration::from_secs(bytes as u64) / bytes_per_second;
                 longest = longest.max(free_at - now);
-                receipt_at = receipt_at.max(free_at + round(now - started));
+                receipt_at = receipt_at.max(free_at + rtt_at(now - started));
                 receipts.push_back((receipt_at, window.sent));
             } else {
                 let (at, total) = receipts.pop_front().expect("a closed window has chunks in flight");

@@ -40,8 +40,8 @@ impl RaftService {
             .max_encoding_message_size(crate::MESSAGE_BYTES_MAX)
     }
 
-    /// Rejects calls for another Raft ID, so that a member that rejoined does not respond on behalf of its predecessor
-    /// at the same address.
+    /// Rejects calls for another Raft ID. A node that rejoins gets a new Raft ID but may keep its address, and it must
+    /// not respond to calls for its old ID.
     fn check_target<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let target = request.metadata().get(TARGET_HEADER).and_then(|v| v.to_str().ok()).unwrap_or("nobody");
         match target.parse() == Ok(self.raft.raft_id()) {
@@ -53,8 +53,8 @@ impl RaftService {
         }
     }
 
-    /// Returns the interval between receipts for a request in progress, so that several arrive within the peer's
-    /// timeout.
+    /// Returns the interval between receipts, which are progress messages sent while a request is processed. The
+    /// interval is short enough for several receipts to arrive within the peer's timeout.
     fn receipt_interval(&self) -> Duration {
         self.raft.config().append_timeout / 4
     }
@@ -158,7 +158,7 @@ impl RaftRpc for RaftService {
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         self.check_target(&request)?;
         let Ok(permit) = self.installing.clone().try_acquire_owned() else {
-            return Err(Status::unavailable("another snapshot is being received"));
+            return Err(Status::unavailable("this manager is already receiving another Raft snapshot"));
         };
         let (with_receipts, interval) = (wants_receipts(&request), self.receipt_interval());
         let (progress, progress_rx) = watch::channel(ReceiveProgress::default());

@@ -1,5 +1,5 @@
-//! Sends a snapshot to a peer in chunks. The peer's receipts (progress messages, see the `receipts` module) pace the
-//! transfer to its link.
+//! Sends a snapshot to a peer in chunks. The peer replies with receipts, which are messages that report how many bytes
+//! it has received. The sender uses them to match its rate to the available bandwidth.
 
 use super::RECEIPTS_HEADER;
 use super::append_stream::sender_ready;
@@ -18,8 +18,9 @@ use tonic::{Request, Status, Streaming};
 
 type Chunks = mpsc::Receiver<proto::SnapshotChunk>;
 
-/// How long to wait for the peer to accept the call. A peer that supports receipts accepts immediately. A peer that
-/// takes longer is assumed not to support receipts, and to respond only at the end of the transfer.
+/// How long to wait for the peer to accept the call. A peer that supports receipts accepts immediately. A peer without
+/// receipts responds only at the end of the transfer. After this timeout, the sender therefore stops waiting for
+/// receipts.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The chunk size for a peer without receipts.

@@ -1,4 +1,5 @@
-//! A thin wrapper around sled. Every call to sled goes through it, so that sled's panics become ordinary errors.
+//! A thin wrapper around the sled database that stores the Raft log. Every call to sled goes through the wrapper, so
+//! that sled's panics become ordinary errors. Each log entry is stored as one or more rows (sled key-value pairs).
 
 use super::rows::{self, EntryAssembler, RowError};
 use crate::log::MetaKey;
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// only for a lagging follower and when they are purged.
 const CACHE_BYTES: u64 = 1 << 20;
 
-/// An open database with the log's two trees.
+/// An open database with two sled trees: one for log entries and one for metadata records.
 pub(super) struct Db {
     /// Taken in `drop`.
     trees: Option<Trees>,
@@ -82,12 +83,12 @@ impl Db {
         self.with_trees(|trees| trees.log.remove(key).map(drop))
     }
 
-    /// Returns the first row of the entries through index `up_to`.
+    /// Returns the first row whose entry index is at most `up_to`.
     pub(super) fn first_row(&self, up_to: u64) -> io::Result<Option<RowInfo>> {
         self.with_trees(|trees| row_info(trees.log.range(..rows::key(up_to.saturating_add(1), 0)).next()))
     }
 
-    /// Returns the last row of the entries starting at index `from`.
+    /// Returns the last row whose entry index is at least `from`.
     pub(super) fn last_row(&self, from: u64) -> io::Result<Option<RowInfo>> {
         self.with_trees(|trees| row_info(trees.log.range(rows::key(from, 0)..).next_back()))
     }

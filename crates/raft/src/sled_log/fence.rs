@@ -1,9 +1,9 @@
-//! The fence: a file outside sled that is used to detect data loss. It records how many votes have been written and
-//! which index the log has reached.
+//! The fence: a file that is used to detect data loss in the Raft log's sled database. It records how many votes have
+//! been written and which index the log has reached.
 //!
-//! After a power cut, sled can open empty without an error. A voter that has lost its vote may vote twice, and one that
-//! has lost entries may elect a leader that lacks them. The fence therefore keeps a separate record of what was
-//! acknowledged, and a log that holds less fails to open.
+//! After a power cut, sled can lose all its data and still open without an error. A member that has lost its stored
+//! vote may vote twice in one term. A member that has lost entries may help elect a leader that lacks them. To prevent
+//! both, opening the log fails if its vote count or last index is lower than the fence records.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -41,7 +41,9 @@ impl FenceFile {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
-        parse(&text).map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the fence file is damaged"))
+        parse(&text)
+            .map(Some)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the integrity check file (FENCE) is damaged"))
     }
 
     /// Durably replaces the fence.

@@ -1,5 +1,6 @@
 //! The flush thread, the only writer of the Raft log. It drains the queue, syncs once, and runs all callbacks in order.
-//! It also updates the fence file, which records the minimum that the log must contain (see the `fence` module).
+//! It also updates the fence file, which records how many votes have been written and the last durable log index (the
+//! floor). At startup, the log is compared with the fence to detect data loss.
 
 use super::Shared;
 use super::fence::{Fence, FenceFile};
@@ -14,9 +15,9 @@ use std::time::Duration;
 /// The fence is normally updated while the thread is idle. Under load, it is updated once the log is this many entries
 /// ahead of it.
 const FLOOR_STEP: u64 = 1024;
-/// How long the thread must be idle before it updates the fence to match the durable state. The update is delayed
-/// because an election writes several votes in a row, and each vote would otherwise wait for the fence write that the
-/// previous vote caused.
+/// How long the thread must be idle before it updates the fence to match the durable state. An election writes several
+/// votes in quick succession. Without this delay, each vote would start a fence write, and the next vote would have to
+/// wait for that write.
 const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
 
 /// A write operation.
@@ -36,8 +37,8 @@ pub(super) struct Flusher {
     writer: Writer,
     fence_file: FenceFile,
     fence: Fence,
-    /// The durable state, which the thread writes to the fence file when it is idle. A fence that lags behind is
-    /// harmless: it only makes the check at startup less strict.
+    /// The vote count and log index as of the last sync. When idle, the thread writes them to the fence file. A fence
+    /// that lags behind is harmless: it only makes the check at startup less strict.
     durable: Fence,
     /// Whether the fence file exists. It must be created before the first acknowledgment.
     fence_exists: bool,
@@ -117,7 +118,7 @@ impl Flusher {
 
     fn fail(&mut self, error: &io::Error) {
         tracing::error!(%error, "failed to sync the Raft log; this manager is stopping");
-        self.failed = Some(format!("the Raft log could not be made durable: {error}"));
+        self.failed = Some(format!("the Raft log could not be written to disk: {error}"));
         self.remove_up_to = None;
         self.durable = self.fence;
     }

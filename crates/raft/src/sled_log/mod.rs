@@ -1,35 +1,48 @@
-//! The Raft log on sled, with explicit durability.
+//! [`SledLog`] stores the Raft log in sled, an embedded key-value database, and makes it survive power cuts.
 //!
-//! sled's own `flush` only starts the write-back, and after a power cut the database can open empty without an error.
-//! Therefore:
+//! sled's own `flush` does not guarantee that data is on disk. After a power cut, the database can lose all its data
+//! and still open without an error. This module therefore takes these precautions:
 //!
 //! 1. One thread writes and syncs: it drains the queue, calls `flush`, calls `fdatasync` on its own descriptor, and
 //!    runs the callbacks in order.
-//! 2. It never leaves more than part of a segment unsynced (see below).
+//! 2. That thread syncs before the unsynced data can fill a sled segment (see below).
 //! 3. sled's periodic flush is disabled.
 //! 4. Every file and directory is synced after opening.
-//! 5. Rows stay below 6.5 KiB, so that sled never writes a blob file.
+//! 5. Entries are split into rows (key-value pairs) below 6.5 KiB, so that sled never writes a separate blob file.
 //! 6. Every entry has a checksum, which is verified on every read and at every start.
-//! 7. A fence file outside sled records what the log must contain.
+//! 7. A fence file outside sled records the vote count and the last log index, so that data loss is detected.
 //! 8. A panic in sled becomes an I/O error.
 //!
 //! # Why unsynced data must be limited
 //!
-//! sled (0.34.7) writes its log in segments of 512 KiB and constantly rewrites pages: a page moves to the end of the
-//! log after every tenth change, or when its segment is emptied (`pagecache/mod.rs`: `link`, `replace`,
-//! `rewrite_page`). An emptied segment is overwritten as soon as sled considers the moved data "stable" (`segment.rs`:
-//! `stabilize`), and each segment's header records how far the log was stable when the segment was started. sled
-//! considers data stable once `sync_file_range` has returned (`iobuf.rs`: `write_to_log`). That call persists neither a
-//! file's new length nor the location of its new blocks, so a power cut can lose a segment at the end of the file and
-//! keep a later-written one in the middle. Then either the only copy of a page is overwritten, or recovery
-//! (`iterator.rs`: `check_contiguity_in_unstable_tail`) misses the segment that a later header calls stable, concludes
-//! that the log ends before its start, and wipes the rest.
+//! sled (0.34.7) stores its pages in one file that is divided into segments of 512 KiB. It constantly moves pages to
+//! the newest segment: after every tenth change to a page, and in order to empty an old segment.
 //!
-//! A segment's header depends on the previous segment, and segments are reused two segments later. The rule is
-//! therefore: **no segment is ever filled without an `fdatasync`**, whatever is written. Removing rows also counts as
-//! writing. [`writer::Writer`] estimates the cost of each row and syncs in time. It also syncs after the last removal,
-//! because there might be no later write to trigger a sync.
-#![allow(clippy::disallowed_methods)] // this implements the I/O trait; the simulation has its own `LogStore`
+//! sled considers data "stable" once `sync_file_range` has returned, and relies on this in two ways:
+//!
+//! * It reuses an emptied segment as soon as the pages that it moved out are stable.
+//! * It records in the header of each new segment how much of the earlier data is stable.
+//!
+//! However, `sync_file_range` persists neither a file's new length nor the location of its new blocks. A power cut can
+//! therefore lose a "stable" segment at the end of the file, yet keep a later write to a reused segment in the middle.
+//! This destroys data in one of two ways:
+//!
+//! * The new copy of a moved page is lost, and its old copy has already been overwritten.
+//! * A surviving header claims that the lost segment is stable. When recovery cannot find that segment, it treats the
+//!   database as empty and wipes the remaining segments.
+//!
+//! Even one unsynced segment is dangerous. The very next header can declare it stable, and an emptied segment can
+//! be reused just two segments later. The rule is therefore: **call `fdatasync` before a segment's worth of data has
+//! been written**. Removing rows also counts as writing. [`writer::Writer`] estimates how many bytes sled writes for
+//! each row, and syncs in time. It also syncs after the last removal, in case no other write follows.
+//!
+//! The relevant functions in sled's `pagecache` module are:
+//!
+//! * Moving pages: `link`, `replace` and `rewrite_page` in `mod.rs`.
+//! * Reusing segments: `stabilize` in `segment.rs`.
+//! * Marking data as stable: `write_to_log` in `iobuf.rs`.
+//! * Recovery: `check_contiguity_in_unstable_tail` in `iterator.rs`.
+#![allow(clippy::disallowed_methods)] // real disk I/O is intended here; the simulation has its own `LogStore`
 
 mod db;
 mod fence;
@@ -81,7 +94,8 @@ struct State {
     bounds: Option<(u64, u64)>,
     /// The tail of the log that is not in the database yet.
     pending: BTreeMap<u64, Bytes>,
-    /// The records, each with its number: the vote count or the last purged index.
+    /// The metadata records as `(number, value)`. For `Vote`, the number counts the votes written so far. For `Purged`,
+    /// it is the last purged index.
     records: BTreeMap<MetaKey, (u64, Bytes)>,
 }
 
@@ -97,6 +111,7 @@ struct ReadBuffer {
 /// The maximum number of queued operations. Beyond it, the caller's thread blocks: the disk has stalled, and the Raft
 /// member cannot make progress anyway.
 const MAX_QUEUED_OPS: usize = 4096;
+const WRITER_STOPPED: &str = "cannot write to the Raft log: its writer thread has stopped";
 
 // === impl State ===
 
@@ -105,10 +120,14 @@ impl State {
     fn append(&mut self, first: u64, entries: &[Bytes]) -> io::Result<()> {
         let begin = match self.bounds {
             Some((_, last)) if first > last + 1 => {
-                return Err(io::Error::other(format!("entry {first} would leave a hole in the Raft log after {last}")));
+                return Err(io::Error::other(format!(
+                    "appending entry {first} would leave a hole in the Raft log, which ends at entry {last}"
+                )));
             }
             Some((_, last)) if first <= last => {
-                return Err(io::Error::other(format!("entry {first} is in the Raft log already (it ends at {last})")));
+                return Err(io::Error::other(format!(
+                    "cannot append entry {first}: the Raft log already has entries up to {last}"
+                )));
             }
             Some((begin, _)) => begin,
             None => first,
@@ -188,11 +207,11 @@ impl SledLog {
 
     /// Queues the deferred writes, and then `op`.
     fn submit(&self, op: Option<WriteOp>) -> io::Result<()> {
-        // The lock is held while sending, so that a deferred write cannot follow a newer write of its record.
+        // The lock is held while sending, so that a deferred write cannot overwrite a newer value of the same record.
         let mut deferred = self.deferred.lock();
         let mut ops = std::mem::take(&mut *deferred).into_values().chain(op);
         let sent = self.queue.as_ref().is_some_and(|queue| ops.all(|op| queue.send(op).is_ok()));
-        sent.then_some(()).ok_or_else(|| io::Error::other("the flush thread of the Raft log has ended"))
+        sent.then_some(()).ok_or_else(|| io::Error::other(WRITER_STOPPED))
     }
 
     async fn submit_and_wait(&self, op: impl FnOnce(SyncCallback) -> WriteOp) -> io::Result<()> {
@@ -201,7 +220,7 @@ impl SledLog {
             // The caller may have been dropped. The write is durable either way.
             done.send(result).ok();
         }))))?;
-        synced.await.unwrap_or_else(|_| Err(io::Error::other("the flush thread of the Raft log has ended")))
+        synced.await.unwrap_or_else(|_| Err(io::Error::other(WRITER_STOPPED)))
     }
 }
 
@@ -212,7 +231,7 @@ impl Drop for SledLog {
         self.submit(None).ok();
         self.queue = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the flush thread of the Raft log has panicked");
+            tracing::error!("the thread that writes the Raft log has panicked: please report this bug");
         }
     }
 }
