@@ -277,7 +277,7 @@ async fn noop_router_and_tls_login_cannot_be_bypassed() {
 
 // Promise: proxy-certificate
 #[tokio::test]
-async fn plain_twin_redirects_once_the_host_has_a_certificate() {
+async fn http_redirects_only_if_a_tls_router_also_matches() {
     let labels = [
         ("routers.plain.rule", "Host(`a.org`)"),
         ("routers.plain.entrypoints", "web"),
@@ -293,7 +293,7 @@ async fn plain_twin_redirects_once_the_host_has_a_certificate() {
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn tls_offloading_keeps_the_guards_of_port_80() {
+async fn tls_offloading_keeps_auth_of_http_routers() {
     let labels = [
         ("routers.site.rule", "Host(`a.org`)"),
         ("routers.admin.rule", "Host(`a.org`) && PathPrefix(`/admin`)"),
@@ -339,7 +339,7 @@ async fn middlewares_run_in_declared_order() {
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn only_the_resolved_authenticator_is_asked() {
+async fn forward_auth_calls_only_the_resolved_service() {
     let world = TestProxy::new().await;
     let deny = |_: &Message| ok_response("").replace("200 OK", "401 Unauthorized");
     let (allows, denies) = (world.spawn_backend(echo_request).await, world.spawn_backend(deny).await);
