@@ -200,7 +200,7 @@ pub(crate) fn remove_with_aliases(headers: &mut HeaderMap, names: &[&str]) {
 
 /// Returns true if an application may read `name` as `known`. Many treat an underscore as a hyphen (RFC 3875, 4.1.18).
 fn is_alias_of(name: &str, known: &str) -> bool {
-    let same = |(one, other): (u8, u8)| one == other || (one, other) == (b'_', b'-');
+    let same = |(one, other): (u8, u8)| one == other || matches!((one, other), (b'_', b'-') | (b'-', b'_'));
     name.len() == known.len() && name.bytes().zip(known.bytes()).all(same)
 }
 
@@ -227,6 +227,17 @@ mod tests {
 
     fn headers(all: &[(&str, &str)]) -> HeaderMap {
         all.iter().map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn removing_a_header_removes_its_hyphen_and_underscore_spellings() {
+        let spellings = ["x-remote-user", "x_remote_user", "x-remote_user"];
+        for name in spellings {
+            let mut sent = headers(&spellings.map(|spelling| (spelling, "admin")));
+            sent.extend(headers(&[("x-remote-users", "2")]));
+            remove_with_aliases(&mut sent, &[name]);
+            assert_eq!(sent, headers(&[("x-remote-users", "2")]), "{name}");
+        }
     }
 
     #[test]
