@@ -110,8 +110,10 @@ async fn route_settings_select_routers() {
     assert!(!routes().await.to_string().contains("label traefik."));
     set_route_setting(&world, "any-host", "off").await.ok(200);
     assert!(routes().await.to_string().contains("requests for all hosts"));
-    set_route_setting(&world, "traefik-labels", "opt-in").await.ok(200);
-    assert_eq!(routes().await, json!([]));
+    for value in ["opt-in", " opt-in\n"] {
+        set_route_setting(&world, "traefik-labels", value).await.ok(200);
+        assert_eq!(routes().await, json!([]), "{value:?}");
+    }
     for name in ["entrypoints", "any-host", "traefik-labels", "traefik-config", "middlewares"] {
         set_route_setting(&world, name, "nonsense").await.ok(400);
     }

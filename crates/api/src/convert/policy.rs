@@ -81,6 +81,8 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
     let allowed = |label| labels.one_of(label, &[("allow", true), ("deny", false)]);
     let on = [("on", true), ("off", false)];
     let default = Autopilot::default();
+    let traefik_modes = [("on", (false, false)), ("off", (true, false)), (OPT_IN, (false, true))];
+    let (ignores_traefik, is_opt_in) = labels.one_of(ROUTE_TRAEFIK, &traefik_modes)?.unwrap_or_default();
     Ok(ClusterPolicy {
         host: HostPolicy {
             privileged: allowed(PRIVILEGED)?.unwrap_or(false),
@@ -98,10 +100,9 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
         },
         route_nodes: labels.parsed(ROUTE_NODES, EXPECTED_NODES, route_nodes)?.flatten(),
         routes: RoutePolicy {
-            ignores_traefik: labels.one_of(ROUTE_TRAEFIK, &[("on", false), ("off", true), (OPT_IN, false)])?
-                == Some(true),
+            ignores_traefik,
             traefik: routes::RouteSettings {
-                is_opt_in: all.get(ROUTE_TRAEFIK).is_some_and(|value| value == OPT_IN),
+                is_opt_in,
                 config: all.get(ROUTE_TRAEFIK_CONFIG).filter(|name| !name.is_empty()).cloned(),
                 // `control::route_settings` loads the config's data.
                 file: BTreeMap::new(),
