@@ -148,6 +148,8 @@ async fn dynamic_config_is_validated_and_stays_private() {
     }
     set_route_setting(&world, "middlewares", "m@file").await.ok(200);
     set_route_setting(&world, "traefik-config", "").await.ok(400);
+    world.post("/configs/create", &json!({"Name": "Dynamic", "Data": "eA=="})).await.ok(201);
+    world.delete("/configs/Dynamic").await.ok(204);
     assert!(world.delete("/configs/dynamic").await.message().contains("is in use by the swarm's routes"));
     set_route_setting(&world, "middlewares", "").await.ok(200);
     set_route_setting(&world, "traefik-config", "").await.ok(200);

@@ -75,7 +75,7 @@ fn cluster_naming<'a>(state: &'a Snapshot, config: &Dependency, tx: &mut Transac
     let cluster: &Cluster = state.cluster().filter(|_| Kind::from(config.id.kind()) == Kind::Config)?;
     tx.check(Check::Unchanged { id: ObjectId::from(&cluster.id), version: cluster.meta.version });
     let name = cluster.spec.policy.routes.traefik.config.as_ref()?;
-    name.eq_ignore_ascii_case(config.spec.name.as_str()).then_some(cluster)
+    (name == config.spec.name.as_str()).then_some(cluster)
 }
 
 fn parse(config: &Dependency, data: &Data) -> Result<Labels, String> {
