@@ -115,17 +115,18 @@ impl TmpfsFiles {
         ensure_dir(&singles, 0o700)?;
         ensure_dir(&secrets, 0o755)?;
         for (n, file) in files.iter().enumerate() {
-            match FileLocation::of(n, file) {
+            let location = FileLocation::of(n, file);
+            let path = match location {
                 FileLocation::Secrets(relative) => {
-                    let path = secrets.join(relative);
                     let parents = Path::new(relative).ancestors().skip(1).filter(|p| *p != Path::new(""));
                     for parent in parents.collect::<Vec<_>>().into_iter().rev() {
                         ensure_dir(&secrets.join(parent), 0o755)?;
                     }
-                    write(&path, file, &dir.join("new"))?;
+                    secrets.join(relative)
                 }
-                FileLocation::Single(n) => write(&singles.join(n.to_string()), file, &dir.join("new"))?,
-            }
+                FileLocation::Single(n) => singles.join(n.to_string()),
+            };
+            write(&path, file, &location, &dir.join("new"))?;
         }
         let source = |n: Option<usize>| n.map_or_else(|| secrets.clone(), |n| singles.join(n.to_string()));
         Ok(mounts(files, |n| source(n).display().to_string()))
@@ -173,7 +174,7 @@ fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
 
 /// Writes one file. A file in a mounted directory is replaced atomically. A file that is itself a bind mount is
 /// overwritten in place, because the mount would keep showing the old inode.
-fn write(path: &Path, file: &HostFile, scratch: &Path) -> Result<(), EngineError> {
+fn write(path: &Path, file: &HostFile, location: &FileLocation<'_>, scratch: &Path) -> Result<(), EngineError> {
     let exists = fs::symlink_metadata(path).is_ok();
     let Some(data) = &file.data else {
         let gone = || {
@@ -187,8 +188,7 @@ fn write(path: &Path, file: &HostFile, scratch: &Path) -> Result<(), EngineError
     if exists && read(path).map_err(io_error("read", path))? == data.expose() {
         return set_owner_and_mode(path, file);
     }
-    let is_single = path.parent().is_some_and(|p| p.ends_with("files"));
-    let target = if exists && is_single { path } else { scratch };
+    let target = if exists && matches!(location, FileLocation::Single(_)) { path } else { scratch };
     let create_flags = if target == path { OFlags::TRUNC } else { OFlags::CREATE | OFlags::TRUNC };
     let flags = create_flags | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let opened = rustix::fs::openat(CWD, target, flags, Mode::RUSR | Mode::WUSR);

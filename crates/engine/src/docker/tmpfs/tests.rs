@@ -209,3 +209,14 @@ async fn remote_engine_rejects_files_with_clear_error() {
     );
     assert_eq!((none.list("n1").await, none.clear("n1").await), (Ok(Vec::new()), Ok(())));
 }
+
+#[tokio::test]
+async fn secret_in_a_directory_named_files_is_replaced_atomically() {
+    let run = RunDir::new();
+    let path = run.base.join("n1/t1/secrets/files/key");
+    run.files.put(&file_set("t1"), &[file("/run/secrets/files/key", 0o600, "old")]).await.unwrap();
+    let reader = fs::File::open(&path).unwrap();
+    run.files.put(&file_set("t1"), &[file("/run/secrets/files/key", 0o600, "new")]).await.unwrap();
+    assert_eq!(io::read_to_string(reader).unwrap(), "old");
+    assert_eq!(fs::read_to_string(path).unwrap(), "new");
+}
