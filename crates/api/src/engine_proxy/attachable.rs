@@ -33,12 +33,12 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between checks for the backing network.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Finds a network by exact ID or name, or else by unique ID prefix.
+/// Finds a network by ID, then by name, then by unique ID prefix.
 pub(crate) fn find(networks: &[Arc<Network>], target: &str) -> Option<Arc<Network>> {
-    let is_exact = |n: &&Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
+    let by_name = || networks.iter().find(|n| n.spec.name.as_str() == target);
     let mut by_prefix = networks.iter().filter(|n| !target.is_empty() && n.id.as_str().starts_with(target));
     let only = || by_prefix.next().filter(|_| by_prefix.next().is_none());
-    networks.iter().find(is_exact).or_else(only).cloned()
+    networks.iter().find(|n| n.id.as_str() == target).or_else(by_name).or_else(only).cloned()
 }
 
 // === impl Api ===
@@ -405,6 +405,14 @@ mod tests {
         assert_eq!(found(networks[1].id.as_str()).as_deref(), Some("frost"));
         assert_eq!(found("fros").as_deref(), Some("frost"));
         assert_eq!([found("fro"), found(""), found("back")], [None, None, None]);
+    }
+
+    #[test]
+    fn network_id_takes_precedence_over_an_identical_name() {
+        let [mut first, second] = ["front", "back"].map(testing::network);
+        first.spec.name = second.id.as_str().parse().unwrap();
+        let id = second.id.clone();
+        assert_eq!(find(&[first, second].map(Arc::new), id.as_str()).unwrap().id, id);
     }
 
     #[test]
