@@ -132,7 +132,8 @@ pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
     let last = name.rsplit('/').next().unwrap_or_default();
     if !image.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
         || !image.chars().all(allowed)
-        || last.is_empty()
+        || last.split(':').any(str::is_empty)
+        || image.ends_with(['@', ':'])
     {
         return Err(bad());
     }

@@ -229,8 +229,8 @@ fn untagged_images_default_to_latest() {
     ] {
         assert_eq!(spec::with_default_tag(image).unwrap(), want);
     }
-    for bad in ["", ":", "a:", "/a", "a b", "a/B", "-a", "a/"] {
-        assert!(spec::with_default_tag(bad).is_err() || bad == "a:", "{bad}");
+    for bad in ["", ":", "a:", "/a", "a b", "a/B", "-a", "a/", "a/:1", "a@", "a@sha256:", "a:@sha256:aa"] {
+        assert!(spec::with_default_tag(bad).is_err(), "{bad}");
     }
 }
 
