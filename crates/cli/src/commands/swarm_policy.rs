@@ -124,9 +124,29 @@ pub(crate) struct PolicyFlags {
     acme_eab_secret: Option<String>,
 }
 
+/// The names that `--policy` accepts.
+const POLICIES: [&str; 12] = [
+    "privileged",
+    "devices",
+    "shm-size",
+    "gpus",
+    "docker-socket",
+    "volume-on-node-loss",
+    "image-cleanup",
+    "log-rotation",
+    "backup-repository",
+    "backup-secret",
+    "backup-schedule",
+    "backup-keep",
+];
+
 /// Parses and validates a `--policy` value.
 fn policy(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected POLICY=VALUE, such as privileged=allow")?;
+    if !POLICIES.contains(&name) {
+        let [others @ .., last] = POLICIES;
+        return Err(format!("unknown policy {name:?}: must be {} or {last}", others.join(", ")));
+    }
     let bad = |want: &str| Err(format!("invalid value {value:?} for policy {name}: must be {want}"));
     let valid = match name {
         _ if value.is_empty() => Ok(()),
@@ -143,19 +163,8 @@ fn policy(text: &str) -> Result<(String, String), String> {
         }
         "log-rotation" if !matches!(value, "on" | "off") => bad("on or off"),
         "shm-size" => opts::bytes(value).map(drop),
-        "privileged"
-        | "gpus"
-        | "devices"
-        | "docker-socket"
-        | "volume-on-node-loss"
-        | "image-cleanup"
-        | "log-rotation" => Ok(()),
-        // The daemon validates these values, because they depend on each other.
-        "backup-repository" | "backup-secret" | "backup-schedule" | "backup-keep" => Ok(()),
-        _ => Err(format!(
-            "unknown policy {name:?}: must be privileged, devices, shm-size, gpus, docker-socket, volume-on-node-loss, \
-             image-cleanup, log-rotation, backup-repository, backup-secret, backup-schedule or backup-keep"
-        )),
+        // The daemon validates the backup policies, because their values depend on each other.
+        _ => Ok(()),
     };
     valid.map(|()| (name.to_owned(), value.to_owned()))
 }
@@ -313,6 +322,7 @@ mod tests {
             (["--policy", "shm-size=x"], "invalid size: 'x'"),
             (["--policy", "image-cleanup=soon"], "must be on, off, or a grace period"),
             (["--policy", "foo=x"], "unknown policy \"foo\""),
+            (["--policy", "foo="], "unknown policy \"foo\""),
             (["--policy", "foo"], "expected POLICY=VALUE"),
             (["--autopilot", "maybe"], "invalid value 'maybe'"),
             (["--autopilot-after", "5"], "missing unit"),
