@@ -196,10 +196,15 @@ fn why_reports_connections_between_starting_tasks() {
     let front = swarm.front.clone();
     let [one, two] = ["one", "two"].map(|name| swarm.world.create_service(name, 1, on(&[(&front, "")])));
     swarm.world.control();
-    for service in [&one, &two] {
-        let task = swarm.world.tasks(service)[0].id.clone();
-        swarm.world.set_status(&task, TaskState::Starting);
-    }
+    let report_starting = |world: &mut World, service, pid| {
+        let task = world.tasks(service)[0].id.clone();
+        let container = Some(ContainerStatus { pid, ..ContainerStatus::default() });
+        world.set_status_with(&task, TaskState::Starting, |status| status.container = container);
+    };
+    report_starting(&mut swarm.world, &one, 100);
+    report_starting(&mut swarm.world, &two, 0);
+    assert!(!swarm.trace(&one, &two, "two").is_open, "a container without a process cannot accept connections");
+    report_starting(&mut swarm.world, &two, 200);
     let trace = swarm.trace(&one, &two, "two");
     assert!(
         trace.is_open && trace.steps[2].line.contains("accepts connections while no task is healthy"),

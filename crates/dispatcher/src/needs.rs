@@ -190,7 +190,7 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
         is_ready: task.status.state == TaskState::Running && task.should_run(),
         is_yet_to_start: task.status.state < TaskState::Starting,
         is_starting,
-        awaits_health_check: is_starting && task.status.container.as_ref().is_some_and(|container| container.pid != 0),
+        awaits_health_check: task.awaits_health_check(),
         network_order: task.spec.swarm_networks().position(|id| *id == network.id).unwrap_or_default(),
     })
 }

@@ -298,6 +298,12 @@ impl Task {
         self.desired <= TaskState::Complete
     }
 
+    /// Returns true if the task should run and its container has started, but has not passed a health check yet.
+    pub fn awaits_health_check(&self) -> bool {
+        let has_process = self.status.container.as_ref().is_some_and(|container| container.pid != 0);
+        self.status.state == TaskState::Starting && self.should_run() && has_process
+    }
+
     /// True when the task is to be prepared on its node (image and container) but may not start yet.
     pub fn is_held_back(&self) -> bool {
         self.desired == TaskState::Ready

@@ -241,9 +241,8 @@ impl<'a> Tracer<'a> {
     /// yet.
     fn started(&self, service: &Service) -> Vec<&'a Arc<Task>> {
         let running: Vec<_> = self.running(service).collect();
-        let is_starting = |t: &&Arc<Task>| t.status.state == TaskState::Starting && t.should_run();
         if running.is_empty() {
-            self.state.tasks_of_service(&service.id).filter(is_starting).collect()
+            self.state.tasks_of_service(&service.id).filter(|task| task.awaits_health_check()).collect()
         } else {
             running
         }
