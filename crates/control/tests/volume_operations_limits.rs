@@ -388,3 +388,14 @@ async fn no_write_is_lost_under_random_drains_and_faults() {
     }
     assert!(moves >= 5, "the runs exercised too little: {moves} moves");
 }
+
+#[tokio::test(start_paused = true)]
+async fn anonymous_volume_on_a_lost_node_does_not_block_a_restore() {
+    let swarm = database(&[]).await;
+    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+    let mut task = Task::clone(swarm.snapshot().tasks_of_service(&swarm.service("db").id).find(|t| t.should_run()).unwrap());
+    task.status.container.get_or_insert_default().anonymous_volumes = vec!["/rows/data".into()];
+    swarm.update(task).await;
+    swarm.set_state("a", NodeState::Down).await;
+    assert_eq!(swarm.finish(&restore(&swarm, Some(node("b"))).await).await, Succeeded);
+}
