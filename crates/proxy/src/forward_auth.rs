@@ -60,9 +60,12 @@ impl Forwarder {
             return Some(self.relay_response(response, None, &task, slot, &mut record));
         }
         let (head, body) = response.into_parts();
-        for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {
-            // Remove any value that the client sent, because the task would assume that it came from the auth service.
-            remove_with_aliases(request.headers_mut(), &[name.as_str()]);
+        let names: Vec<HeaderName> = auth.response_headers.iter().filter_map(|name| name.parse().ok()).collect();
+        // Remove any values that the client sent, because the task would assume that they came from the auth service.
+        remove_with_aliases(request.headers_mut(), &names.iter().map(HeaderName::as_str).collect::<Vec<_>>());
+        for name in names {
+            // The route's list can contain a name twice. Copy its values only once.
+            request.headers_mut().remove(&name);
             for value in head.headers.get_all(&name) {
                 request.headers_mut().append(name.clone(), value.clone());
             }

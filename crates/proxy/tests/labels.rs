@@ -137,7 +137,7 @@ async fn forward_auth_controls_access() {
     let labels = [
         ("routers.auth.rule", "Host(`auth.org`)"),
         ("middlewares.auth.forwardauth.address", "http://auth:18080/verify?x"),
-        ("middlewares.auth.forwardauth.authresponseheaders", "Remote-User,Remote-Groups"),
+        ("middlewares.auth.forwardauth.authresponseheaders", "Remote-User,Remote_User,Remote-Groups"),
         ("middlewares.none.forwardauth.address", "http://none/"),
     ];
     let auth = service("sso_auth", &labels, auth);
