@@ -277,6 +277,7 @@ impl ProxySupervisor {
                 trusted_proxies,
             } = routing
             else {
+                self.report(None);
                 return frames::write(&mut stream, &ProxyCommand::Leave).await;
             };
             // Sends nothing until the managers have provided both the networks and the secret data.
