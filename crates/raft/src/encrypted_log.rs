@@ -46,7 +46,8 @@ impl EncryptedLog {
         match log.verify().await {
             Ok(()) => Ok(log),
             Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-                Err(OpenLogError::Damaged { dir: dir.to_owned(), reason: e.to_string() })
+                let reason = e.to_string().trim_start_matches(DAMAGED_PREFIX).to_owned();
+                Err(OpenLogError::Damaged { dir: dir.to_owned(), reason })
             }
             Err(source) => Err(OpenLogError::Io { dir: dir.to_owned(), source }),
         }
@@ -130,8 +131,10 @@ impl EncryptedLog {
     }
 }
 
+const DAMAGED_PREFIX: &str = "the Raft log is damaged: ";
+
 fn damaged(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the Raft log is damaged: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("{DAMAGED_PREFIX}{what}"))
 }
 
 fn entry_context(index: u64) -> [u8; 18] {
