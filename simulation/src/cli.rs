@@ -1,4 +1,7 @@
 //! The simulator's command line. Runs one seed in this process, or a range of seeds in child processes.
+//!
+//! Layer 2 simulates Raft, the store and the control loops. Layer 3 simulates complete nodes. An *injected bug* is a
+//! deliberate defect, used to verify that the simulation's checks can fail.
 
 use crate::fleet::{self, FleetArgs, FleetNodeArgs, ManagerArgs};
 use crate::layer3::{self, Bug, RunOptions, WorkloadCoverage};
@@ -108,7 +111,10 @@ pub fn main() -> ExitCode {
 }
 
 /// Writes the nodes' logs to standard error if `RUST_LOG` is set. Each line is prefixed with the host's name.
-#[allow(clippy::disallowed_methods)] // logging is set up on a separate thread: doing it here would create a hash map, which changes the run
+///
+/// The setup runs on a separate thread because it creates a hash map. On the simulation's thread, that would change the
+/// seeds of later hash maps, and the run would differ from one without logging.
+#[allow(clippy::disallowed_methods)] // the thread runs outside the simulation
 fn log_to_stderr() {
     let start = || {
         let filter = tracing_subscriber::EnvFilter::from_default_env();

@@ -1,5 +1,5 @@
-//! Counts the actions of the control loops, because a run of many seeds proves nothing about an action that never
-//! occurred (M3 in `docs/internals/specification.md`).
+//! Counts how often the control loops take each action, such as a rollback, during a simulation. A count of zero shows
+//! that the simulation did not test that action (see M3 in `docs/internals/specification.md`).
 
 use model::{Service, Task, TaskState, UpdateState};
 use std::collections::BTreeMap;

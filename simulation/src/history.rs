@@ -2,8 +2,9 @@
 //!
 //! Each object (a service name) is a register that is either absent or holds the ID of its last write. An operation
 //! takes effect at one instant between its call and its return. If its outcome is unknown, it takes effect at any time
-//! after the call, or never. The checker is Wing and Gong's algorithm with Lowe's memoization: a depth-first search for
-//! the next operation that never revisits the same set of completed operations with the same state.
+//! after the call, or never. The checker is Wing and Gong's algorithm with Lowe's memoization. It searches depth-first
+//! for a valid order of the operations. It visits each combination of completed operations and register value only
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -109,7 +110,7 @@ impl History {
     /// Checks that the operations on each object are linearizable.
     ///
     /// # Errors
-    /// Returns [`NotLinearizable`] for the first object whose operations are not.
+    /// Returns [`NotLinearizable`] for the first object that fails the check.
     // Promise: S9
     pub fn check(&self) -> Result<(), NotLinearizable> {
         for (object, operations) in &self.0 {
@@ -152,7 +153,7 @@ fn next_state(state: Register, operation: &Operation) -> Option<Register> {
         (Invocation::Remove, Outcome::Done, Some(_)) => Some(None),
         (Invocation::Update { .. } | Invocation::Remove | Invocation::Read, Outcome::Absent, None) => Some(None),
         (Invocation::Read, Outcome::Saw(write_id), Some(m)) if m == write_id => Some(state),
-        // An operation with an unknown outcome that takes effect behaves like a successful one.
+        // If the outcome is unknown, assume here that the operation succeeded. The search also tries omitting it.
         (Invocation::Create(write_id), Outcome::Unknown, None) => Some(Some(write_id)),
         (Invocation::Update { seen, new }, Outcome::Unknown, Some(write_id)) if write_id == seen => Some(Some(new)),
         (Invocation::Remove, Outcome::Unknown, Some(_)) => Some(None),

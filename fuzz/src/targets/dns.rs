@@ -29,6 +29,7 @@ pub(super) const TARGET: Target = Target {
     about: "DNS queries: headers, names, compression, EDNS",
     corpus: || {
         let mut with_edns = [&query("tasks.web", ANY)[..], OPT_RECORD].concat();
+        // Set ARCOUNT, the number of additional records.
         with_edns[11] = 1;
         vec![
             query("web", A),
@@ -92,7 +93,7 @@ fn start() -> InputRunner {
         };
         let describe = |problem: &str| format!("the response {problem}: {}", reply.escape_ascii());
         ensure((HEADER_BYTES..=MAX_UDP_BYTES).contains(&reply.len()), || describe("has an invalid size"))?;
-        ensure(reply[..2] == input[..2], || describe("has another ID"))?;
+        ensure(reply[..2] == input[..2], || describe("does not have the ID of the query"))?;
         ensure(reply[2] & RESPONSE != 0, || describe("lacks the QR flag"))?;
         ensure(input != web || contains(&reply, &WEB_RECORD), || describe("lacks the address of `web`"))?;
         // A response repeats the question, so skip this check if the query itself contains the address of `vault`.

@@ -1,4 +1,5 @@
-//! Fuzzes the readers of Docker's swarm state. Every input is read as each kind of file.
+//! Fuzzes the readers of Docker's swarm state. Every input is parsed four ways: as a key file, a Raft snapshot, a Raft
+//! log segment and a task database.
 
 use super::{InputRunner, Target, ensure};
 use migrate::{DataKeys, raft::Reader};
@@ -26,7 +27,7 @@ fn nested(path: &[u32], value: &[u8]) -> Vec<u8> {
     })
 }
 
-/// Encodes a checksum in `field`, and the data in the next field.
+/// Encodes a protobuf message with the checksum of `data` in field number `field`, and `data` in `field + 1`.
 fn with_checksum(field: u32, data: &[u8]) -> Vec<u8> {
     let mut message = nested(&[field + 1], data);
     prost::encoding::uint32::encode(field, &crc32c::crc32c(data), &mut message);
@@ -55,6 +56,7 @@ fn start() -> InputRunner {
         let mut database = input.to_vec();
         let tasks = migrate::task_db::rewind(&mut database).unwrap_or(0);
         let changed = if database == input { 0 } else { database.iter().zip(input).filter(|(a, b)| a != b).count() };
+        // `rewind` may overwrite only two states per task, of two bytes each.
         ensure(changed <= 4 * tasks, || format!("{changed} bytes changed for {tasks} tasks"))
     })
 }

@@ -35,6 +35,7 @@ fn start() -> InputRunner {
     })
 }
 
+/// The frames as (stream, data), and whether decoding ended with an error.
 type Decoded = (Vec<(u8, Vec<u8>)>, bool);
 
 fn decode<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Decoded {

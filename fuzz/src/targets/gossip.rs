@@ -56,13 +56,15 @@ fn new_receiver() -> FuzzReceiver {
     FuzzReceiver::new(config, Instant::now())
 }
 
-/// Returns the valid inputs. The first byte of an input selects the mode. For 0, the rest is a raw datagram. Otherwise
-/// it is a message fragment, which the target encrypts correctly.
+/// Returns the valid inputs. The first byte of an input selects the mode. In mode 0, the remaining bytes are a raw
+/// datagram. In other modes they are a message fragment (index, count, payload), which the target encrypts correctly.
+/// Mode 2 always uses the same message number. Mode 0xff sends as a node that is not a member.
 fn corpus() -> Vec<Vec<u8>> {
     let whole =
         new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("the payload fits in one datagram");
     let mut inputs = vec![[&[0][..], &whole].concat()];
-    // Payloads: chitchat's `BadCluster` message, which has no body, and truncated forms of its other messages.
+    // The payloads are messages of chitchat, the gossip library. The first is `BadCluster`, which has no body. The
+    // others are truncated.
     for payload in
         [&[3][..], &[0, 0, 0], &[1, 0, 0, 0, 0], &[2, 0, 0], &[0, 1, 0, 25], b"\x00\x00\x09cluster-1\x00\x00"]
     {
@@ -80,8 +82,8 @@ fn start() -> InputRunner {
         let from: SocketAddr = ([10, 0, 0, 2], 7000 + u16::from(*mode)).into();
         if *mode == 0 {
             let received = receiver.receive(rest, from, NOW_MS);
-            // The mutator does not have the gossip key, so the receiver can accept only the unmodified datagram from
-            // the corpus, and only once.
+            // The mutator does not have the gossip key, so the only valid raw datagram is the one in the corpus. That
+            // datagram holds a whole message. An accepted fragment would therefore be a forgery.
             return ensure(received != ReceiveOutcome::Fragment, || {
                 "a mutated datagram was accepted as a fragment".into()
             });

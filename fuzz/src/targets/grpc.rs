@@ -17,7 +17,7 @@ use tower::ServiceExt as _;
 #[path = "../../../crates/dispatcher/tests/common/mod.rs"]
 mod manager;
 
-/// The timeout for one call, in virtual time. It is needed because a stream stays open for as long as its client does.
+/// The timeout for one call, in virtual time. Without it, a streaming call could stay open indefinitely.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the next frame of a response. It is in virtual time, so it expires as soon as all tasks are idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1);
@@ -29,7 +29,7 @@ const CALLS: [&str; 3] = [
     "/swarmlite.dispatcher.v1.Dispatcher/Assignments",
     "/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus",
 ];
-/// An input that starts with this byte is a report to the leader.
+/// An input that starts with this byte is a `ReportRequest`, which a manager sends to the leader.
 const REPORT: u8 = 3;
 /// An input that starts with this byte is a call whose body already includes the gRPC frame header.
 const RAW: u8 = 4;
@@ -192,7 +192,8 @@ async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> 
         let response = routes.clone().oneshot(request).await.map_err(|e| format!("{path}: {e}"))?;
         ensure(response.status() == 200, || format!("{path}: {}", response.status()))?;
         let mut body = response.into_body();
-        // Read until the service is idle, which lets its tasks run. Then drop the stream if it is still open.
+        // Read up to four frames, stopping early if the service is idle. Waiting for a frame lets the service's
+        // background tasks run.
         for _ in 0..4 {
             match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(_frame))) => {}
@@ -206,7 +207,7 @@ async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> 
         .unwrap_or_else(|_| Err(format!("{path}: no response within {CALL_TIMEOUT:?}")))
 }
 
-/// Checks that a message that decodes is unchanged by a round trip.
+/// Decodes `bytes` as the message type that `kind` selects. On success, checks that the message survives a round trip.
 fn check_message(kind: u8, bytes: &[u8]) -> Result<(), String> {
     match kind % 8 {
         0 => check_round_trip::<ca_pb::IssueNodeCertificateRequest>(bytes),

@@ -95,8 +95,8 @@ fn start() -> InputRunner {
     })
 }
 
-/// Returns whether `MARKER` occurs in the request body only as secret data. A response may legitimately echo names and
-/// labels.
+/// Returns whether `MARKER` occurs in the request body only as secret data. If `MARKER` also occurs in a name or a
+/// label, the response may legitimately contain it.
 fn is_secret(body: &[u8]) -> bool {
     let once = body.windows(MARKER.len()).filter(|w| *w == MARKER).count() == 1;
     let data =

@@ -1,4 +1,4 @@
-//! The fuzz targets.
+//! The registry of fuzz targets. Each [`Target`] feeds inputs to one parser or server and checks the result.
 
 mod acme;
 mod compose;

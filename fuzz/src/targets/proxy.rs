@@ -118,7 +118,8 @@ fn service(name: &str, route: &str, address: IpAddr) -> Service {
     Service { name: name.into(), labels, port: 8080, tasks: vec![TaskAddress { address, is_local: true }] }
 }
 
-/// Checks that a request belongs to the backend that received it, and that the client could not forge its address.
+/// Checks that the proxy routed a request to the correct backend, and that `X-Forwarded-For` is the real client
+/// address.
 fn check_request(backend: IpAddr, request: &Parts) -> Result<(), String> {
     let describe = |problem: &str| format!("{backend} received a request with {problem}: {request:?}");
     let values = |name: &str| -> Vec<&str> {

@@ -1,10 +1,12 @@
 //! Fuzzes the parsers of routing rules and of the service labels that define routes.
+//!
+//! An *open* route serves requests. A route with a configuration error is *closed*, and rejects them.
 
 use super::{InputRunner, Target, ensure, texts};
 use ::routes::{Labels, Route, RouteRequest, RouteSettings, RouteTable, Rule};
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The requests that rules are evaluated for.
+/// The sample requests to match against each rule.
 const REQUESTS: [RouteRequest<'static>; 4] = [
     request("a.org", "/", "GET"),
     request("a.org", "/api/x", "POST"),
@@ -139,8 +141,8 @@ fn start_rules() -> InputRunner {
                 });
             }
         };
-        // Skip the negation check if the negated rule exceeds the parser's limits, or has an unsupported matcher, whose
-        // result is unknown.
+        // A rule and its negation must give opposite results. Skip this check if the negated rule exceeds the parser's
+        // limits. Also skip it for an unsupported matcher, which cannot be evaluated.
         let negated = Rule::parse(&format!("!({text})")).ok().filter(|rule| rule.unsupported_matcher().is_none());
         for request in &REQUESTS {
             let matches = rule.matches(request);

@@ -55,10 +55,9 @@ fn start() -> InputRunner {
         });
         let Ok(rendered) = rendered;
         ensure(values <= template.values().count(), || "a value was requested more than once".into())?;
-        // Every value is rendered as an empty string, so only separators can make the output longer than the input, and
-        // their total size is limited. Nothing else grows: a string literal is shorter than the `{{ … }}` action that
-        // contains it, trimming only removes text, and any action that prints `true` or `false` is longer than that
-        // word.
+        // Only the separators that `join` inserts can make the output longer than the input. Their total size is
+        // limited. Nothing else grows: this target renders every value as an empty string, and trimming only removes
+        // text. A printed literal or boolean is shorter than the `{{ … }}` action that prints it.
         ensure(rendered.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
             format!("{} bytes became {}", input.len(), rendered.len())
         })?;

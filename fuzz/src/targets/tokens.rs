@@ -21,7 +21,7 @@ fn start() -> InputRunner {
     Box::new(move |input| {
         let text = String::from_utf8_lossy(input);
         let admits = ca::admitted_role(&text, &tokens).is_some();
-        ensure(admits == (text == WORKER || text == MANAGER), || format!("`{text}` admits: {admits}"))?;
+        ensure(admits == (text == WORKER || text == MANAGER), || format!("`{text}`: wrong result {admits}"))?;
         if let Ok(token) = text.parse::<ca::JoinToken>() {
             ensure(token.to_string() == text, || format!("`{text}` was parsed as `{token}`"))?;
             ensure(token.check_root(ROOT).is_err(), || "a generated token matches an unrelated root CA".into())?;

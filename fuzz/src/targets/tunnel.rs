@@ -35,8 +35,8 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-/// Returns the valid inputs. The first byte of an input selects the mode. For 0, the rest is a frame from the kernel.
-/// Otherwise it is a sequence of segments from a peer, each preceded by its length.
+/// Returns the valid inputs. The first byte of an input selects the mode. In mode 0, the remaining bytes are a frame
+/// from the kernel. In other modes they are a sequence of segments from a peer, each preceded by its length.
 fn corpus() -> Vec<Vec<u8>> {
     let mut inputs = Vec::new();
     for frame in [UNSEGMENTED, TCP_V4, TCP_V6, UDP].map(sample_frame) {
@@ -85,8 +85,8 @@ fn start() -> InputRunner {
         }
         let size = |parts: &[Vec<u8>]| parts.iter().map(Vec::len).sum::<usize>();
         ensure(size(&frames) <= size(&segments), || "the frames are larger than their segments".into())?;
-        // A tunnel checks the source MAC address of each segment, so a reassembled frame must have the addresses of one
-        // of its segments.
+        // A tunnel checks the source MAC address of each segment. A reassembled frame must have the addresses of one of
+        // its segments, because any other address would have bypassed that check.
         let is_checked =
             |frame: &Vec<u8>| segments.iter().any(|segment| segment.get(MAC_ADDRESSES) == Some(&frame[MAC_ADDRESSES]));
         ensure(frames.iter().all(is_checked), || format!("a frame has MAC addresses that no segment has: {frames:?}"))

@@ -1,10 +1,12 @@
-//! Overrides the C library's randomness and clocks for the simulator, in code that does not use the I/O traits.
+//! Makes the C library's randomness and clocks deterministic for the simulator. This covers code that bypasses
+//! Swarmlite's injectable clock and random number generator.
 //!
 //! This crate defines `getrandom`, `clock_gettime` and `syscall`. A binary that links it uses these definitions
-//! everywhere, including in dependencies: hash map seeds, `rand::rng()`, tokio's `Instant::now()`, and the keys and
-//! signatures of *ring*, which calls `getrandom` by system call number. (The length of an ECDSA signature is random. It
-//! determines how long a certificate takes to cross a slow link, and therefore the order of later events.) The
-//! functions forward to the kernel until a thread calls [`arm`], and never affect other threads.
+//! everywhere, including for hash map seeds, `rand::rng()` and tokio's `Instant::now()`. A thread gets simulated values
+//! after it calls [`arm`]. On all other threads, the functions forward to the kernel.
+//!
+//! `syscall` is overridden because *ring* uses it to get randomness for keys and signatures. ECDSA signatures vary in
+//! length. A longer certificate takes longer to cross a slow simulated link, which can reorder later events.
 //!
 //! Link this crate only into simulator and test binaries, and keep it small. It is the project's only crate with unsafe
 //! code, which is required to define C functions and write through their pointers. It cannot intercept system calls

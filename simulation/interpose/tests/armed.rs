@@ -1,13 +1,13 @@
-//! Checks that an armed thread gets simulated randomness and clocks from the C library, and that other threads are
-//! unaffected.
+//! Checks that a thread gets simulated randomness and clocks from the C library after it calls `arm`, and that other
+//! threads are unaffected.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // these tests exercise the banned calls
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Samples hash map order, the `rand` crate and *ring*. Uses a new thread, because the first two cache their seeds per
-/// thread.
+/// Samples hash map order, the `rand` crate and *ring*. Uses a new thread, because `HashMap` and `rand` cache their
+/// seeds per thread.
 fn randomness(seed: Option<u64>) -> (Vec<u32>, u64, [u8; 32]) {
     let sample = move || {
         if let Some(seed) = seed {

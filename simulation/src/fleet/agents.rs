@@ -1,4 +1,7 @@
-//! The fleet's simulated nodes: hundreds of agents with in-memory engines in one process.
+//! The simulated nodes of the fleet benchmark: hundreds of agents with in-memory container engines in one process.
+//!
+//! To measure memory, the first two nodes can run in their own processes (see `NodePart`). These nodes include the
+//! *data path*, the component that implements overlay networks.
 
 use super::hardware::ZoneHost;
 use super::listeners::{ReceivedBytes, count_network_updates};
@@ -31,7 +34,7 @@ pub(super) struct Fleet {
     zones: Vec<Zone>,
 }
 
-/// Run a process of a node with full network support, to measure its memory. Started by `fleet`.
+/// Run a node's agent, its data path or both, to measure their memory use. Started by `fleet`.
 #[derive(Debug, Clone, Args)]
 pub struct FleetNodeArgs {
     /// Credentials file written by the first manager.
@@ -88,8 +91,8 @@ struct ManagerLink {
 // === impl Fleet ===
 
 impl Fleet {
-    /// Starts all nodes in the credentials file except the first `skip`. The next `listeners` nodes count the network
-    /// updates that they receive.
+    /// Starts all nodes in the credentials file except the first `skip`. Of the started nodes, the first `listeners`
+    /// count the network updates that they receive.
     pub(super) fn start(
         file: &Path,
         zones: usize,

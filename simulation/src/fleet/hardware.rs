@@ -1,5 +1,6 @@
-//! The resources of a simulated node: its own IP address, a disk with write latency, and CPU time that does not starve
-//! the managers.
+//! Simulated hardware for the nodes of the fleet benchmark. Each node has its own IP address and a disk with write
+//! latency. Nodes are grouped into zones. Each zone runs on one low-priority thread, to leave CPU time for the
+//! managers.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,13 +15,13 @@ use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
-/// The first node's address. The other nodes use the following ones, as all of 127.0.0.0/8 is local.
+/// The first node's address. Node `n` uses this address plus `n`. Every address in 127.0.0.0/8 is a loopback address.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 201, 0, 1);
 /// The duration of one disk write. An agent persists all pending task changes in a single write.
 const WRITE_LATENCY: Duration = Duration::from_millis(2);
 /// The maximum number of concurrent disk writes per zone. An agent persists a task before starting it, so this also
-/// limits how many nodes work at the same time. The limit is needed because all nodes of a zone share one thread.
-/// Without it, heartbeats would wait seconds for that thread, which does not happen on real hosts.
+/// limits how many nodes work at the same time. Without the limit, busy nodes would occupy the zone's only thread and
+/// delay heartbeats by seconds. Real hosts have no such delay.
 const CONCURRENT_WRITES_MAX: usize = 8;
 /// The nice value of each zone's thread. Under load, it gets about a third of the CPU time of a manager thread.
 const NICE: i32 = 5;
@@ -31,8 +32,8 @@ pub(super) struct ZoneHost {
     writes: Arc<Semaphore>,
 }
 
-/// The real network, with a fixed source address. Managers limit new connections per source, and recognize each other
-/// by address.
+/// The real network, with a fixed source address. Each node needs its own address, because managers limit new
+/// connections per source address and recognize each other by address.
 pub(super) struct BoundNet(pub(super) Ipv4Addr);
 
 struct SlowDisk {

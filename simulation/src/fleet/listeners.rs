@@ -25,8 +25,8 @@ impl ReceivedBytes {
     }
 }
 
-/// Subscribes to network updates and counts their bytes. Reuses the session of an agent that does not use networks
-/// itself.
+/// Subscribes to network updates and counts their bytes. `session` belongs to the node's agent, which has networks
+/// disabled and does not subscribe itself.
 pub(super) async fn count_network_updates(
     mut session: watch::Receiver<SessionInfo>,
     link: Arc<dyn ManagerConnector>,

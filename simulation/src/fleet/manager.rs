@@ -1,4 +1,5 @@
-//! A fleet manager's process, and the handle through which the fleet controls it.
+//! Runs a swarm manager as a child process of the fleet benchmark. `main` is the child's entry point. The benchmark
+//! controls the child through `ChildProcess`.
 
 use super::hardware::BoundNet;
 use super::monitor::DisruptionMonitor;
@@ -58,6 +59,7 @@ struct TaskCounts {
     /// The subset of those tasks that is running.
     running: u64,
     down: BTreeSet<NodeId>,
+    /// The (assigned, running) counts of each node, including nodes that are down.
     by_node: BTreeMap<NodeId, (u64, u64)>,
 }
 
@@ -177,7 +179,7 @@ async fn handle_request(
     let store = || node.store().map_err(|e| e.to_string());
     match request {
         FleetRequest::Init { heartbeat_s } => {
-            // Drain the managers, so that running tasks does not distort their measurements. A /12 subnet has addresses
+            // Drain the managers, because tasks on a manager would distort its measurements. A /12 subnet has addresses
             // for a million tasks.
             let mut options =
                 InitOptions { availability: Availability::Drain, subnet_size: 12, ..InitOptions::default() };
@@ -279,8 +281,8 @@ fn now() -> model::Timestamp {
     model::Timestamp::from_unix(seams::real::env().clock.unix_now())
 }
 
-/// Creates or scales the services, and waits until their tasks run. If `create` is `None`, the existing services are
-/// scaled. Otherwise they are created, and `Some(true)` gives each one a published port.
+/// Creates or scales the services, and waits until their tasks run. If `create` is `None`, scales the existing
+/// services. If it is `Some(published)`, creates new services, each with a published port if `published` is true.
 #[allow(clippy::disallowed_methods)] // measures real time
 async fn create_or_scale_services(
     store: &dyn StoreClient,

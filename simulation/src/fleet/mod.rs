@@ -1,10 +1,10 @@
 //! The fleet benchmark: real managers, each in its own process, with many simulated nodes.
 //!
-//! The managers are complete nodes, with Raft over mutual TLS on loopback addresses, sled and encrypted files on disk,
-//! the dispatcher and the control loops. Each simulated node is a real agent with a real session and an in-memory
-//! engine, and hundreds share one process. The first manager creates their node objects and certificates, so they need
-//! not join one by one. They do not gossip, because the load of a thousand gossiping nodes on one host would distort
-//! the results.
+//! The managers are complete nodes, including the dispatcher and the control loops. They run Raft over mutual TLS on
+//! loopback addresses, and store their state on disk in sled and encrypted files. Each simulated node is a real agent
+//! with a real session and an in-memory container engine. Hundreds of these nodes share one process. They skip the join
+//! procedure: the first manager creates all node objects and certificates in bulk. The simulated nodes do not gossip,
+//! because the load of a thousand gossiping nodes on one host would distort the results.
 //!
 //! Unlike the rest of the simulation, the fleet runs in real time.
 
@@ -52,8 +52,8 @@ pub struct FleetArgs {
     /// Heartbeat period in seconds, like `swarm init --dispatcher-heartbeat`. Defaults to the swarm's default.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=60))]
     heartbeat_s: Option<u64>,
-    /// Benchmark network updates instead of a zone failure, with this many nodes counting the updates that they
-    /// receive. Every service publishes a port, so every node is notified of every task.
+    /// Number of nodes that measure the network updates they receive. If not 0, benchmark these updates instead of a
+    /// zone failure. Every service then joins the ingress network, so every node is notified of every task.
     #[arg(long, default_value_t = 0)]
     listeners: usize,
     /// Timeout for each step, in seconds.
@@ -70,27 +70,31 @@ struct FleetResults {
     nodes: usize,
     managers: u8,
     tasks: u64,
-    /// Time from service creation until all tasks are assigned, and until all are running.
+    /// Time from service creation until all tasks are assigned.
     assigned_ms: u64,
+    /// Time from service creation until all tasks are running.
     running_ms: u64,
     /// Number of nodes and tasks in the failed zone.
     lost_nodes: usize,
     lost_tasks: u64,
     /// Time from the failure until the first node is marked down.
     detected_ms: u64,
-    /// Time from detection until all lost tasks are reassigned, and until all are running.
+    /// Time from detection until all lost tasks are reassigned.
     replanned_ms: u64,
+    /// Time from detection until all lost tasks are running again.
     running_again_ms: u64,
     /// The leader's memory usage with no tasks, with `tasks`, and with `most_tasks`.
     memory_empty_bytes: u64,
     memory_bytes: u64,
     most_tasks: u64,
     memory_most_bytes: u64,
-    /// Time from node startup until all nodes are ready, and from the final scaling until all tasks are running.
+    /// Time from node startup until all nodes are ready.
     ready_ms: u64,
+    /// Time from scaling to `most_tasks` until all tasks are running.
     running_most_ms: u64,
-    /// Leader changes, and healthy nodes that were marked down. Both should be zero.
+    /// Number of leader changes. Should be zero.
     other_leaders: u64,
+    /// Number of healthy nodes that were marked down. Should be zero.
     wrongly_down: usize,
 }
 

@@ -1,5 +1,5 @@
-//! Counts disruptions on the first manager. Timings alone would not reveal that a swarm went through elections or moved
-//! tasks off healthy nodes.
+//! Counts leader changes and nodes marked down during the fleet benchmark, as seen by the first manager. Timings alone
+//! would not reveal that a swarm went through elections or moved tasks off healthy nodes.
 
 use super::protocol::FleetResponse;
 use model::{NodeState, TaskState};

@@ -1,5 +1,5 @@
-//! Measures the cost of a large network: manager CPU time to distribute membership updates, and the traffic and memory
-//! per node.
+//! Measures the cost of a large overlay network: manager CPU time to distribute membership updates, and the traffic and
+//! memory per node. A node consists of an agent and a *data path*, the component that implements overlay networks.
 
 use super::agents::Fleet;
 use super::listeners::ReceivedBytes;
@@ -21,14 +21,15 @@ const QUIET_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Debug, Serialize)]
 struct NetworkResults {
     tasks: u64,
-    /// The number of tasks added, and the resulting bytes received per subscribed node (see [`super::listeners`]).
+    /// The number of tasks added.
     new_tasks: u64,
+    /// The bytes of updates that each subscribed node received for the new tasks (see [`super::listeners`]).
     told_bytes: u64,
     /// The total CPU time that the managers spent scheduling the new tasks and distributing the updates.
     managers_ms: u64,
-    /// The memory of a node whose agent and data path share one process, and thus one member list.
+    /// The memory of a node whose agent and data path run in one process, where they share the network's member list.
     combined: ProcessMemory,
-    /// The memory of a node with two processes, like a real one.
+    /// The memory of a node whose agent and data path are separate processes, as in production.
     agent: ProcessMemory,
     data_path: ProcessMemory,
 }

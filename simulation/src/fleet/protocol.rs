@@ -1,4 +1,4 @@
-//! The protocol between the fleet process and its child processes: one JSON value per line.
+//! The protocol between the fleet benchmark and its child processes: one JSON value per line.
 
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,8 @@ pub(super) enum FleetRequest {
     Enrol { nodes: usize, zones: usize },
     /// Wait until this many workers are ready.
     AwaitReady { nodes: usize },
-    /// Create services and wait until their tasks run. If they publish a port, every node is notified of every task.
+    /// Create services and wait until their tasks run. With `published`, each service publishes a port. Its tasks then
+    /// join the ingress network, so every node is notified of them.
     Services { count: u64, replicas: u64, published: bool },
     /// Scale the services and wait until their tasks run.
     Scale { count: u64, replicas: u64 },

@@ -1,4 +1,7 @@
 //! Checks the safety invariants at every step of a run. IDs such as S3 refer to `docs/internals/specification.md`.
+//!
+//! The *mass-failure guard* stops a leader from marking nodes down while more than half of the ready nodes are
+//! unresponsive. A *decision* is a Raft command that a leader's control loops or failure detection propose.
 
 use super::worker::HEARTBEAT;
 use crate::coverage::Coverage;
@@ -13,12 +16,11 @@ use std::time::Duration;
 use store::{Change, Commit, Conflict, Object, Snapshot, Transaction};
 use tokio::time::Instant;
 
-/// After this long without a heartbeat, the mass-failure guard must treat a node as unresponsive, regardless of the
-/// leader's earlier information.
+/// After this long without a heartbeat, every leader must consider a node unresponsive.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 /// A node that has sent no heartbeat for this long may be marked down even while the mass-failure guard is active. The
-/// guard normally prevents marking nodes down while more than half of the ready nodes are unresponsive. This duration
-/// is shorter than the dispatcher's own limit, because a leader may have seen fewer heartbeats than the checker.
+/// value is below the dispatcher's own limit to allow a margin. A leader may have missed heartbeats that the checker
+/// saw, and then measures a longer gap.
 const GUARD_MIN_DURATION: Duration = Duration::from_secs(25);
 
 /// Observes all managers and workers, and keeps the history needed to check the invariants.
@@ -36,6 +38,7 @@ pub(super) struct Checker {
     applied: BTreeMap<String, u64>,
     /// The last time that any leader received a heartbeat from each node.
     last_heartbeat: BTreeMap<NodeId, Instant>,
+    /// The version (term and log index) of the last assignments that each worker accepted (S28).
     positions: BTreeMap<NodeId, Position>,
     roles: BTreeMap<String, (u64, Role)>,
     violations: Vec<Violation>,
@@ -98,7 +101,7 @@ impl Checker {
             hash
         });
         if first != hash {
-            self.report("S3", format!("{actor} applies another command at {index} than a manager before"));
+            self.report("S3", format!("{actor} disagrees with an earlier manager on the command at {index}"));
         }
         if is_new {
             self.check_decision_order(index, hash);
@@ -109,7 +112,7 @@ impl Checker {
         }
     }
 
-    /// Records that the leader of `term` proposed a command from its control loops or failure detection (a "decision").
+    /// Records that the leader of `term` proposed a decision.
     pub(super) fn observe_decision(&mut self, term: u64, command: &[u8]) {
         let newest = self.decision_terms.entry(hash(command)).or_default();
         *newest = term.max(*newest);
@@ -122,7 +125,7 @@ impl Checker {
         late.into_iter().for_each(|(index, hash)| self.check_decision_order(index, hash));
     }
 
-    /// Checks that a leader's decision is not committed after the index at which a later leader started (S31).
+    /// Checks that once a new leader has started, no decision from an earlier term is committed (S31).
     // Promise: S31
     fn check_decision_order(&mut self, index: u64, hash: u64) {
         let Some(term) = self.decision_terms.get(&hash).copied() else { return };
@@ -130,7 +133,7 @@ impl Checker {
             self.term_start_index.range(term + 1..).find(|(_, start_index)| **start_index < index)
         {
             let what =
-                format!("a plan of term {term} is at {index}, and the leader of term {later} began at {start_index}");
+                format!("a decision of term {term} is at index {index}, but term {later} began at index {start_index}");
             self.report("S31", what);
         }
     }
@@ -156,7 +159,7 @@ impl Checker {
         let outcome = match outcome {
             Ok(()) => Ok(()),
             Err(Some(conflict)) => Err(conflict.clone()),
-            Err(None) => return self.report("S10", format!("{actor} gave an answer that cannot be read")),
+            Err(None) => return self.report("S10", format!("{actor} returned an undecodable apply result")),
         };
         let mut violations = check_cas(before, &transaction, &outcome);
         violations.extend(self.log.compare(actor, after));
@@ -181,7 +184,7 @@ impl Checker {
     /// Checks that an acknowledged write is in the log (S10). S3 guarantees that it stays there.
     pub(super) fn check_acknowledged(&mut self, index: u64, command: &[u8]) {
         if self.commands.get(&index) != Some(&hash(command)) {
-            self.report("S10", format!("a write was acknowledged at {index}, where something else is"));
+            self.report("S10", format!("the write acknowledged at index {index} is not in that log entry"));
         }
     }
 
@@ -228,7 +231,7 @@ impl Checker {
             tx.changes.iter().filter_map(marked_down).filter(|id| since_heartbeat(id) < GUARD_MIN_DURATION).collect();
         let all = ready().count();
         if unresponsive * 2 > all && !down.is_empty() {
-            let what = format!("{actor} puts {} of {all} nodes down while {unresponsive} are silent", down.len());
+            let what = format!("{actor} marked {} of {all} nodes down with {unresponsive} unresponsive", down.len());
             self.report("brake", what);
         }
     }
@@ -244,8 +247,8 @@ impl Checker {
     }
 }
 
-// `UNRESPONSIVE_AFTER` must be at least 4.75 heartbeat periods. It is rounded up so that a heartbeat's network delay
-// does not matter.
+// The checker must not consider a node unresponsive before the leader does. 4.75 heartbeat periods are enough for that.
+// `UNRESPONSIVE_AFTER` adds a margin for network delay.
 const _: () = assert!(UNRESPONSIVE_AFTER.as_millis() >= HEARTBEAT.as_millis() * 19 / 4);
 
 fn hash(command: &[u8]) -> u64 {

@@ -1,5 +1,5 @@
-//! A manager's store client: the equivalent of the node crate's `RaftStore` on the simulated network and clock. A
-//! proposal reaches the leader in one hop. If it was sent but gets no response, its outcome is unknown.
+//! A manager's store client: the equivalent of the node crate's `RaftStore` on the simulated network and clock.
+//! Proposals go directly to the leader. If the leader does not respond to a proposal, the outcome is unknown.
 
 use super::manager::{FOREVER, ManagerProcess};
 use super::net::{Addr, CallError, call};
@@ -162,6 +162,7 @@ impl StoreClient for SimLeaderStore {
         let bytes = transaction.encode()?;
         let world = self.store.world();
         world.observe_decision(self.term, &bytes);
+        // Injected bug: ignore the term, so that a deposed leader forwards its proposal to the new leader.
         if world.bug == Some(Bug::PlansTravel) {
             return self.store.propose(transaction).await;
         }
@@ -189,7 +190,7 @@ fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attemp
         Ok(applied) if applied.response.is_empty() => Ok(Attempt::Committed(applied.index)),
         Ok(applied) => match decode_conflict(&applied.response) {
             Some(conflict) => Err(conflict.into()),
-            None => Err(ProposeError::Unknown { reason: "the answer cannot be read".into() }),
+            None => Err(ProposeError::Unknown { reason: "failed to decode the response".into() }),
         },
         Err(raft::ProposeError::NotLeader { .. } | raft::ProposeError::NotAccepting { .. }) => Ok(Attempt::Retry),
         Err(raft::ProposeError::Unknown { reason }) => Ok(Attempt::Unknown(reason)),

@@ -90,7 +90,7 @@ async fn run_scenario(
     duration: Duration,
 ) -> Result<Vec<ClientStats>, Failure> {
     if within(BOOTSTRAP_TIMEOUT, bootstrap(world)).await.is_none() {
-        world.report_panic("the cluster was not founded in time");
+        world.report_panic("the cluster was not initialized in time");
     }
     check_violations(world)?;
     world.set_phase(Phase::Storm);

@@ -1,4 +1,6 @@
 //! A manager's simulated disk. Writes take time to become durable, and a crash loses unsynced writes.
+//!
+//! The disk also checks two invariants: the log has no gaps (S2), and a snapshot covers every purged entry (S7).
 
 use super::runtime::{sleep, spawn_outside};
 use super::world::World;
@@ -39,7 +41,7 @@ struct DiskState {
     world: Weak<World>,
     rand: SeededRand,
     behavior: DiskBehavior,
-    /// The log as reads see it.
+    /// The log that reads return, including unsynced writes.
     visible: LogContent,
     /// The log as it would be after a crash.
     durable: LogContent,

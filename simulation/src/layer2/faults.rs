@@ -1,4 +1,6 @@
-//! Fault injection. Each seed selects a subset of the fault kinds and their intensity.
+//! Injects faults into the simulated cluster during the fault phase of a run (`Phase::Storm`).
+//!
+//! The seed selects which kinds of fault are enabled, and their intensity. A *slot* is a manager's index.
 
 use super::disk::DiskBehavior;
 use super::manager::ManagerProcess;
@@ -18,7 +20,7 @@ use std::time::Duration;
 
 /// The timeout for one step of a membership change.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The overall timeout for a membership change, which has at most two steps with their own timeouts.
+/// The timeout for one attempt at a membership change. An attempt has at most two steps.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);
 /// The maximum number of attempts at a membership change.
 const STEPS_MAX: usize = 40;
@@ -33,6 +35,7 @@ pub(super) struct Scenario {
     pub(super) snapshot_every: u64,
     pub(super) keep_behind_snapshot: u64,
     pub(super) conditions: NetworkConditions,
+    /// The minimum and maximum duration of a disk sync.
     pub(super) sync: (Duration, Duration),
     /// The probability that a task fails each time its node polls it.
     pub(super) task_failures: PerMille,
@@ -110,8 +113,8 @@ pub const FAULT_KINDS: [FaultKind; 18] = [
     FaultKind::PartialPartition,
 ];
 
-/// The hosts that a fault is crashing, pausing or replacing. Only one such fault may target a host at a time.
-/// Network, clock and slow-disk faults take no lock.
+/// The hosts that are currently being crashed, paused or replaced by a fault. Only one such fault may target a host at
+/// a time. Network, clock and slow-disk faults take no lock.
 #[derive(Default)]
 pub(super) struct FaultLocks(Mutex<BTreeSet<Addr>>);
 
@@ -224,7 +227,7 @@ pub(super) async fn restore_membership(world: Arc<World>, seed: u64) {
         }
         let done = fault.change_membership(manager.raft_id(), true).await;
         if !done {
-            world.report_violation("L2", format!("{} cannot be brought into the group", manager.name));
+            world.report_violation("L2", format!("{} failed to rejoin the Raft group", manager.name));
         }
     }
     world.run_state.lock().active_faults -= 1;
@@ -357,8 +360,8 @@ impl FaultInjector {
         let Some(process) = manager.process() else { return };
         let index = process.raft.view().last_applied.unwrap_or_default();
         self.record_start(FaultKind::CutCompaction, format_args!("m{slot} at {index}"));
-        // The random timeout sometimes expires first, so that the crash interrupts the compaction. Otherwise, the crash
-        // follows the compaction, but happens before the disk's next sync completes.
+        // If the random timeout expires, the crash interrupts the compaction. If the compaction finishes first, the
+        // crash follows within 10 ms, when the disk may still have unsynced writes.
         let limit = self.rand.millis(1, 400);
         let done = within(limit, process.raft.compact_through(index, limit)).await.is_some_and(|done| done.is_ok());
         drop(process);
@@ -413,7 +416,7 @@ impl FaultInjector {
         self.record_start(FaultKind::FailSync, format_args!("m{slot}"));
         manager.disk.configure(|m| m.fail_next = true);
         sleep(self.rand.millis(200, 3000)).await;
-        // Simulates the service manager restarting the daemon.
+        // Simulates systemd restarting the daemon.
         manager.crash(&self.world, true);
         sleep(self.rand.millis(50, 2000)).await;
         manager.start(&self.world).await;
@@ -457,8 +460,8 @@ impl FaultInjector {
         self.world.event("world", format_args!("m{slot} is replaced: {done}"));
     }
 
-    /// Waits for a leader whose leadership a majority confirms, then calls `detail` with that leader's view and `id`.
-    /// Returns `None` if no such leader is found.
+    /// Waits until a majority confirms a leader, then returns the result of `detail` for that leader's view and `id`.
+    /// Returns `None` if no leader is confirmed.
     async fn query_leader(&self, id: u64, detail: impl Fn(&RaftView, u64) -> bool) -> Option<bool> {
         for _ in 0..STEPS_MAX {
             if let Some(process) = self.world.leader().and_then(|m| self.world.manager(m).process()) {

@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 /// A timeout that never expires during a run.
 pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
-/// The timeout for a new leader's first confirmation by a majority, as in the node crate.
+/// How long a new leader waits for a majority to confirm its leadership, as in the node crate.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a new leader tries again to catch up with the log, as in the node crate.
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -54,8 +54,8 @@ pub(super) struct ManagerProcess {
     pub(super) client: Arc<SimStore>,
     pub(super) group: Arc<TaskGroup>,
     clock: Arc<SkewedClock>,
-    /// The latest term in which this process knew a leader. Assignments use it instead of the current Raft term,
-    /// because a crash can roll back a term that had no leader.
+    /// The latest term in which this process saw a leader. Task assignments carry this term as part of their version.
+    /// The current Raft term is unsuitable: if it has no leader yet, a crash can roll it back.
     leader_term: AtomicU64,
     /// Set while this process is the leader.
     leader_state: Mutex<Option<Arc<LeaderState>>>,
@@ -144,7 +144,7 @@ impl Manager {
         }
     }
 
-    /// Kills the process. If `power` is true, the host also loses power and with it any unsynced writes.
+    /// Kills the process. If `power` is true, the host also loses power, and unsynced writes may be lost.
     pub(super) fn crash(&self, world: &World, power: bool) {
         let Some(process) = self.process.lock().take() else { return };
         process.group.kill();
@@ -343,7 +343,7 @@ impl ManagerProcess {
         Ok(())
     }
 
-    /// Returns a node's tasks from this manager's local state, and the position of that state.
+    /// Returns a node's tasks from this manager's local state, and the version (term and log index) of that state.
     pub(super) fn assignments(&self, node: &NodeId) -> (agent::Position, Vec<Arc<model::Task>>) {
         let snapshot = self.store.snapshot();
         let position = agent::Position { term: self.leader_term.load(Ordering::Relaxed), index: snapshot.index() };

@@ -1,9 +1,14 @@
 //! Layer 2: Raft, the store and the control loops on a simulated runtime.
 //!
-//! The production code under test is the Raft handle with its log and snapshot files, the store and its state machine,
-//! the control loops and their driver, and the dispatcher's failure detection. Disks, the network, clocks, workers,
-//! users and the node crate's glue code are simulated. A run uses one thread, in an order determined by the seed, and
-//! leaves no state behind, so one process can run thousands of seeds.
+//! This layer of the simulator tests the following production code:
+//!
+//! - Raft, with its log and snapshot files
+//! - the store and its state machine
+//! - the control loops and their driver
+//! - the dispatcher's failure detection
+//!
+//! Disks, the network, clocks, workers, users and the node crate's glue code are simulated. A run uses one thread, and
+//! the seed determines the order of events. A run leaves no state behind, so one process can run thousands of seeds.
 
 mod checker;
 mod client;

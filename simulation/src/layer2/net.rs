@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(super) type Addr = usize;
 pub(super) const FIRST_WORKER_ADDR: Addr = 100;
 
-/// The time after a lost message at which keep-alive detects the broken connection.
+/// How long keep-alive takes to detect a broken connection after a message is lost.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The faults and delays that apply to every message.
@@ -66,7 +66,7 @@ impl SimNet {
         *self.conditions.lock() = conditions;
     }
 
-    /// Cuts a directed link. Cuts are counted, so overlapping faults do not heal each other.
+    /// Cuts a directed link. If several faults cut the same link, it stays down until each has called `heal`.
     pub(super) fn cut(&self, from: Addr, to: Addr) {
         *self.cuts.lock().entry((from, to)).or_default() += 1;
     }
@@ -166,8 +166,8 @@ where
 impl PeerTransport for SimTransport {
     async fn call(&self, target: u64, _member: &Member, call: PeerCall) -> Result<Bytes, PeerError> {
         let unreachable = |reason: &str| Err(PeerError::Unreachable(reason.into()));
-        let Some(world) = self.world.upgrade() else { return unreachable("the world is over") };
-        let Some(to) = world.slot_of(target) else { return unreachable("nobody has this id") };
+        let Some(world) = self.world.upgrade() else { return unreachable("the simulation has ended") };
+        let Some(to) = world.slot_of(target) else { return unreachable("unknown Raft ID") };
         if let Some(delay) = world.net.duplicate_delay(self.from, to) {
             let (duplicate, world) = (call.clone(), world.clone());
             world.clone().spawn(async move {
@@ -180,7 +180,7 @@ impl PeerTransport for SimTransport {
         }
         let work = move |process: Arc<ManagerProcess>| async move {
             if process.raft_id != target {
-                return Err(PeerError::Failed("another member lives here".into()));
+                return Err(PeerError::Failed("the target has a different Raft ID".into()));
             }
             process.raft.handle(call).await
         };

@@ -1,4 +1,5 @@
-//! Partial partitions: some managers reach each other and others do not, while a majority stays fully connected.
+//! Checks that the cluster survives a partial partition. In such a partition, some links between managers are down, but
+//! a majority of the managers stays fully connected.
 
 use super::net::Addr;
 use super::run::{Failure, check_violations, liveness_failure, write_cluster_label};
@@ -16,15 +17,15 @@ const RECOVERY_MAX: Duration = Duration::from_secs(20);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The shape of a partial partition. Each contains a majority whose members all reach each other, and the old leader is
-/// not part of it.
+/// The shape of a partial partition. Every shape has a fully connected majority that excludes the old leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topology {
     /// The leader reaches one member of the majority. The remaining managers are isolated.
     Bridge,
-    /// The leader reaches as many members of the majority as it can without having a majority itself.
+    /// The leader reaches some members of the majority, but is one vote short of a quorum.
     WideBridge,
-    /// The managers outside the majority form a chain, from the leader to one member of the majority.
+    /// The managers outside the majority form a chain that starts at the leader. The leader also reaches one member of
+    /// the majority.
     Chain,
     /// One member of the majority reaches every manager. The managers outside the majority reach only that hub.
     Hub,

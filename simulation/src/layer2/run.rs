@@ -92,7 +92,7 @@ async fn run_phases(world: &Arc<World>, seed: u64) -> Result<Summary, Failure> {
         format_args!("{} managers, {} workers, {:?}", scenario.managers, scenario.workers, scenario.fault_kinds),
     );
     if within(BOOTSTRAP_TIMEOUT, bootstrap(world)).await.is_none() {
-        world.report_panic("the cluster was not founded in time");
+        world.report_panic("the cluster was not initialized in time");
     }
     check_violations(world)?;
     run_fault_phase(world, seed).await?;
@@ -153,7 +153,7 @@ pub(super) async fn bootstrap(world: &Arc<World>) {
         first.client.propose(initial_objects(world)).await.map_err(|e| e.to_string())
     };
     if let Err(error) = initialize.await {
-        return world.report_panic(&format!("the cluster cannot be founded: {error}"));
+        return world.report_panic(&format!("failed to initialize the cluster: {error}"));
     }
     for worker in &world.workers {
         worker.start(world);
@@ -274,12 +274,12 @@ async fn run_recovery_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure
 fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
     let Some(leader) = world.leader() else { return Some(("L1", "there is no leader".into())) };
     if world.run_state.lock().active_faults > 0 {
-        return Some(("L2", "the group is not whole".into()));
+        return Some(("L2", "not all managers have rejoined the Raft group".into()));
     }
     let state = world.manager(leader).process()?.store.snapshot();
     let wrong = nodes_in_wrong_state(world, &state);
     if !wrong.is_empty() {
-        return Some(("L7", format!("these nodes' state is not what it should be: {wrong:?}")));
+        return Some(("L7", format!("these nodes have the wrong status: {wrong:?}")));
     }
     if let Err(all) = check_converged(&state)
         && let Some(first) = all.iter().find(|u| !u.explained)
@@ -287,7 +287,7 @@ fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
         return Some(("L4", first.to_string()));
     }
     if let Some(idle) = state.services().find(|s| s.progress.waits.is_some() && unmet_dependency(&state, s).is_none()) {
-        return Some(("L4", format!("service {} waits, and those before it have come far enough", idle.spec.name)));
+        return Some(("L4", format!("service {} still waits although its dependencies are met", idle.spec.name)));
     }
     if let Some(misplaced) = find_misplaced_task(&state) {
         return Some((misplaced.invariant, misplaced.message));
@@ -315,7 +315,7 @@ fn nodes_in_wrong_state(world: &World, state: &Snapshot) -> Vec<String> {
     checker.nodes_in_wrong_state(state, |id| gone.contains(id)).into_iter().map(|id| world.name_of(id)).collect()
 }
 
-/// Finds a task on a node that must not run it, ignoring grace periods (S18).
+/// Finds a task on a drained or otherwise unsuitable node (S18). Allows no grace period.
 fn find_misplaced_task(state: &Snapshot) -> Option<Violation> {
     let end_of_time = Timestamp(u64::MAX);
     let mut found = check_drained(state, end_of_time, Duration::ZERO, &BTreeMap::new());
@@ -323,17 +323,18 @@ fn find_misplaced_task(state: &Snapshot) -> Option<Violation> {
     found.into_iter().next()
 }
 
-/// Finds a container that is running although its task should not be.
+/// Finds a running container whose task has been removed or should have stopped.
 fn find_orphan(world: &World, state: &Snapshot) -> Option<String> {
     let wanted = |id: &TaskId| state.task(id).is_some_and(|t| t.should_run());
     let alive = world.workers.iter().filter(|w| w.down_since().is_none());
     alive
         .flat_map(|w| w.running_tasks().into_iter().map(move |t| (w, t)))
         .find(|(_, t)| !wanted(t))
-        .map(|(w, t)| format!("{} runs task {t}, which is not wanted", w.name))
+        .map(|(w, t)| format!("{} runs task {t}, which should have stopped", w.name))
 }
 
-/// Checks that a write through every manager is acknowledged (L3), then completes the history by reading every service.
+/// Checks that a write through every manager is acknowledged (L3). Then reads every service, so that the
+/// linearizability check covers the final state.
 // Promise: L3
 async fn check_final_writes(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     for (n, manager) in world.managers.iter().enumerate() {
@@ -355,6 +356,7 @@ async fn check_final_writes(world: &Arc<World>, seed: u64) -> Result<(), Failure
     check_violations(world)
 }
 
+/// Makes a test write through `process`: sets a label of the cluster object to `n`.
 pub(super) async fn write_cluster_label(
     current: &Result<Snapshot, store::ReadError>,
     process: &super::manager::ManagerProcess,

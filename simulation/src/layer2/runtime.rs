@@ -73,7 +73,7 @@ impl TaskGroup {
         self.0.lock().paused = true;
     }
 
-    /// Resumes polling, and wakes the tasks that became runnable during the pause in their original order.
+    /// Resumes polling. Wakes the waiting tasks in the order in which they became runnable.
     pub(super) fn resume(&self) {
         let parked = {
             let mut state = self.0.lock();

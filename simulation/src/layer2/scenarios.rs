@@ -1,4 +1,4 @@
-//! Scripted scenarios, each of which applies one fault to a healthy cluster. The tests in `tests/runs` check the results.
+//! Scripted scenarios that each apply one fault to a healthy cluster. The tests in `tests/runs` check the results.
 
 use super::faults::{RELIABLE_NETWORK, Scenario};
 use super::partial::{RETRY_DELAY, TOPOLOGIES, Topology, majority_recovers, try_write};
@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
 
-/// Applies each partial partition to a new cluster. Returns a failure for each one in which the majority cannot write.
+/// Tests each partial-partition topology on a new cluster. Returns a failure for each topology in which the majority
+/// cannot write.
 pub fn partial_partitions(seed: u64, managers: usize) -> Vec<Failure> {
     let run = |topology: Topology| {
         let rand = SeededRand::new(seed, "partial partition");
@@ -21,8 +22,8 @@ pub fn partial_partitions(seed: u64, managers: usize) -> Vec<Failure> {
     TOPOLOGIES.into_iter().filter_map(run).collect()
 }
 
-/// Stalls all four followers at once. Returns the leader's term before the stall, and its term ten seconds after the
-/// stall if it is still the leader.
+/// Stalls all four followers at once. Returns the leader's term before the stall and ten seconds after it. The second
+/// value is `None` if that manager is no longer the leader.
 pub fn stall_followers(seed: u64, stall: Duration) -> (u64, Option<u64>) {
     with_cluster(seed, 5, async |world| {
         let term = || world.manager(0).process().and_then(|process| process.raft.leading_term());

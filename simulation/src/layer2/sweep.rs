@@ -1,4 +1,5 @@
-//! Runs many seeds in one process.
+//! Runs the layer 2 simulation (Raft, store and control loops) for one seed or a range of seeds, and prints the
+//! results. A run over a range is called a *sweep*.
 
 use super::faults::{FAULT_KINDS, FaultKind};
 use super::run::{Failure, Summary, run};

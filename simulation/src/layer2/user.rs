@@ -1,4 +1,7 @@
 //! Simulated users. They send requests to random managers, as the API would, and record the responses in the history.
+//!
+//! The history is later checked for linearizability. For this check, each write stores a unique *write ID* in the
+//! service's `mark` label.
 
 use super::manager::ManagerProcess;
 use super::runtime::{sleep, within};
@@ -22,8 +25,8 @@ use store::{Change, Conflict, Object, ObjectId, ProposeError, Snapshot, StoreCli
 
 /// Users share a few service names, so that their operations conflict.
 pub(super) const SERVICE_NAMES: [&str; 5] = ["web", "api", "db", "job", "cron"];
-/// This service rolls back failed updates, which also reverts its write ID. It is therefore excluded from the
-/// linearizability check.
+/// The service that rolls back failed updates automatically. A rollback reverts the write ID without a user operation,
+/// so this service is excluded from the linearizability check.
 const ROLLED_BACK: &str = "db";
 /// The node label that placement constraints use, and its values.
 pub(super) const LABEL: &str = "disk";
@@ -78,8 +81,8 @@ impl User {
             }
             sleep(self.think_time()).await;
         }
-        // The `KeepDrained` bug is visible only if a node with tasks is still drained at the end of the run. Few seeds
-        // end that way by chance, so drain a node explicitly.
+        // The injected bug `KeepDrained` leaves tasks on drained nodes. It is detected only if a node with tasks is
+        // still drained at the end of the run. Few seeds end that way by chance, so drain a node explicitly.
         if world.bug == Some(Bug::KeepDrained)
             && let Some(worker) = world.workers.last()
         {
@@ -205,8 +208,8 @@ impl User {
                 proposal_outcome(process.client.propose(tx).await)
             })
             .await;
-        // `Absent` only means that the service that was read has been removed. Another one with the same name may exist
-        // by now, so record the outcome as `Refused`.
+        // Here, `Absent` means that `old` has been removed. In the history, it would mean that no service has this
+        // name. Another user may have reused the name by now, so record `Refused` instead.
         let outcome = match updated.and_then(outcome_or_unknown) {
             Some(Outcome::Absent) => Some(Outcome::Refused),
             outcome => outcome,
@@ -330,7 +333,7 @@ impl User {
                 total_completions: self.rand.between(0, REPLICAS_MAX),
             },
             "cron" => Mode::GlobalJob,
-            // A single replica is pinned to the node of its volume.
+            // Prefer one replica, because the scheduler then pins the task to the node that holds its volume.
             "db" if self.rand.chance(700) => Mode::Replicated { replicas: 1 },
             _ => Mode::Replicated { replicas: self.rand.between(0, REPLICAS_MAX) },
         }
@@ -457,7 +460,8 @@ fn outcome_or_unknown(response: Option<Option<Outcome>>) -> Option<Outcome> {
     response.unwrap_or(Some(Outcome::Unknown))
 }
 
-/// Converts a rejection to an outcome, if it reveals whether the service exists.
+/// Returns `Refused` if the name is taken. Returns `None` for other rejections, which do not show whether the service
+/// exists.
 fn rejection_outcome(rejection: &Rejection) -> Option<Outcome> {
     matches!(rejection, Rejection::NameTaken { .. }).then_some(Outcome::Refused)
 }

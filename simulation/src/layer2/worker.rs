@@ -1,5 +1,6 @@
-//! A simplified model of an agent. It sends heartbeats to a manager, polls it for assignments (ignoring older ones),
-//! advances its tasks through their states, and reports their statuses.
+//! A simplified model of an agent. It sends heartbeats to a manager, polls for task assignments, advances the tasks
+//! through their states, and reports their statuses. Each set of assignments has a version, its `Position`. The worker
+//! ignores a set that is older than its current one.
 
 use super::manager::ReportRejected;
 use super::net::{Addr, CallError, call};

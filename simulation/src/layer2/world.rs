@@ -26,7 +26,7 @@ use store::{Commit, Conflict, Snapshot};
 
 /// The initial wall-clock time, since the Unix epoch.
 const WALL_EPOCH: Duration = Duration::from_secs(1_700_000_000);
-/// How long a worker must be down before gossip suspects it.
+/// How long a worker must be down before the gossip failure detector suspects it.
 const SUSPECT_AFTER: Duration = Duration::from_secs(2);
 
 /// All state of one run.
@@ -127,7 +127,7 @@ impl World {
         &self.managers[slot]
     }
 
-    /// Returns the slot of the manager with this Raft ID.
+    /// Returns the slot (the index in `managers`) of the manager with this Raft ID.
     pub(super) fn slot_of(&self, raft_id: u64) -> Option<usize> {
         self.managers.iter().position(|m| m.raft_id() == raft_id)
     }
@@ -143,8 +143,8 @@ impl World {
         self.workers.iter().find(|w| w.id == *id).map_or_else(|| id.to_string(), |w| w.name.clone())
     }
 
-    /// Returns the workers that gossip on this manager would suspect: those that are down, or unreachable both directly
-    /// and through other managers.
+    /// Models gossip failure detection on the manager in `slot`, and returns the suspected workers. A worker is
+    /// suspected if it is down, or if the manager can reach it neither directly nor through another manager.
     pub(super) fn suspects(&self, slot: usize) -> BTreeSet<NodeId> {
         let now = self.elapsed();
         let reaches = |a: usize, w: &Worker| self.net.is_connected(a, w.addr);
@@ -265,7 +265,7 @@ impl World {
         self.checker.lock().observe_decision(term, command);
     }
 
-    /// Records that a leader started making decisions after applying `index`.
+    /// Records that the leader of `term` started its control loops after applying `index`.
     pub(super) fn observe_leader_start(&self, term: u64, index: u64) {
         trace::set_now(self.elapsed());
         self.checker.lock().observe_leader_start(term, index);

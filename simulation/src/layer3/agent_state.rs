@@ -1,5 +1,8 @@
 //! Checks the state that agents hold: the assignment position on disk (S28), and secret data in memory and in files
 //! (S22). The IDs refer to `docs/internals/specification.md`.
+//!
+//! The *assignment position* is the version (Raft term and log index) of the task list that an agent last accepted.
+//! A *payload* is the data of a secret or config.
 
 use super::host::{DATA_DIR, SimHost};
 use bytes::Bytes;

@@ -29,7 +29,7 @@ pub(super) struct Checker {
     log: CommitOracle,
     raft: RaftViewOracle,
     names: BTreeMap<NodeId, String>,
-    /// The assignment position on each host's disk (S28).
+    /// The version (term and log index) of the assignments on each host's disk (S28).
     positions: Vec<Option<Position>>,
     /// The last seen content of each host's assignments file.
     files: Vec<Option<Bytes>>,
@@ -52,7 +52,8 @@ struct ObservedManager {
 pub(super) struct ActiveFaults<'a> {
     /// The hosts whose daemon is not running.
     pub down: &'a BTreeSet<usize>,
-    /// The hosts isolated by an active `FaultKind::BigCut`. No other partition exists at the same time.
+    /// The hosts isolated by an active `FaultKind::BigCut`, which cuts off more than half of the nodes. No other
+    /// partition exists at the same time.
     pub big_cut: Option<&'a BTreeSet<usize>>,
 }
 
@@ -82,7 +83,8 @@ impl Checker {
         self.leader_changes
     }
 
-    /// Returns how often a node was marked down while its daemon was running, even if it was paused or partitioned.
+    /// Returns how often a node was marked down while its daemon was running. A paused or partitioned daemon counts as
+    /// running.
     pub(super) fn false_alarms(&self) -> usize {
         self.false_alarms
     }
@@ -100,8 +102,8 @@ impl Checker {
             self.check_manager(i, faults, &mut violations);
             self.check_agent(i, &mut violations);
         }
-        // Check networks last. Everything that a node has received was first applied by a manager, so the loop above
-        // has already recorded it.
+        // Check networks last. This check compares each node's network state with the commits recorded by the loop
+        // above. A node receives only state that a manager has applied, so no commit is missing at this point.
         for host in &self.hosts {
             if let Some((id, _)) = self.names.iter().find(|(_, name)| **name == host.name) {
                 violations.extend(self.networks.check(host, id));
@@ -260,7 +262,7 @@ impl Checker {
         }
     }
 
-    /// Returns the hosts that the commit changes from ready to down although their daemon is running.
+    /// Returns the hosts whose daemon is running, but whose status changes from ready to down in this commit.
     fn running_hosts_marked_down(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Vec<usize> {
         let down = |o: &Option<Object>| match o {
             Some(Object::Node(node)) => Some((node.id.clone(), node.status.state)),
@@ -358,7 +360,7 @@ impl Checker {
                 out.extend(self.networks.check_converged(host, id, &snapshot));
             }
         }
-        // A node that is permanently down blocks CA rotation indefinitely.
+        // A node that is permanently down blocks CA rotation, so require completion only if all nodes are up.
         if down.is_empty()
             && let Some(rotation) = snapshot.cluster().and_then(|c| c.security.root_rotation.as_ref())
         {
@@ -403,7 +405,7 @@ impl Checker {
         }
     }
 
-    /// Checks on the engines that exactly the desired containers are running, on the right hosts (L4, S29).
+    /// Checks that each host's engine runs exactly the desired containers (L4, S29).
     // Promise: S29, L4, L5
     fn check_containers(&self, snapshot: &Snapshot, down: &BTreeSet<usize>, out: &mut Vec<String>) {
         let mut running: BTreeMap<String, u64> = BTreeMap::new();
@@ -430,7 +432,7 @@ impl Checker {
                 // All jobs have finished by now.
                 Mode::ReplicatedJob { .. } | Mode::GlobalJob => 0,
             };
-            // The volume checker decides whether the database must run (L14).
+            // Skip the services of the volume workload. A separate check decides whether they must run (L14).
             if desired != found && !volume_user::SERVICES.contains(&service.spec.name.as_str()) {
                 out.push(format!("L4: {found} containers of {} are running, expected {desired}", service.spec.name));
             }
