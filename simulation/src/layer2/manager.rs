@@ -8,7 +8,7 @@ use super::runtime::{GroupRuntime, TaskGroup, sleep};
 use super::world::World;
 use crate::rng::SeededRand;
 use bytes::Bytes;
-use dispatcher::{DispatcherBugs, LivenessInputs as Judged, SessionRecords, evaluate_liveness};
+use dispatcher::{DispatcherBugs, LivenessInputs, SessionRecords, evaluate_liveness};
 use model::{BugSwitch, NodeId, TaskId, TaskState, TaskStatus, Timestamp};
 use node::{StoreBugs, StoreMachine, decode_conflict};
 use parking_lot::Mutex;
@@ -299,7 +299,7 @@ impl ManagerProcess {
             let decision = {
                 let mut sessions = leader_state.sessions.lock();
                 sessions.retain_members(&snapshot);
-                let input = Judged {
+                let input = LivenessInputs {
                     sessions: &sessions,
                     suspects: &suspects,
                     unresponsive: &suspects,
