@@ -1,4 +1,5 @@
-//! Conformance tests: the unmodified `docker` CLI, and `swarmlite` with the same arguments, against real daemons.
+//! Conformance tests against real daemons. Each scenario in this file runs twice with the same arguments: once with the
+//! unmodified `docker` CLI, and once with the `swarmlite` CLI.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -83,7 +84,7 @@ async fn run_on_cluster(
     options: ClusterOptions,
     scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>,
 ) -> Outcome<()> {
-    // The membership scenario starts without a swarm.
+    // Only the membership scenario has these options. It creates the swarm itself, so only the daemons are started.
     let fresh = options.managers == 3 && !options.private_engines;
     let cluster = if fresh { Cluster::start_daemons(options).await? } else { Cluster::start(options).await? };
     cluster.run_scenario(async |cluster| scenario(&cli, cluster).await).await
@@ -273,8 +274,8 @@ async fn services_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     .await
 }
 
-/// Returns the container names of a service's tasks. Other clusters on the same engine may have a service with the same
-/// name.
+/// Returns the container names of a service's tasks. Filtering containers by service name is not enough, because other
+/// tests share the Docker Engine and may use the same service name.
 async fn container_names(manager: &Node, service: &str) -> Outcome<Vec<String>> {
     let listed = ["service", "ps", "--no-trunc", "--filter", "desired-state=running", "--format", "{{.Name}}.{{.ID}}"];
     let names = Cli::docker().ok(manager, &[&listed[..], &[service]].concat()).await?;

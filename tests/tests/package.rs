@@ -1,8 +1,8 @@
 //! Installs, upgrades, removes and purges the Debian package on a clean host.
 //!
 //! The host is a fresh Debian (debootstrap) with systemd and Docker Engine, booted in a container. The test needs root.
-//! `SWARMLITE_TEST_PACKAGES` holds the colon-separated paths of two packages of the same binary, the second with a
-//! newer revision.
+//! `SWARMLITE_TEST_PACKAGES` holds the paths of two packages, separated by a colon. Both contain the same binary, but
+//! the second has a newer Debian revision.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -28,7 +28,7 @@ const ADDRESS: &str = "10.98.77.1";
 const IMAGE: &str = "localhost/package-test:1";
 /// Points `docker` at the swarm, as a user's shell would.
 const SET_DOCKER_HOST: &str = "export DOCKER_HOST=unix:///run/swarmlite.sock";
-/// The timeout for any step. A busy host needs much of it.
+/// The timeout for any step. It is long because steps are slow on a busy host.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A booted Debian system, which is shut down and removed on drop.
@@ -39,7 +39,8 @@ struct DebianHost {
 }
 
 /// Returns a directory whose `debian` subdirectory is a clean Debian system. Tests that run at the same time share it.
-/// Docker Engine and nftables are downloaded but not installed, because a booted system has no internet access.
+/// The Docker Engine and nftables packages are downloaded in advance, because the booted system has no internet access.
+/// The tests install them later.
 fn clean_system() -> Outcome<Arc<TempDir>> {
     static SHARED: Mutex<Weak<TempDir>> = Mutex::new(Weak::new());
     let mut shared = SHARED.lock().map_err(|error| error.to_string())?;
@@ -88,7 +89,7 @@ impl DebianHost {
 
     fn wait_booted(&mut self) -> Outcome<()> {
         let children = format!("/proc/{0}/task/{0}/children", self.container.id());
-        // The first child is a helper that exits.
+        // Find init by name, because the first child of systemd-nspawn is a short-lived helper.
         let is_init =
             |pid: &&str| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "systemd\n");
         self.init = until("the container has an init process", || {
@@ -202,7 +203,8 @@ fn until<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> Outcome<T>
     }
 }
 
-/// Returns the root commands in the first example under a heading of the manual.
+/// Returns the commands in the first code block under `heading` in `docs/<page>`. Only lines with a root prompt (`# `)
+/// are included.
 fn manual_commands(page: &str, heading: &str) -> Outcome<Vec<String>> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page))?;
     let below = text.split_once(&format!("\n{heading}\n")).ok_or_else(|| format!("{page} has no {heading}"))?.1;
@@ -274,7 +276,7 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let daemon = || host.sh("systemctl show --property MainPID swarmlite.service");
     let before = daemon()?;
     host.install(Path::new(second))?;
-    assert_ne!(daemon()?, before, "the daemon was restarted");
+    assert_ne!(daemon()?, before, "the upgrade should restart the daemon");
     host.until(
         "the new daemon knows the service",
         "swarmlite service ls --format '{{.Name}} {{.Replicas}}' | grep 'web 1/1'",
@@ -308,7 +310,8 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let container = host.running_container()?;
 
     log_step("apt remove: all processes stop, the data stays, and a reinstall resumes the swarm");
-    // A user's own container must survive, even though it has the task's labels.
+    // Start a standalone container that inherits the task's labels through `docker commit`. Removing the package must
+    // leave this container running.
     host.sh(&format!("docker commit {container} copy && docker run --detach --name copy copy sleep 100000"))?;
     host.sh(&format!("{SET_DOCKER_HOST}; apt-get remove -y -q swarmlite"))?;
     assert_eq!(host.sh("docker ps --format '{{.Names}}'; pgrep -x swarmlite || true")?, "copy\n");

@@ -1,5 +1,5 @@
-//! Volume tests: a real PostgreSQL commits numbered rows on hosts with their own engines, while its volume is moved,
-//! backed up and restored.
+//! Volume tests. A client commits numbered rows to a real PostgreSQL server while the server's volume is moved, backed
+//! up and restored. Each test host has its own Docker Engine.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 

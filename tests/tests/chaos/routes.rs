@@ -1,4 +1,5 @@
-//! Tests that a service's route loses no requests during planned operations on the nodes that run the proxy.
+//! Tests that the built-in HTTP proxy loses no requests during a rolling update, daemon restarts and a replacement of
+//! the proxy process. The proxy runs on the managers and serves one route, which maps a hostname to a service.
 
 use super::networks::{MARGIN, TIMEOUT, check_no_failures, wait_tasks};
 use serde_json::json;
@@ -55,8 +56,8 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     check_no_failures(client, "crash of every manager's daemon in turn").await?;
 
-    // Start a proxy from another binary, as after an upgrade. The daemon then replaces it with a proxy that runs the
-    // daemon's binary.
+    // Simulate an upgrade, after which the proxy and the daemon run different binaries: start a proxy from a copy of
+    // the binary. The daemon then replaces that proxy with one started from its own binary.
     let client = start_client(cluster, &[0, 1, 2])?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let other = directory.path().join("another-swarmlite");
@@ -70,7 +71,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     check_no_failures(client, "proxy handover").await
 }
 
-/// Starts an external client that requests the route from these managers.
+/// Starts an external client that keeps sending requests for `HOST` to the given managers.
 fn start_client(cluster: &Cluster, managers: &[usize]) -> Outcome<ExternalClient> {
     let addresses = managers.iter().map(|manager| cluster.nodes[*manager].socket_addr(HTTP_PORT)).collect();
     ExternalClient::start_with_host(cluster.network().namespace_path(cluster.nodes.len()), addresses, Some(HOST.into()))

@@ -1,5 +1,5 @@
-//! Kills the leader during rolling updates that fail and roll back. Regardless of the timing, they must end in the same
-//! state as undisturbed updates.
+//! Kills the leader during rolling updates that fail and roll back. Regardless of when the leader is killed, each
+//! service must end in the same state as in a run without faults.
 
 use super::{SHORT_TIMEOUT, other_managers};
 use serde_json::{Value, json};
@@ -19,7 +19,8 @@ const ENV_SEED: &str = "SWARMLITE_TEST_SEED";
 /// The number of concurrent updates. They start at different times, so one kill interrupts each at a different stage.
 const SERVICES: usize = 5;
 const REPLICAS: usize = 6;
-/// Images of the embedded engine: one that keeps running, and one that exits with code 3 after a second.
+/// Images for the embedded engine, which simulates containers inside the daemon. A `GOOD_IMAGE` container keeps
+/// running. A `BAD_IMAGE` container exits with code 3 after a second.
 const GOOD_IMAGE: &str = "good:1";
 const BAD_IMAGE: &str = "exit:3";
 /// The minimum time between starting an update and the kill, so that the update is acknowledged.
@@ -28,7 +29,8 @@ const MIN_OFFSET: Duration = Duration::from_millis(100);
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn scenario() -> Outcome<()> {
-    // The embedded engine's containers die with their daemon, so tasks run on workers and only managers are killed.
+    // Killing a daemon also kills the containers of its embedded engine. To keep the tasks alive, the test runs them on
+    // workers and kills only managers.
     let options = ClusterOptions {
         managers: 3,
         workers: 3,
@@ -61,7 +63,7 @@ async fn run_kills(cluster: &mut Cluster) -> Outcome<()> {
         for (service, state) in results.iter().enumerate() {
             if *state != expected {
                 return Err(format!(
-                    "kill {kill}: service {service}, killed after {} s, ended in a different state: {state:#}",
+                    "kill {kill}: service {service} (leader killed after {} s) differs from the baseline: {state:#}",
                     shown[service]
                 ));
             }

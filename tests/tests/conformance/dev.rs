@@ -1,5 +1,5 @@
-//! Tests a `swarmlite dev` cluster on the host's engine, whose networks and published ports behave like those of a
-//! multi-host swarm.
+//! Tests a `swarmlite dev` cluster on the host's Docker Engine. The cluster's networks and published ports must behave
+//! like those of a multi-host swarm.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -36,7 +36,7 @@ impl DevCluster {
 impl Drop for DevCluster {
     fn drop(&mut self) {
         let mut down = Command::new(binary());
-        // The cluster still exists only if the test failed.
+        // Clean up after a failed test. Ignore errors, because a passing test has already shut the cluster down.
         let _ = down.arg("dev").arg("--dir").arg(self.dir.path()).arg("down").stderr(Stdio::null()).status();
     }
 }

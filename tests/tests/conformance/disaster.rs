@@ -10,7 +10,7 @@ use swarmlite_tests::cluster::{ClusterOptions, log_step};
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
-/// Secret data that exists only in the backup after all managers are lost.
+/// The secret's data. Once all managers are lost, a new manager can get it only from the backup.
 const SECRET: &str = "what only the backup knows";
 /// The replicas of the service that must be recovered.
 const REPLICAS: usize = 2;
@@ -73,7 +73,7 @@ async fn force_new_cluster_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome
     }
 }
 
-/// Keeps tasks off the managers, so that all tasks survive their loss.
+/// Drains the managers, so that no task is lost when the test destroys a manager.
 async fn drain_managers(cli: &Cli, cluster: &Cluster, via: usize) -> Outcome<()> {
     for manager in cluster.managers() {
         let drain = ["node", "update", "--availability", "drain", &manager.id];

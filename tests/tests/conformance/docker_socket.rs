@@ -1,5 +1,5 @@
-//! Stack files for Traefik, Portainer and its agent mount Docker's socket. These tests check that the socket serves the
-//! swarm's API.
+//! Tests that a task reaches Swarmlite's API when it mounts `/var/run/docker.sock`. The usual stack files for Traefik
+//! and Portainer rely on this mount.
 
 use super::three_daemons;
 use serde_json::Value;
@@ -45,7 +45,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         let node = &cluster.nodes[index];
         wait::until("the container reaches the new daemon", TIMEOUT, || check_mounted_socket(cluster, node, container))
             .await?;
-        assert_eq!(container_of(cluster, node).await?, *container, "the container was not replaced");
+        assert_eq!(container_of(cluster, node).await?, *container, "the container must survive the restart");
     }
     docker.ok(&cluster.nodes[0], &["service", "rm", "agent"]).await.map(drop)
 }

@@ -1,6 +1,6 @@
 //! Tests the unmodified `docker exec` through managers whose engine does not have the container. The container runs on
-//! a worker with a separate engine. The worker has a session with only one of the two managers, so the other manager
-//! must relay its requests.
+//! a worker with a separate engine. Only one of the two managers has a session with the worker. The second manager must
+//! relay exec requests through the first.
 
 use super::check_contains;
 use std::process::Command;
@@ -38,7 +38,8 @@ impl ExecCluster {
         for manager in &mut managers {
             manager.start(network.command(manager.index, &binary()), &args(&shared.host))?;
         }
-        // Run in the engine's namespaces, so that its containers can mount the secret files.
+        // Run the worker's daemon in the engine's namespaces, so that containers can mount the secret files that the
+        // daemon writes.
         let mut command = Command::new("nsenter");
         command.args(["-t", &engine.dockerd_pid()?.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(binary());
         worker.start(command, &args(&engine.address()))?;
@@ -187,7 +188,7 @@ async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
         let nanos = event["timeNano"].as_u64().ok_or("the event has no timestamp")?;
         let replayed = events(two, &format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)).await?;
         let rest: Vec<&str> = all.lines().skip(at).collect();
-        // Events of one commit share a timestamp, so the replay may also include earlier events of that commit.
+        // Events of one Raft commit share a timestamp, so the replay may also include earlier events of that commit.
         if !replayed.trim_end().ends_with(&rest.join("\n")) {
             return Err(format!("replaying from event {at} returned:\n{replayed}\nall events:\n{all}"));
         }

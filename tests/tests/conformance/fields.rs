@@ -9,8 +9,8 @@ use swarmlite_tests::{Cli, Cluster, Engine, Outcome, image, wait};
 /// How long replacing a task may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns each flag with the JSON pointer and value that `docker inspect` should show. `slot` is the name of the
-/// service's first slot.
+/// Returns each flag with the JSON pointer and value that `docker inspect` should show. A row with an empty pointer is
+/// checked by another row. `slot` is the expected expansion of `{{.Service.Name}}-{{.Task.Slot}}`.
 fn flags(slot: &str, port: u16) -> Vec<(Vec<String>, &'static str, Value)> {
     let publish = format!("mode=host,target=80,published={port}");
     let publish: &[&str] = &["--publish", &publish];
@@ -105,7 +105,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     shown.extend([("/Config/Env/0", json!("ZONE=b")), ("/Config/Env/1", json!(node))]);
     wait_container(&engine, cluster, |found| differences(found, &shown)).await?;
 
-    // Use the API for fields that have no flags, or that `docker` omits for an engine as old as Debian's.
+    // Set the remaining fields through the API. Some have no CLI flag. The `docker` CLI omits the rest when the engine
+    // is as old as the version in Debian.
     update_service(&one.api(), &name, |spec| {
         let task = &mut spec["TaskTemplate"];
         task["ContainerSpec"]["Privileges"] = json!({

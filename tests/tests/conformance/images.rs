@@ -1,4 +1,5 @@
-//! Builds images on a laptop, and runs them on a swarm that has no registry.
+//! Tests that locally built images run on a swarm that has no registry. The images are built on the "laptop", a test
+//! host outside the swarm with its own Docker Engine.
 //!
 //! The steps share one cluster, and each continues from the state that the previous one left.
 
@@ -9,15 +10,15 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::laptop::{Laptop, busybox};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, programs, wait};
 
-/// If this variable is set, the engines use the stores in [`USES_CONTAINERD`] instead of their default store.
+/// If this variable is set, the engines use the image stores that [`USES_CONTAINERD`] selects instead of their default.
 const ENV_MIXED_STORES: &str = "SWARMLITE_TEST_MIXED_IMAGE_STORES";
-/// Whether each node, and finally the laptop, uses the containerd image store.
+/// Whether each engine uses the containerd image store. The first four entries are the nodes; the last is the laptop.
 const USES_CONTAINERD: [bool; 5] = [true, false, false, true, true];
 const MANAGERS: usize = 3;
 /// The index of the worker that joins after the last push.
 const LATE_NODE: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The limit on the bytes that deploy a change of one line. The busybox layer alone has about 1 MB.
+/// The maximum upload size for deploying a one-line change. Resending the busybox layer (about 1 MB) would exceed it.
 const SMALL_CHANGE_BYTES: u64 = 100_000;
 /// The size of the layer whose push is interrupted.
 const LARGE_LAYER_BYTES: u64 = 12 << 20;
@@ -164,7 +165,7 @@ async fn plan_and_failures_change_nothing(cluster: &Cluster, laptop: &Laptop) ->
 }
 
 async fn deploy_with_docker_save(cluster: &Cluster, laptop: &mut Laptop) -> Outcome<()> {
-    log_step("an engine that cannot reach the CLI is read with `docker save`");
+    log_step("the CLI falls back to `docker save` if the engine cannot connect to it");
     let original = std::mem::replace(&mut laptop.namespace, cluster.network().namespace_path(LATE_NODE));
     let notes = deploy_change(cluster, laptop, "3").await?;
     laptop.namespace = original;
@@ -201,7 +202,7 @@ async fn redeploy_tag_rebuilt_on_manager(cluster: &Cluster, laptop: &Laptop) -> 
     check_unchanged(manager, &before).await
 }
 
-/// Returns the pinned reference of the pushed image.
+/// Interrupts a push and checks that a second push resumes it. Returns the image's reference, including its digest.
 async fn resume_interrupted_push(manager: &Node, laptop: &Laptop) -> Outcome<String> {
     log_step("an interrupted push continues when it is repeated");
     laptop.write("large/Dockerfile", "FROM shop-web\nCOPY data /data\n")?;
@@ -219,7 +220,7 @@ async fn resume_interrupted_push(manager: &Node, laptop: &Laptop) -> Outcome<Str
 }
 
 async fn join_after_power_cut(cluster: &mut Cluster, laptop: &Laptop, token: &str, reference: &str) -> Outcome<()> {
-    log_step("the manager that took the push loses power; docker pins the name, and a new node gets the image");
+    log_step("the manager that received the push loses power; docker pins the digest; a new node gets the image");
     cluster.cut_power(0);
     let leader = cluster.leader_among(&[1, 2]).await?;
     let (remote, host) = (cluster.nodes[leader].control_addr(), cluster.nodes[leader].host());

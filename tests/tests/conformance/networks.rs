@@ -91,7 +91,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// Checks a container that is on both an internal swarm network and a local network, as Compose creates it.
+/// Checks name resolution in a container that is on both an internal swarm network and a local network. Like Compose,
+/// the test connects the second network before it starts the container.
 async fn check_mixed_networks(cli: &Cli, manager: &Node, host_engine: &PrivateEngine) -> Outcome<()> {
     log_step("a container on an internal swarm network and a local bridge network resolves names on both");
     let (docker, engine) = (Cli::docker(), host_engine.address());

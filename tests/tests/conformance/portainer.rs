@@ -1,5 +1,5 @@
-//! Replays the requests that Portainer's agents and web client send to each node, and checks the fields that they
-//! require.
+//! Replays the requests that Portainer's agents and web client send to each node, and checks the response fields that
+//! Portainer requires.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -72,15 +72,15 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         let exec = text(&manager.api().post(&format!("/containers/{}/exec", agent.id), &command).await?["Id"]);
         assert!(exec.len() >= 64 && exec.bytes().all(|c| c.is_ascii_hexdigit()), "{exec}");
     }
-    assert_eq!(ids.len(), 1, "the web client groups networks by their ids");
+    assert_eq!(ids.len(), 1, "network IDs must match on all nodes, because the web client groups networks by ID");
     for manager in cluster.managers() {
         let nodes = manager.nodes().await?;
         assert_eq!(nodes.iter().filter(|n| n["ManagerStatus"]["Leader"] == true).count(), 1, "{nodes:?}");
     }
 
-    log_step(
-        "the web client sets networks outside the task template, and sends an empty list there in unrelated updates",
-    );
+    // The web client sets a service's networks in `Spec.Networks` instead of in the task template. In updates that do
+    // not change the networks, it sends an empty `Spec.Networks`.
+    log_step("an update with an empty Spec.Networks keeps the service's networks");
     let (api, network) = (manager.api(), json!([{ "Target": id }]));
     let container = json!({ "Image": image::WEB_1, "Args": ["sleep"], "Mounts": [] });
     let spec = json!({

@@ -1,4 +1,4 @@
-//! Tests the life cycle of secrets and configs, from the CLI into the container until their removal.
+//! Tests the life cycle of secrets and configs: creation with the CLI, delivery to containers, updates and removal.
 
 use super::{SHORT_MONITOR, check_contains, container_names};
 use std::time::Duration;
@@ -40,7 +40,7 @@ async fn run_with(cli: Cli, options: ClusterOptions) -> Outcome<()> {
 }
 
 async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
-    // Use the last manager, so that with several managers the requests do not go to the one that initialized the swarm.
+    // Send requests to the last manager. If there are several, this avoids the manager that initialized the swarm.
     let manager = &cluster.managers()[cluster.managers().len() - 1];
     create_objects(cli, manager).await?;
     check_list_and_inspect(cli, manager).await?;
@@ -289,8 +289,8 @@ async fn check_secret_swap(cli: &Cli, manager: &Node) -> Outcome<()> {
     cli.fails(manager, &["secret", "inspect", id], 1, &format!("secret {id} not found")).await
 }
 
-/// Checks that the `signal` policy replaces a file in running tasks, and that `keep` leaves it until the tasks are
-/// replaced.
+/// Checks two values of a config's `swarmlite.update` label. With `signal`, running tasks get the new data. With
+/// `keep`, only tasks that start later get it.
 async fn check_in_place_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     log_step("update data without replacing tasks");
     let before = tasks(cli, manager).await?;
@@ -336,7 +336,7 @@ async fn check_large_configs(cli: &Cli, manager: &Node) -> Outcome<()> {
     create.extend([image::WEB_1, "look-and-sleep"]);
     create.extend(files.iter().map(String::as_str));
     check_contains(&cli.ok(manager, &create).await?, "converged")?;
-    cli.until(manager, &["service", "logs", "large"], "all five are there", |text| {
+    cli.until(manager, &["service", "logs", "large"], "the task has all five config files", |text| {
         files.iter().all(|file| text.contains(&format!("{file} 0:0 444 tmpfs (1023999 bytes)")))
     })
     .await?;

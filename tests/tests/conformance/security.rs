@@ -1,5 +1,5 @@
-//! Tests join tokens, CA rotation and autolock through the CLI, on three managers and two workers that keep running a
-//! service.
+//! Tests join tokens, CA rotation and autolock through the CLI. The swarm has three managers and two workers. It runs a
+//! service whose containers must not restart during these operations.
 
 use super::check_contains;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use swarmlite_tests::cluster::{ClusterOptions, log_step};
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
-/// The replicas of the service that must not be disturbed.
+/// The replica count of the service that runs throughout each test.
 const REPLICAS: usize = 4;
 /// The timeout for convergence on a host that also runs other tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -131,7 +131,7 @@ async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     )?;
     extra_node.wait_active().await?;
     cli.ok(&extra_node, &["swarm", "leave"]).await?;
-    cli.until(one, &["node", "inspect", &extra_node.id, "--format", "{{.Status.State}}"], "it is down", |text| {
+    cli.until(one, &["node", "inspect", &extra_node.id, "--format", "{{.Status.State}}"], "the node is down", |text| {
         text.trim() == "down"
     })
     .await?;

@@ -11,10 +11,10 @@ use swarmlite_tests::programs::{self, BackgroundProcess};
 use swarmlite_tests::ssh::SshServer;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 
-/// The SHA-256 of `prod`, which is the directory of that context.
+/// The SHA-256 of `prod`, which Docker uses as the directory name for the context `prod`.
 const PROD_HASH: &str = "6754af9632a2745e85c293e5aac0863370d9bd3330b9938c00cadfd215227d77";
 
-/// Runs `swarmlite` or `docker`, checks its exit code, and returns its standard output followed by its errors.
+/// Runs `swarmlite` or `docker`, checks its exit code, and returns its standard output followed by its standard error.
 fn run(server: &SshServer, line: &str, code: i32) -> Outcome<String> {
     run_with_input(server, line, Stdio::null(), code)
 }
@@ -93,8 +93,8 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     }
     check_contains(&run(&server, "swarmlite --context prod leave", 1)?, "acts on one node")?;
 
-    // The CLI first skips the manager that has no quorum. It then falls back to that manager, because the context's
-    // other address is unreachable.
+    // Make the manager at `good` lose quorum by promoting the worker and then pausing it. The CLI should skip `good` at
+    // first, find the context's other address unreachable, and then fall back to `good`.
     let second = &cluster.nodes[1];
     run(&server, &format!("swarmlite -H {good} node promote {}", second.id), 0)?;
     wait::until_sync("both managers vote", Duration::from_secs(60), || {
@@ -118,7 +118,8 @@ async fn check_streams(server: &SshServer, cli: &str) -> Outcome<()> {
     let options = format!("--no-resolve-image {SHORT_MONITOR} --constraint node.role==manager");
     run(server, &format!("{cli} service create {options} --name web {}", image::WEB_1), 0)?;
 
-    // The input is larger than a stream's window of 2 MiB, and `cat` exits only when it sees the end of the input.
+    // The input is larger than a stream's flow-control window of 2 MiB. `cat` exits only at EOF, so this also checks
+    // that EOF is forwarded.
     let (input, path) = ("through and back\n".repeat(200_000), server.home().join("input"));
     fs::write(&path, &input).unwrap();
     let exec = format!("{cli} service exec -i web /web cat");

@@ -6,10 +6,10 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
-/// The output of a plan without changes.
+/// The output of a dry run (`stack deploy --plan`) that finds no changes.
 const NO_CHANGES: &str = "Nothing would change.";
 
-/// Returns realistic Compose files, and one with every key that both CLIs support.
+/// Returns the Compose files to compare: realistic stacks, plus one file that uses every key supported by both CLIs.
 fn files() -> Outcome<Vec<PathBuf>> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/stack/tests/files");
     let entries = std::fs::read_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -57,8 +57,8 @@ async fn compare_file(node: &Node, file: &Path) -> Outcome<bool> {
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     if text.contains("depends_on") || text.contains("\"127.0.0.1:") {
-        // `docker` drops dependencies and the host address of a published port, so deploy again with `swarmlite` to add
-        // them before comparing.
+        // `docker` ignores `depends_on` and the host address of a published port. Deploy again with `swarmlite`, so
+        // that the dry run does not report these known differences.
         swarmlite.ok(node, &["stack", "deploy", "-c", &path, "same"]).await?;
     }
     let plan = swarmlite.run(node, &["stack", "deploy", "--plan", "-c", &path, "same"]).await?;

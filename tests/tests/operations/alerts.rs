@@ -1,4 +1,5 @@
-//! Alerts of real daemons to a mock webhook, and the deployment of pasted YAML.
+//! Tests two features with real daemons: sending alerts to a webhook, and deploying a stack from Compose YAML that is
+//! posted to the API.
 
 use crate::support::{ensure, swarmlite};
 use serde_json::{Value, json};
@@ -15,7 +16,8 @@ fn daemons(managers: usize, workers: usize) -> ClusterOptions {
     ClusterOptions { managers, workers, embedded: true, network: NetworkKind::Loopback, ..ClusterOptions::default() }
 }
 
-/// Receives one message, responds with `status` and a page that quotes the URL, and returns the message.
+/// Accepts one webhook request, responds with `status`, and returns the request body. The response body echoes the
+/// URL's secret token, so that the test can check that the daemon never reveals the token.
 async fn receive(webhook: &TcpListener, status: &str) -> Outcome<String> {
     let exchange = async {
         let mut stream = BufReader::new(webhook.accept().await?.0);
@@ -47,7 +49,7 @@ async fn alerts_survive_a_failing_webhook_and_a_killed_leader() -> Outcome<()> {
 }
 
 async fn outage(cluster: &mut Cluster) -> Outcome<()> {
-    #[allow(clippy::disallowed_methods)] // The mock is outside the product.
+    #[allow(clippy::disallowed_methods)] // The mock webhook needs a real socket.
     let webhook = TcpListener::bind("127.0.0.1:0").await.map_err(|error| error.to_string())?;
     let url = format!("http://{}/{TOKEN}\n", webhook.local_addr().map_err(|error| error.to_string())?);
     let (cli, first) = (Cli::swarmlite(), &cluster.nodes[0]);
@@ -99,7 +101,7 @@ async fn paste(cluster: &mut Cluster) -> Outcome<()> {
     let deploy = async |body: Value| api.post("/swarmlite/stacks/shop/deploy", &body).await;
     let yaml = |line: &str| format!("services:\n  web:\n    image: web:1\n    {line}\n");
     let file = node.data_dir().with_file_name("private.env");
-    #[allow(clippy::disallowed_methods)] // The file is outside the product.
+    #[allow(clippy::disallowed_methods)] // The test needs a real file on the daemon's host.
     std::fs::write(&file, "A=1\n").map_err(|error| error.to_string())?;
     for (line, error) in [
         (format!("env_file: {}", file.display()), "cannot refer to files"),

@@ -1,4 +1,4 @@
-//! Tests of autoscaling under load from `hey`.
+//! Tests of autoscaling with traffic from the HTTP load generator `hey`.
 
 use crate::support::{TIMEOUT, enable_routes, ensure, hosts, kill_leader, swarmlite, wait_route};
 use std::time::{Duration, Instant};
@@ -30,8 +30,8 @@ async fn idle_service_sleeps_and_wakes() -> Outcome<()> {
     Cluster::start(hosts(1, 1)).await?.run_scenario(sleep_and_wake).await
 }
 
-/// Each client keeps one request in flight, and the target is 8 requests per task. So 2 clients need one task, and 20
-/// clients need three.
+/// Checks that the service scales up to three tasks for 20 clients, and back down to one task for 2 clients. Each
+/// client keeps one request in flight, and the autoscaler's target is 8 in-flight requests per task.
 async fn load_step(cluster: &mut Cluster, kills_leader: bool) -> Outcome<()> {
     let file = deploy(cluster, &format!("min=1,max=6,requests=8,down-after={}s", DOWN_AFTER.as_secs())).await?;
     let (base, surge) = (Hey::start(cluster, 0, HOST, 2)?, Hey::start(cluster, 0, HOST, 18)?);
@@ -57,7 +57,7 @@ async fn load_step(cluster: &mut Cluster, kills_leader: bool) -> Outcome<()> {
 
 async fn check_redeploy(node: &Node, file: &str) -> Outcome<()> {
     let (api, path) = (node.api(), format!("/services/{SERVICE}"));
-    // A plan with changes exits with code 2.
+    // The dry run must find no changes. If it finds any, it exits with code 2 and `stack_deploy` fails.
     stack_deploy(Cli::swarmlite(), node, file, "--plan").await?;
     stack_deploy(Cli::swarmlite(), node, file, "--detach").await?;
     ensure(api.get(&path).await?["PreviousSpec"].is_null(), "scaling or redeploying created a rollback target")?;
@@ -81,8 +81,8 @@ async fn sleep_and_wake(cluster: &mut Cluster) -> Outcome<()> {
     wait_tasks(node, 2).await
 }
 
-/// Deploys the stack, waits for its route, and returns the stack file. The server exits immediately on SIGTERM, so the
-/// shutdown delay must be long enough for its pending requests to finish first.
+/// Deploys the stack, waits for its route, and returns the stack file. The test's web server exits immediately on
+/// SIGTERM. `swarmlite.shutdown-delay` must postpone that signal long enough for in-flight requests to finish.
 async fn deploy(cluster: &Cluster, options: &str) -> Outcome<String> {
     let file = format!(
         "version: '3.8'
@@ -112,7 +112,8 @@ async fn stack_deploy(cli: Cli, node: &Node, file: &str, flag: &str) -> Outcome<
     ensure(output.code == 0, output.report("exit code 0"))
 }
 
-/// Waits until the service has `count` replicas, and exactly that many tasks run, including those that are stopping.
+/// Waits until the service's desired and running task counts both equal `count`. A task that is still stopping is
+/// counted as running.
 async fn wait_tasks(node: &Node, count: usize) -> Outcome<()> {
     let api = node.poll_api();
     wait::until(&format!("{count} tasks run"), TIMEOUT, || async {
@@ -123,7 +124,7 @@ async fn wait_tasks(node: &Node, count: usize) -> Outcome<()> {
     .await
 }
 
-/// Returns the replica count after each step that `service why` lists.
+/// Returns the replica count after each scaling step that `service why` lists.
 async fn counts(node: &Node) -> Outcome<Vec<u64>> {
     let why = swarmlite(node, &["service", "why", SERVICE]).await?;
     let count = |step: &str| step.split([' ', ':']).nth(2)?.parse::<u64>().ok();

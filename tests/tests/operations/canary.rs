@@ -1,4 +1,5 @@
-//! Tests of canary deployments under load from `hey`.
+//! Tests of canary deployments with traffic from the HTTP load generator `hey`. The leader analyzes the canary tasks'
+//! responses, and then promotes the release or rolls it back.
 
 use crate::support::{TIMEOUT, enable_routes, ensure, hosts, kill_leader, swarmlite, wait_route};
 use swarmlite_tests::hey::Hey;
@@ -62,7 +63,8 @@ async fn releases_with_failover(cluster: &mut Cluster) -> Outcome<()> {
     load.stop().await?.check_no_failures()
 }
 
-/// Kills the leader when the analysis has some requests, but too few for a decision, and then starts the full load.
+/// Starts a canary deployment and sends a few requests, too few for the analysis to reach a decision. Then kills the
+/// leader and starts the full load.
 async fn deploy_and_kill_leader(cluster: &mut Cluster, flags: &str) -> Outcome<Hey> {
     run(cluster, &format!("service update --detach {flags} web")).await?;
     wait_for(cluster, REPORT, "/State", "analyzing").await?;
@@ -72,7 +74,8 @@ async fn deploy_and_kill_leader(cluster: &mut Cluster, flags: &str) -> Outcome<H
     Hey::start(cluster, 0, HOST, 10)
 }
 
-/// Creates the service and returns its tasks. Latency is ignored, because it depends on the load of the test host.
+/// Creates the service and returns its task IDs. The canary analysis is set to ignore latency, which depends on the
+/// load of the test host.
 async fn create(cluster: &Cluster) -> Outcome<String> {
     enable_routes(cluster).await?;
     let command = format!(

@@ -21,7 +21,7 @@ pub(crate) fn ensure(condition: bool, message: impl Into<String>) -> Outcome<()>
     if condition { Ok(()) } else { Err(message.into()) }
 }
 
-/// Makes the managers serve routes.
+/// Enables the built-in HTTP proxy on the managers.
 pub(crate) async fn enable_routes(cluster: &Cluster) -> Outcome<()> {
     let api = cluster.nodes[0].api();
     let swarm = api.get("/swarm").await?;

@@ -1,4 +1,5 @@
-//! Measures a real container under load, and reads the results through a manager on another host.
+//! Tests resource usage and traffic metrics. A real container runs under load, and the test reads its metrics through a
+//! manager on another host.
 
 use crate::support::{TIMEOUT, enable_routes, ensure, hosts, kill_leader, swarmlite, wait_route};
 use serde_json::Value;

@@ -1,7 +1,7 @@
-//! Migrates real Docker swarms of three managers and two workers over a real `sshd`, and undoes the migration.
+//! Tests `swarmlite migrate` and `migrate --undo` over SSH, on a real Docker swarm with three managers and two workers.
 //!
-//! A client commits rows to PostgreSQL throughout. It uses a host-mode port, because Docker's routing mesh needs IPVS,
-//! which not every kernel has.
+//! A client commits rows to PostgreSQL throughout. PostgreSQL publishes its port in host mode, because some kernels
+//! lack the IPVS support that Docker's routing mesh needs.
 
 use super::{DebianHost, Outcome, clean_system, manual_commands, run};
 use std::fs;
@@ -22,9 +22,9 @@ struct Swarm {
     hosts: Vec<DebianHost>,
     database: Database,
     writer: RowWriter,
-    /// The output of `describe` in the Docker swarm.
+    /// The state of the Docker swarm before the migration, as printed by `describe` in `workload.sh`.
     description: String,
-    /// The machine that connects the others, and on which the database's client runs.
+    /// A sixth machine that acts as the network switch. The database client connects from this machine.
     _switch: DebianHost,
     _system: std::sync::Arc<tempfile::TempDir>,
 }
@@ -34,7 +34,7 @@ fn with(cli: &str, line: &str) -> String {
     format!("export HOME=/root; cli={cli}; . /opt/test/workload.sh; {line}")
 }
 
-/// Runs a job for all machines at the same time. Its argument is the machine's index.
+/// Calls `job` concurrently with the index of each machine.
 fn in_parallel<T: Send>(job: impl Fn(usize) -> Outcome<T> + Sync) -> Outcome<Vec<T>> {
     let job = &|index| job(index).map_err(|error| error.to_string());
     let results: Result<Vec<T>, String> = std::thread::scope(|scope| {
@@ -76,7 +76,7 @@ fn set_up(host: &DebianHost, number: usize, switch: &DebianHost, login: &Path, e
 
 impl Swarm {
     async fn start(engine: Option<&str>) -> Outcome<Swarm> {
-        // The machines share this file, so create it before they are set up.
+        // Build the PostgreSQL image layer first, because the parallel `set_up` calls all copy that file.
         postgres::layer()?;
         let system = clean_system()?;
         let hosts = NAMES.iter().map(|name| DebianHost::boot(&system, name)).collect::<Outcome<Vec<_>>>()?;
@@ -142,11 +142,12 @@ impl Swarm {
         self.cli(&format!("{flags} admin@{SUBNET}.1"), code, text)
     }
 
-    /// Checks that `cli` manages the original workload, with every task on its node and with all data.
+    /// Checks that the original workload is intact: every task is on its original node, and no data is lost. `cli` is
+    /// `docker` or `swarmlite`, whichever should be managing the swarm.
     async fn check(&self, cli: &str) -> Outcome<()> {
         assert_eq!(self.hosts[0].sh(&with(cli, "describe"))?, self.description);
         self.database.check_contains(&self.writer.wait_for_commit().await?).await?;
-        assert_eq!(self.everywhere("cat /opt/test/runs")?.lines().count(), 7, "no job ran again");
+        assert_eq!(self.everywhere("cat /opt/test/runs")?.lines().count(), 7, "completed jobs should not run again");
         let secrets = "docker ps -q -f name=shop_app | xargs -r -I ID docker exec ID busybox cat /run/secrets/password";
         assert_eq!(self.everywhere(secrets)?, "correct-horse".repeat(2));
         let crashes =
@@ -167,7 +168,7 @@ impl Swarm {
         let output = self.migrate("", 0, "All nodes can reach each other.")?;
         println!("{output}");
         self.check("swarmlite").await?;
-        assert_eq!(pulls()?, pulls_before, "no image was pulled");
+        assert_eq!(pulls()?, pulls_before, "the migration should not pull images");
         let time =
             |text: &str| -> Option<f64> { output.lines().find(|l| l.contains(text))?.split(' ').next()?.parse().ok() };
         let (stop, end) = time("Stopping the Docker").zip(time("has been migrated")).ok_or("the output has changed")?;
@@ -186,7 +187,7 @@ impl Swarm {
         Ok(())
     }
 
-    /// Runs `migrate` while a command, given as a program and its first arguments, fails on a worker.
+    /// Runs `migrate` with an injected fault: on one worker, every command line that starts with `command` fails.
     fn migrate_with_fault(&self, flags: &str, command: &str, code: u8, text: &str) -> Outcome<String> {
         let (program, arguments) = command.split_once(' ').ok_or("the command has no arguments")?;
         let wrapper = format!("#!/bin/sh\ncase $* in '{arguments}'*) exit 1; esac\nexec /usr/bin/{program} \"$@\"\n");
@@ -217,7 +218,7 @@ impl Swarm {
         Ok(())
     }
 
-    /// Uses the migrated swarm, which changes it.
+    /// Checks that common operations work on the migrated swarm. These checks modify the swarm.
     fn check_operations(&self) -> Outcome<()> {
         self.migrate("", 0, "already been migrated")?;
         let fetch = format!("/root/image/bin/busybox wget -qO- http://{SUBNET}.5:8080/ssl-key | grep correct-horse");
@@ -323,7 +324,7 @@ async fn scenario(engine: Option<&str>) -> Outcome<()> {
     swarm.migrate(&format!("--undo --plan --skip-node slw1 --ssh slw1=admin@{SUBNET}.4:23"), 2, "Would restore")?;
     swarm.undo().await?;
 
-    log_step("resume such a migration with an engine that cannot leave, and resume its interrupted undo");
+    log_step("resume a failed migration while `docker swarm leave` fails, then interrupt and resume an undo");
     swarm.migrate_with_fault("", "cmp -s", 1, "run the same command again")?;
     let output = swarm.migrate_with_fault("", "docker swarm leave", 0, "SWMKEY-1-")?;
     assert!(output.contains(".5: had to restart Docker Engine"), "{output}");
@@ -357,7 +358,7 @@ async fn swarm_of_a_newer_engine() -> Outcome<()> {
     scenario(Some(&std::env::var(ENV_NEWER_ENGINE).map_err(unset)?)).await
 }
 
-/// Row 24 of the benchmark runs this test, and reads the downtime from its output.
+/// The benchmark suite (row 24 of its results) also runs this test, and reads the migration downtime from the output.
 #[tokio::test]
 #[ignore = "requires root"]
 async fn first_attempt_migrates_untouched_swarm() -> Outcome<()> {

@@ -1,4 +1,4 @@
-//! Takes two fresh machines to a swarm with `node add`, deploys an application with `stack deploy --build`, and
+//! Creates a swarm on two fresh machines with `node add`, deploys an application with `stack deploy --build`, and
 //! upgrades the swarm with `node upgrade`, all over a real `sshd`.
 //!
 //! The commands run on the first machine, as a user who has an SSH key and no other privileges. For the build,
@@ -30,8 +30,8 @@ const STACK: &str = "services:
 ";
 const PAGE: &str = "built on the laptop";
 
-/// Connects the machines, and creates the user `laptop` on the first. That user can log in to both as `root`, as
-/// `admin` (with sudo) and as `guest` (without), but not as `stranger`.
+/// Connects the machines, and creates the user `laptop` on the first. On both machines, that user's SSH key is
+/// authorized for `root`, `admin` (who has sudo) and `guest` (who does not). It is not authorized for `stranger`.
 fn prepare(one: &DebianHost, two: &DebianHost) -> Outcome<()> {
     let link = format!("ip link add lan netns {} type veth peer name lan netns {}", one.init, two.init);
     run(Command::new("sh").args(["-c", &link]))?;
@@ -140,7 +140,7 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
     expect(nodes, 0, "slone Ready Leader\nsltwo Ready \n")?;
     assert_eq!(identities()?, before);
 
-    log_step("node add: an unreachable swarm is an error, and not a reason to create another");
+    log_step("node add: if the swarm is unreachable, the command fails instead of creating a new swarm");
     one.sh("mv ~admin/.ssh ~admin/ssh")?;
     expect("node add root@two", 1, "--new-swarm")?;
     one.sh("mv ~admin/ssh ~admin/.ssh")?;

@@ -1,5 +1,5 @@
-//! Backs up a database to a real S3 server, and restores it: with restic alone, by time, after the loss of its node,
-//! and after the loss of the whole swarm.
+//! Backs up a database's volume to a restic repository on a real S3 server. The tests restore the volume in four ways:
+//! with restic alone, by backup timestamp, after the loss of its node, and after the loss of the whole swarm.
 
 use crate::support::{ensure, hosts, only_container, stale_copy, swarmlite};
 use serde_json::{Value, json};
@@ -140,7 +140,8 @@ async fn back_up_without_stopping(cluster: &Cluster, workload: &Workload) -> Out
     set_labels(manager, json!({})).await
 }
 
-/// Checks that each failure is explained, and that the method `stop` does not stop the database for a failing backup.
+/// Checks that backups to unusable repositories fail with an error that names the cause. The database must keep
+/// running, even though the `stop` backup method normally stops it.
 async fn use_broken_repositories(cluster: &Cluster, workload: &Workload) -> Outcome<()> {
     let (manager, node) = (&cluster.nodes[0], current_node(cluster).await?);
     let container = only_container(cluster, node).await?;
@@ -160,7 +161,8 @@ async fn use_broken_repositories(cluster: &Cluster, workload: &Workload) -> Outc
     set_repository(manager, "/run/small", SECRET).await?;
     Cli::swarmlite().fails(manager, &backup, 1, "backup repository /run/small is full").await?;
 
-    // The swarm retries this failure for minutes, so the test reads the error of the first attempt.
+    // The swarm retries an unreachable repository for minutes. Instead of waiting, the test reads the error of the
+    // first attempt.
     log_step("backing up to an unreachable repository");
     set_repository(manager, &format!("s3:http://{}:9001/backups", cluster.external_address()), SECRET).await?;
     let id = swarmlite(manager, &["volume", "backup", "--detach", VOLUME]).await?;
@@ -236,7 +238,7 @@ impl Workload {
         Ok(Self { writer: database.start_writer(), database, s3 })
     }
 
-    /// Takes a backup, checks that it used `method`, and returns the rows that were acknowledged before it.
+    /// Takes a backup, checks that it used `method`, and returns the rows that were acknowledged before the backup.
     async fn back_up(&self, cluster: &Cluster, method: &str) -> Outcome<BTreeSet<u64>> {
         let manager = &cluster.nodes[0];
         current_node(cluster).await?;

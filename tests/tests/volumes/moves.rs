@@ -1,4 +1,8 @@
-//! Moves a database that keeps committing rows: on request, by a drain, and while hosts lose power.
+//! Moves a database's volume between nodes while a client keeps committing rows. The test covers `volume move`,
+//! draining a node, and power cuts during a move.
+//!
+//! A move copies the data from the source node to the target node in passes. The first pass runs while the database is
+//! up. The final pass copies the remaining changes after the database has stopped.
 
 use crate::support::{ensure, hosts, only_container, stale_copy, swarmlite};
 use rustix::fs::XattrFlags;
@@ -15,7 +19,8 @@ use swarmlite_tests::{Cluster, Outcome, wait};
 
 /// The source's bandwidth during a move with a fault. At this rate, each pass takes at least 5 seconds.
 const MEGABITS_PER_SECOND: u32 = 40;
-/// If this file exists, the image fills it with 24 MiB of new data on shutdown, which the final pass must copy.
+/// If this file exists in the volume, the database's container writes 24 MiB of new data to it on shutdown. This gives
+/// the final pass data to copy.
 const REWRITTEN_ON_STOP: &str = "rewritten-on-stop";
 const ATTRIBUTE: &str = "user.swarmlite-test";
 const SPARSE_BYTES: u64 = 32 << 20;
@@ -126,7 +131,8 @@ async fn separate_roles(cluster: &Cluster) -> Outcome<Roles> {
     Ok(Roles { leader, source, target: 3 - leader - source })
 }
 
-/// Starts a move over a slow link through the manager `via`, and returns once it is transferring data in `phase`.
+/// Limits the source's bandwidth and sends a move request to the manager `via`. Returns once the move is transferring
+/// data in `phase`.
 async fn start_slow_move(cluster: &Cluster, roles: Roles, via: usize, phase: &str) -> Outcome<Operation> {
     let dir = volumes::directory(cluster, roles.source, VOLUME).await?;
     // Wait for the database, because a container that is still starting would not handle the stop signal.

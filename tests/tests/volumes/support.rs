@@ -1,4 +1,4 @@
-//! Helpers shared by the move tests and the backup tests.
+//! Helpers shared by the tests that move and back up a PostgreSQL volume.
 
 use std::path::PathBuf;
 use swarmlite_tests::postgres::{SERVICE, VOLUME};
@@ -19,8 +19,8 @@ pub(crate) fn ensure(condition: bool, message: impl Into<String>) -> Outcome<()>
     if condition { Ok(()) } else { Err(message.into()) }
 }
 
-/// Checks that exactly one container of the database runs, on the node `expected`, and returns its ID. All hosts must
-/// have power.
+/// Checks that exactly one database container is running, and that it is on the node `expected`. Returns the
+/// container's ID. This queries every host's engine, so all hosts must be up.
 pub(crate) async fn only_container(cluster: &Cluster, expected: usize) -> Outcome<String> {
     let mut running = Vec::new();
     for (index, engine) in cluster.private_engines.iter().enumerate() {
@@ -34,7 +34,8 @@ pub(crate) async fn only_container(cluster: &Cluster, expected: usize) -> Outcom
     }
 }
 
-/// Checks that a node's copy is recorded as stale and still holds a database, and returns its directory.
+/// Checks that a node's copy of the volume is recorded as stale (superseded by a move or restore) and still holds the
+/// database files. Returns the copy's directory.
 pub(crate) async fn stale_copy(cluster: &Cluster, api: &ApiClient, node: usize) -> Outcome<PathBuf> {
     let (record, name) = (volumes::inspect(api, VOLUME).await?, cluster.nodes[node].name());
     let mut stale = record["StaleCopies"].as_array().into_iter().flatten();

@@ -14,7 +14,7 @@ const PORT: u16 = 14000;
 /// The default validity of issued certificates.
 const VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// The location of the ACME server and of the hosts that request certificates.
+/// The network settings of the ACME server: where it listens, and where it connects to validate challenges.
 pub(super) struct AcmeSetup<'a> {
     /// The server's network namespace.
     pub(super) namespace: &'a Path,

@@ -44,7 +44,7 @@ async fn scenario(cluster: &Cluster, traefik: &Path) -> Outcome<()> {
         let path = format!("/images/{}/tag?repo=nginx&tag=1.28-alpine", image::WEB_2);
         host_engine.api().post(&path, &serde_json::Value::Null).await?;
     }
-    // The stacks are independent, and most of their time is spent waiting for monitor periods.
+    // Test the stacks concurrently. They are independent, and each deployment mostly waits for update monitor periods.
     tokio::try_join!(web(cluster), database(cluster), scheduled_job(cluster), behind_traefik(cluster)).map(drop)
 }
 
@@ -114,7 +114,7 @@ async fn deploy(cli: &Cli, cluster: &Cluster, file: &str, stack: &str) -> Outcom
     cli.ok(&cluster.nodes[0], &["stack", "deploy", "--wait", "-c", &path, stack]).await.map(drop)
 }
 
-/// Waits until a port of the manager serves a host, and checks the page.
+/// Waits until the manager responds to a request for `host` on `port`. Checks that the page contains `expected`.
 async fn wait_page(cluster: &Cluster, port: u16, host: &str, expected: &str) -> Outcome<()> {
     let (outside, address) =
         (cluster.network().namespace_path(cluster.nodes.len()), cluster.nodes[0].socket_addr(port));

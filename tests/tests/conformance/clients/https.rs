@@ -50,7 +50,8 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let outside = cluster.network().namespace_path(cluster.nodes.len());
     let acme_address = cluster.external_address();
-    // Resolve all hosts to a worker, which runs no Traefik and is never killed.
+    // The ACME server resolves every hostname to a worker. Workers do not run Traefik, so the power cut below does not
+    // affect this address.
     let hosts = cluster.network().address(cluster.nodes.len() - 1);
     let _acme_server =
         AcmeSetup { namespace: &outside, address: &acme_address, host_address: &hosts, ports: [80, 443] }

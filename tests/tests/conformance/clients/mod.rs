@@ -20,7 +20,7 @@ use std::time::Duration;
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::{ApiClient, Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
-/// How long services may take to start, and clients to notice.
+/// How long to wait for a service to start or for a client to detect a change.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the options for a manager and a worker on separate hosts.
@@ -37,7 +37,7 @@ async fn attach_sandbox(cluster: &Cluster, network: &str) -> Outcome<PathBuf> {
     host_path(host_engine, docker.ok(manager, &sandbox).await?.trim())
 }
 
-/// Converts a path on an isolated host to a path that this process can open.
+/// Converts a path in a test host's mount namespace to a path that this process can open.
 fn host_path(host_engine: &PrivateEngine, path: &str) -> Outcome<PathBuf> {
     Ok(PathBuf::from(format!("/proc/{}/root{path}", host_engine.dockerd_pid()?)))
 }

@@ -60,7 +60,7 @@ async fn scenario(cluster: &Cluster, program: &Path) -> Outcome<()> {
     let pinned = docker.ok(manager, &image).await?;
     check_contains(&pinned, "web:1@sha256:")?;
 
-    log_step("the tag moves to a new image; tasks follow only with --resolve-image always");
+    log_step("the tag moves to a new image; tasks are updated only with --resolve-image always");
     check_equal(&before, &redeploy("always").await?)?;
     push(image::WEB_2).await?;
     check_equal(&before, &redeploy("changed").await?)?;

@@ -1,5 +1,6 @@
-//! Follows `docs/guides/replace-traefik.md`: applies the fixes of `route check`, removes a real Traefik, and inspects
-//! the result with `route ls` and `route logs`.
+//! Tests the migration from Traefik to the built-in proxy, as described in `docs/guides/replace-traefik.md`. The test
+//! runs the commands that `route check` suggests, removes Traefik, and inspects the result with `route ls` and `route
+//! logs`.
 
 use super::{TIMEOUT, curl, two_hosts};
 use serde_json::Value;
@@ -109,7 +110,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path) -> Outcome<()> {
 
     check_users_file(cluster, dir.path()).await?;
 
-    log_step("an unavailable node costs one warning");
+    log_step("route logs prints one warning for an unavailable node");
     cluster.nodes[1].kill()?;
     let logs = cli.run(&cluster.nodes[0], &["route", "logs", "--since", "1h"]).await?;
     if logs.code != 0 || !logs.stdout.contains("GET hidden.test / 404") || logs.stderr.matches("WARNING").count() != 1 {

@@ -1,4 +1,5 @@
-//! Tests routes with certificates that the swarm orders itself, without Traefik.
+//! Tests that the swarm obtains and renews ACME certificates for the hostnames that its built-in proxy serves. Pebble
+//! is the ACME server.
 
 use super::acme_server::AcmeSetup;
 use super::stacks::deploy;

@@ -60,7 +60,7 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
         check_equal(&before, &tasks(&docker, manager, "app").await?)?;
     }
 
-    log_step("update a config and a secret in place, for which Docker requires new names");
+    log_step("update a config and a secret in place (Docker Swarm would require new names)");
     put("key", "new")?;
     put("site.conf", "new")?;
     deploy(&docker, manager, dir.path(), "app", &waiting).await?;
@@ -86,7 +86,8 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     }
     let networks = ["network", "ls", "--filter", "scope=swarm", "--format", "{{.Name}}"];
     check_equal("ingress", docker.ok(manager, &networks).await?.trim())?;
-    // Create a network while the old containers, whose network had the same subnet, are still stopping.
+    // The new network reuses the subnet of a removed network. It must work even though the removed network's containers
+    // are still stopping.
     docker.ok(manager, &["network", "create", "--driver", "overlay", "--attachable", "next"]).await?;
     super::attach_sandbox(cluster, "next").await.map(drop)
 }

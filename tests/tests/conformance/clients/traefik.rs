@@ -15,9 +15,10 @@ use swarmlite_tests::{ApiClient, Cli, Cluster, Outcome, image, wait};
 
 /// The Traefik versions to test: the latest, and one that uses the oldest API version.
 pub(super) const VERSIONS: [&str; 2] = ["3.7.15", "3.0.4"];
-/// Services that are routed by task address, by VIP, and with a certificate. The file uses both label syntaxes.
+/// A stack that covers three cases: routing to task addresses, routing to a virtual IP, and HTTPS. It writes labels
+/// both as a list and as a map.
 const STACK: &str = include_str!("routed.yml");
-/// The ports on which Pebble validates challenges.
+/// The ports on which Pebble, the test ACME server, validates challenges.
 const HTTP_PORT: u16 = 15002;
 const HTTPS_PORT: u16 = 15001;
 /// The timeout for obtaining a certificate. Traefik polls for services every second here; its default is 15 s.
@@ -119,8 +120,8 @@ async fn check_routing(cluster: &Cluster, namespace: &Path, dir: &Path, program:
     update(cluster, &["--image", image::WEB_1, "--update-parallelism=2"]).await
 }
 
-/// Sends the requests of Traefik 1.7 and 2, which use the oldest API version and the old filter syntax, and checks the
-/// fields that they read.
+/// Sends the same API requests as Traefik 1.7 and 2, and checks the response fields that those versions read. The
+/// requests use API version 1.24 and the old filter syntax.
 async fn check_legacy_requests(api: &ApiClient) -> Outcome<()> {
     log_step("the requests of Traefik 1.7 and 2");
     let query = async |path: &str, filters: Value| {
@@ -182,7 +183,7 @@ async fn check_certificate(
     traefik.arg(format!("--entrypoints.websecure.address=127.0.0.1:{HTTPS_PORT}"));
     traefik.arg(format!("{resolver}.caserver=https://127.0.0.1:14000/dir")).arg(format!("{resolver}.{challenge}"));
     traefik.arg(format!("{resolver}.email=ops@swarm.test"));
-    // Use a separate storage file, and so a new ACME account, for each challenge.
+    // Give each challenge type its own storage file, so that Traefik starts with a new ACME account.
     let storage = dir.join(challenge.split(['.', '=']).next().unwrap_or_default());
     traefik.arg(format!("{resolver}.storage={}.json", storage.display()));
     let running = BackgroundProcess::start("traefik", dir, traefik.env("LEGO_CA_CERTIFICATES", dir.join("ca.pem")))?;

@@ -11,7 +11,8 @@ use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
 /// The prefix of Prometheus's discovery labels.
 const META_PREFIX: &str = "__meta_dockerswarm_";
-/// The image for Serf, which stands in for Portainer's agents because they use its library for discovery.
+/// The image that contains Serf. Portainer's agents find each other with the Serf library, so the test runs Serf in
+/// their place.
 const SERF_IMAGE: &str = "localhost/swarmlite-serf:1";
 const AGENT_ARGS: [&str; 6] = [
     "agent",
@@ -73,7 +74,8 @@ async fn check_prometheus(cluster: &Cluster, program: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns one line per target that Prometheus found, with its role, address and owner.
+/// Returns one line per target that Prometheus found, with its discovery role, its address and three identifying
+/// labels.
 fn discovered_targets(listed: &Value) -> BTreeSet<String> {
     let targets = listed["data"]["activeTargets"].as_array().into_iter().flatten();
     let line = |target: &Value| {
@@ -91,7 +93,7 @@ fn discovered_targets(listed: &Value) -> BTreeSet<String> {
     targets.map(line).collect()
 }
 
-/// Returns the same lines, derived from the swarm's state.
+/// Derives from the swarm's state the lines that `discovered_targets` should return.
 async fn expected_targets(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSet<String>> {
     let api = cluster.nodes[0].api();
     let address = |value: &Value| value.as_str().and_then(|at| at.split('/').next()).unwrap_or_default().to_owned();

@@ -1,4 +1,5 @@
-//! Tests DNS-01 challenges with Knot DNS, external account binding, and the import of Traefik's certificates.
+//! Tests wildcard certificates: ACME DNS-01 challenges with a Knot DNS server, external account binding, and the import
+//! of Traefik's certificates.
 
 use super::acme_server::AcmeSetup;
 use super::{TIMEOUT, command_in, curl};
@@ -9,7 +10,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::{self, BackgroundProcess, from_debian};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
-/// The key for both TSIG and external account binding.
+/// The HMAC key for both DNS updates (TSIG) and ACME external account binding.
 const KEY: &str = "c2VjcmV0LWZvci10ZXN0cy1zZWNyZXQtZm9yLXRlc3Rz";
 const KNOT_CONFIG: &str = "server:
   rundir: DIRECTORY
@@ -32,7 +33,8 @@ zone:
     storage: DIRECTORY
     acl: update
 ";
-/// The DNS zone. Its apex (`@`) points to a host without a web server, so the apex's certificate also needs DNS-01.
+/// The DNS zone. Its apex (`@`) points to a host without a web server. An HTTP-01 challenge for the apex would fail, so
+/// the swarm must use DNS-01 for the apex as well as for wildcards.
 const ZONE: &str = "$TTL 1
 @ SOA ns ops 1 60 60 60 1
 @ NS ns
@@ -56,7 +58,8 @@ openssl ca -batch -notext -config old.cnf -name own -md sha256 -rand_serial -out
 entry() { printf '{"certificate":"%s","key":"%s"}' $(base64 -w0 $1.pem) $(base64 -w0 $1.key); }
 printf '{"le":{"Certificates":[%s,%s]}}' $(entry new) $(entry old) >acme.json
 "#;
-/// Each routed host, with the root that must verify its certificate in the end.
+/// Each routed host, with the root certificate that must verify it at the end of the test. `new.pem` is the imported
+/// self-signed certificate, and `root.pem` is the ACME server's root.
 const HOSTS: [(&str, &str); 6] = [
     ("example.net", "new.pem"),
     ("a.example.net", "new.pem"),

@@ -12,7 +12,7 @@ use swarmlite_tests::network::{Network, NetworkKind};
 use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
 
-/// The commands that cannot run in a test, by their first words, with the reason. Every other command is run.
+/// The commands that cannot run in a test, as (command prefix, reason) pairs. Every other command is run.
 const EXCEPTIONS: [(&str, &str); 9] = [
     ("swarmlite node add ", "needs machines with systemd; the package test runs it"),
     ("cargo install ", "makes a release build from crates.io; the binary under test is used instead"),
@@ -24,8 +24,8 @@ const EXCEPTIONS: [(&str, &str); 9] = [
     ("swarmlite swarm update --acme-server letsencrypt ", "needs the public ACME server; routes.rs uses a local one"),
     ("curl --silent --head https://hello.example.org", "needs public DNS and a publicly trusted certificate"),
 ];
-/// Fragments of warnings that appear only because the test's hosts cannot reach a registry. Output lines that contain
-/// one are ignored, unless the page shows them too.
+/// Fragments of warnings that appear only because the test's hosts cannot reach a registry. An output line that
+/// contains a fragment is ignored, unless the documented output also contains that fragment.
 const OFFLINE_WARNINGS: [&str; 4] = [
     "could not be accessed on a registry",
     "its digest. Each node will access",
@@ -112,11 +112,11 @@ async fn follow_getting_started(cluster: &Cluster) -> Outcome<()> {
     reader.follow(getting_started()?).await
 }
 
-/// Follows a page as a reader would.
+/// A simulated reader of the documentation, which runs the commands of a page and checks their output.
 struct Reader<'a> {
     /// Returns a command that starts `sh` on the host with the given name.
     shell: &'a dyn Fn(&str) -> Outcome<Command>,
-    /// The working directory, which also has the binary under test in `bin`.
+    /// The working directory of the commands. Its `bin` subdirectory holds a link to the binary under test.
     dir: tempfile::TempDir,
     /// The sample values in the page's commands and output, each with its real value.
     replacements: Vec<(String, String)>,

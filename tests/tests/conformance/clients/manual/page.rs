@@ -1,14 +1,14 @@
-//! Extracts commands from Markdown, and compares their documented output with the real one.
+//! Extracts commands from Markdown, and compares their documented output with their actual output.
 
 use swarmlite_tests::Outcome;
 
 /// A line of documented output that stands for any number of lines.
 const OMITTED: &str = "…";
 
-/// Something that a page tells the reader to do.
+/// One instruction on a documentation page.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Save a `yaml` block whose first line is `# NAME`.
+    /// Save a `yaml` block to a file. The block's first line, `# NAME`, gives the file name.
     Save { name: String, text: String },
     /// Run a command of a `console` block. `host` is the name before the prompt, and may be empty.
     Run { host: String, command: String, output: Vec<String> },
@@ -69,7 +69,8 @@ fn stable_part(line: &str) -> String {
     let line = line.replace("less than a second", "0 seconds").replace("about a minute", "60 seconds");
     let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit()) && word.parse::<f64>().is_ok();
     let mut stable = Vec::new();
-    // `node ls` marks the local node with `*`, and that node may or may not be the leader.
+    // Drop the `*` that marks the local node in `node ls`. Whether the marker is on the leader's row varies between
+    // runs.
     let mut words = line.split_whitespace().filter(|word| *word != "*").peekable();
     while let Some(word) = words.next() {
         let bare = word.trim_matches(['(', ')', '+']);

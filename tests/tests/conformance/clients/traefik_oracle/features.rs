@@ -1,4 +1,5 @@
-//! Fixed labels and requests for which the proxy and Traefik must both give exactly the expected result.
+//! Compares Swarmlite's proxy with Traefik on a fixed set of labels and requests. Both must return exactly the expected
+//! response.
 
 use super::mocks::{self, Fallible};
 use super::{Setup, Traefik, marker, start_proxy};
@@ -6,7 +7,8 @@ use routes::Labels;
 use std::path::Path;
 use tokio::sync::watch;
 
-/// Each service with its labels, without `traefik.`. `PORT` stands for the port of its task.
+/// The name and labels of each service. The labels omit the `traefik.` prefix. `PORT` stands for the port of the
+/// service's mock backend.
 const SERVICES: [(&str, &str); 6] = [
     (
         "app",
@@ -35,8 +37,8 @@ const SERVICES: [(&str, &str); 6] = [
         http.routers.match.rule=Host(`match.test`) && (Header(`X-A`, `b`) || Query(`a`, `b c`) || PathRegexp(`[0-9]$`))
         ",
     ),
-    // The routers with `tls` need a separate service. If a service has such a router, the proxy serves that service's
-    // routers without `tls` only on port 80.
+    // Keep the TLS routers out of `app`. Once a service has a TLS router, the proxy serves its non-TLS routers only on
+    // port 80. This test sends every request over HTTPS.
     (
         "secure",
         "enable=true
@@ -83,8 +85,9 @@ const SERVICES: [(&str, &str); 6] = [
         tcp.routers.tls.tls.passthrough=true",
     ),
 ];
-/// The arguments of curl, and the expected status, content encoding and page. A page names the task, the path and the
-/// header that the default middleware sets. The status 000 means that the connection failed.
+/// Pairs of curl arguments and expected result. A result has the form `STATUS [ENCODING] [BACKEND PATH [USER]]`. `USER`
+/// is the `X-User` request header, which the entry point's middleware sets to `default`. The status 000 means that the
+/// connection failed.
 const CASES: &[(&str, &str)] = &[
     ("file.test/app/a", "401"),
     ("file.test/app/a --user ann:pw", "200 app /a default"),

@@ -1,12 +1,12 @@
-//! Generates service labels and requests from a seed. The sets of hosts and paths are small, so that routers overlap
-//! often.
+//! Generates service labels and requests from a seed, for the test that compares Swarmlite's proxy with Traefik. The
+//! sets of hosts and paths are small, so that routers overlap often.
 
 use routes::Labels;
 use std::collections::BTreeSet;
 
 const HOSTS: [&str; 3] = ["a.test", "x.a.test", "x1.a.test"];
 const PATHS: [&str; 5] = ["/admin", "/admin/public", "/app", "/app/admin", "/."];
-/// Rule conditions on other parts of a request than its host and path prefix.
+/// Rule conditions that match on the client IP, a header, the query or a path regex.
 const MATCHERS: [&str; 8] = [
     "ClientIP(`198.51.100.0/24`)",
     "!Header(`x-user`, `eve`)",
@@ -89,7 +89,8 @@ pub(super) struct Generator {
     state: u64,
     /// Whether to generate invalid or unsupported labels, which make the proxy block a route.
     has_errors: bool,
-    /// Traefik does not define the order of routers with equal priority, so each priority is used once.
+    /// The router priorities used so far. Each must be unique, because Traefik does not define the order of routers
+    /// with equal priority.
     priorities: BTreeSet<usize>,
 }
 
@@ -156,6 +157,7 @@ impl Generator {
         if self.below(3) == 0 && self.priorities.insert(stated) {
             options.push(("priority", if self.below(4) == 0 { format!("0{stated}") } else { stated.to_string() }));
         } else {
+            // The default priority is the rule's length. Pad the rule until that priority is unique.
             while !self.priorities.insert(rule.len()) {
                 rule = rule.replacen('(', "( ", 1);
             }
@@ -175,9 +177,9 @@ impl Generator {
         if self.injects_error(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
         }
-        // If a service has a router with `tls`, the proxy assumes that its routers without `tls` or entry points are
-        // meant only for port 80, unless they restrict access. Traefik would need different settings to behave the same
-        // way. Avoid that case by giving every such router the `login` middleware, which restricts access.
+        // Avoid a known difference. This router sets neither `tls` nor entry points, but another router of its service
+        // may set `tls`. The proxy would then serve this router only on port 80, whereas the test's Traefik serves it
+        // on every port. Routers that restrict access are exempt from the proxy's rule, so add the `login` middleware.
         if has_tls && tls.is_empty() && entry_points.is_empty() {
             names.push("login");
         }

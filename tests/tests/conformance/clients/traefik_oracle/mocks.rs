@@ -1,5 +1,5 @@
-//! Mocks for the comparison with Traefik: the servers behind both proxies, the Docker API that Traefik reads labels
-//! from, and the client. All are on the loopback interface.
+//! Mocks for the tests that compare Swarmlite's proxy with Traefik: backend servers, an HTTP client, and the Docker API
+//! from which Traefik reads labels. All are on the loopback interface.
 
 use super::generate::Probe;
 use bytes::Bytes;
@@ -50,8 +50,8 @@ fn header<'a>(request: &'a Request<Incoming>, name: &str) -> &'a str {
 pub(super) async fn task(name: &'static str) -> Fallible<u16> {
     serve(move |request| {
         let path = routes::normal_path(request.uri().path()).unwrap_or_default();
-        // When `stripprefix` removes the whole path, the proxy leaves `/` and Traefik 3 leaves an empty path. A later
-        // `addprefix` then differs by a trailing slash, so ignore that slash.
+        // When `stripprefix` removes the whole path, the proxy leaves `/` and Traefik 3 leaves an empty path. If
+        // `addprefix` runs next, the two paths differ by a trailing slash. Ignore that slash.
         let path = path.trim_end_matches('/');
         let (user, login) = (header(request, "x-user"), header(request, "authorization"));
         Response::builder().header("x-served", format!("{name} {path} user={user} login={login};")).body(String::new())
@@ -75,7 +75,7 @@ pub(super) async fn site(name: &'static str, with_tls: bool) -> Fallible<u16> {
     if with_tls { terminate_tls(port).await } else { Ok(port) }
 }
 
-/// Forwards the content of TLS connections to `target`, and returns the port on which it accepts them.
+/// Starts a server that terminates TLS and forwards the plaintext to port `target`. Returns the server's port.
 async fn terminate_tls(target: u16) -> Fallible<u16> {
     let pem = certificate("task.test")?.into_bytes();
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))

@@ -1,6 +1,6 @@
 //! A differential test: Swarmlite's proxy and the real Traefik receive the same generated labels and requests. The
-//! proxy must block every request that Traefik blocks. It may block others only if it warns about the labels, or in two
-//! documented cases (see `is_documented`).
+//! proxy must block every request that Traefik blocks. If the proxy blocks a request that Traefik serves, the proxy
+//! must warn about the labels. `is_documented` lists the two exceptions.
 //!
 //! Traefik has TLS enabled for all routers on port 443, and no redirect on port 80. `SWARMLITE_ORACLE_SEEDS=FIRST..END`
 //! selects other seeds.
@@ -33,7 +33,7 @@ const SERVICES: [&str; 3] = ["one", "two", "three"];
 struct Setup {
     /// The extension of the dynamic configuration file.
     format: &'static str,
-    /// Whether the entry points have a middleware, and `exposedByDefault` is false.
+    /// If true, every entry point has a default middleware, and `exposedByDefault` is set to false.
     has_defaults: bool,
 }
 
@@ -42,7 +42,7 @@ struct Traefik {
     process: BackgroundProcess,
     /// The HTTP and HTTPS ports.
     ports: [u16; 2],
-    /// The swarm settings that correspond to its configuration.
+    /// The Swarmlite route settings that are equivalent to Traefik's configuration.
     settings: RouteSettings,
     /// Contains Traefik's default certificate, `default.pem`, and a client certificate, `client.pem`. The TLS options
     /// named `mutual` accept that client certificate.
@@ -105,8 +105,8 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
     Ok(())
 }
 
-/// Returns a description of the problem if the proxy serves a request that Traefik blocks, serves it differently, or
-/// blocks it although `may_block` is false.
+/// Compares the proxy's reply, `own`, with Traefik's reply, and describes any mismatch. If `may_block` is true, the
+/// proxy is allowed to block a request that Traefik serves.
 fn compare(own: &Reply, traefik: &Reply, may_block: bool) -> Option<&'static str> {
     match (&own.served, &traefik.served) {
         (Some(_), None) => Some("the proxy serves a request that Traefik blocks"),
@@ -147,8 +147,9 @@ async fn start_proxy() -> Fallible<(Arc<Proxy>, [u16; 2])> {
     Ok((proxy, ports))
 }
 
-/// Returns a service whose response shows which seed's labels Traefik has loaded. Its router uses `trim@file`, so the
-/// response also proves that Traefik has loaded the dynamic configuration file.
+/// Returns a service that responds with `seed` in the `X-Served` header. The test polls this service to detect when
+/// Traefik has loaded the labels for `seed`. The service's router uses `trim@file`, so the response also proves that
+/// Traefik has loaded the dynamic configuration file.
 fn marker(seed: u64) -> (&'static str, Labels) {
     let mut labels = Labels::from([port_label("marker", 1), enable_label("true")]);
     labels.insert("traefik.http.middlewares.marker.headers.customresponseheaders.X-Served".into(), seed.to_string());
@@ -203,7 +204,7 @@ impl Traefik {
         Ok(Traefik { process, ports: [ports[0], ports[1]], settings, dir })
     }
 
-    /// Returns the configuration that a manager would send to the proxy in place of this Traefik.
+    /// Returns the proxy configuration that is equivalent to this Traefik's, in the form that a manager would send.
     fn equivalent_config(&self, services: &[(&str, Labels)]) -> Config {
         let service = |(name, labels): &(&str, Labels)| {
             let mut labels = labels.clone();
