@@ -122,10 +122,11 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
             agent: process_memory(&mut agent, time_limit)?,
             data_path: process_memory(&mut data_path, time_limit)?,
         });
-        if tasks >= args.most_tasks {
+        let most_replicas = args.most_tasks / args.services.max(1);
+        if tasks >= most_replicas * args.services {
             return Ok(results);
         }
-        replicas = args.most_tasks / args.services.max(1);
+        replicas = most_replicas;
         managers[0].call(&FleetRequest::Scale { count: args.services, replicas }, time_limit)?;
     }
 }
