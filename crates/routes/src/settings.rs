@@ -1,4 +1,5 @@
-//! The swarm settings that replace Traefik's static and dynamic configuration. They reach the proxies as internal labels.
+//! The swarm settings that replace Traefik's static and dynamic configuration. [`RouteSettings::apply`] encodes them as
+//! internal service labels for the proxies, and `SharedSettings` decodes them.
 
 use crate::parsed::Labels;
 use crate::tls::NamedTlsOptions;
@@ -8,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The internal label of a service that can scale to zero, and that a request wakes.
+/// The internal label that marks a scale-to-zero service. A request to such a service starts it again.
 pub const WAKE_LABEL: &str = "swarmlite.route.wake";
 /// The label that enables or disables Traefik for a service.
 pub(crate) const ENABLE: &str = "traefik.enable";
@@ -16,9 +17,9 @@ pub(crate) const ENABLE: &str = "traefik.enable";
 pub(crate) const MIDDLEWARES_LABEL: &str = "swarmlite.route.middlewares";
 const ANY_HOST_LABEL: &str = "swarmlite.route.any-host";
 const FILE_PREFIX: &str = "swarmlite.route.file.";
-/// The prefix that is added to a service's labels if its routes are safe to serve only with the swarm's settings
-/// applied. Proxies of earlier releases ignore the settings. They also ignore labels with this prefix, so they serve no
-/// routes instead of unprotected ones.
+/// A prefix that hides service labels from proxies of earlier releases. It is added when the swarm has default
+/// middlewares or a dynamic configuration. Earlier proxies ignore both settings, so they would serve the routes without
+/// the protection that the settings provide.
 const GUARDED_PREFIX: &str = "swarmlite.route.guarded.";
 
 /// The swarm settings that affect how labels become routes.
@@ -67,7 +68,7 @@ pub(crate) fn with_prefix(labels: Labels, prefix: &str) -> Labels {
 // === impl RouteSettings ===
 
 impl RouteSettings {
-    /// Returns true if proxies of earlier releases serve no routes with these settings.
+    /// Returns true if these settings require an up-to-date proxy. Proxies of earlier releases then serve no routes.
     pub fn needs_current_proxy(&self) -> bool {
         !self.middlewares.is_empty() || !self.file.is_empty()
     }
@@ -104,7 +105,7 @@ impl RouteSettings {
         for labels in services {
             self.select(labels);
             if self.needs_current_proxy() {
-                // The proxy reads this label directly.
+                // The proxy looks up the wake label by its exact name, so the label gets no prefix.
                 let wake = labels.remove_entry(WAKE_LABEL);
                 *labels = with_prefix(std::mem::take(labels), GUARDED_PREFIX);
                 labels.extend(wake);
@@ -141,7 +142,7 @@ impl SharedSettings {
         }
     }
 
-    /// Returns a service's own labels.
+    /// Returns a service's labels without the `GUARDED_PREFIX` that `apply` may have added.
     pub(crate) fn labels_of<'a>(&self, labels: &'a Labels) -> Cow<'a, Labels> {
         if self.middlewares.is_some() {
             Cow::Owned(under_prefix(labels, GUARDED_PREFIX))

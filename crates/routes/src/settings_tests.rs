@@ -55,7 +55,7 @@ fn parse(settings: &RouteSettings, service: &str) -> ParsedLabels {
 #[test]
 fn yaml_and_toml_define_file_middlewares() {
     assert_eq!(parse_dynamic_config(YAML), parse_dynamic_config(TOML));
-    // The service's definitions must not replace those of the file.
+    // The service also defines `office` in its labels. The definition in the file must win.
     let service = format!(
         "{SITE}
         traefik.http.routers.site.middlewares=both@file
@@ -144,7 +144,7 @@ fn client_certificates_cannot_be_bypassed() {
     assert!(tls.options.is_met_by(table.tls_options("A.org")) && !tls.options.is_met_by(table.tls_options("b.org")));
     assert!(table.stricter_with_tls(table.find(false, &request).unwrap().1, &request).is_some());
     assert_eq!([&tls.domains[0].main, &tls.domains[0].sans[0]].map(ToString::to_string), ["a.org", "*.a.org"]);
-    assert!(parse(&file("/certs/ca.pem"), &service).errors[0].message.contains("reads no files"));
+    assert!(parse(&file("/certs/ca.pem"), &service).errors[0].message.contains("not a file path"));
 }
 
 #[test]

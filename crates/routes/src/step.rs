@@ -4,7 +4,8 @@ use crate::{Compression, Cors, ErrorPages, ForwardAuth, PathChange, Rate, Redire
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 
-/// One action of a middleware. Steps run in declared order, and the first one that responds ends the request.
+/// One action of a middleware. Steps run in declared order, and the first one that responds ends the request. If no
+/// step responds, the proxy forwards the request to a task of the service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MiddlewareStep {
     /// Redirects a client without TLS to the same URL with TLS.

@@ -1,4 +1,8 @@
 //! The route table, which finds the route for a request among all services.
+//!
+//! Routes come from Traefik labels or from the `swarmlite.route` label ("native" routes). A route is closed if one of
+//! its labels is invalid or unsupported. It is inactive if the proxy cannot reach the service's tasks. Such routes are
+//! blocked: they still match requests, but reject them.
 
 use crate::parsed::ParsedLabels;
 use crate::{Host, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
@@ -21,7 +25,7 @@ pub struct RouteTable {
     any_host: Vec<usize>,
     /// The TCP routes with the index of their service, in matching order.
     tcp_routes: Vec<(usize, TcpRoute)>,
-    /// Maps each host or wildcard that is served on port 443 to the index of the route whose TLS options apply to it.
+    /// For each host or wildcard on port 443, the index of the route that supplies the TLS options.
     tls_hosts: BTreeMap<String, usize>,
     default_tls: TlsOptions,
 }
@@ -39,7 +43,7 @@ pub struct RouteConflict {
     pub by_route: String,
     /// Whether both services receive the requests, because their labels name the same Traefik service.
     pub is_shared: bool,
-    /// Whether the other route takes precedence because it restricts access more, regardless of which service is older.
+    /// Whether `by_route` takes precedence because it restricts access more, regardless of which service is older.
     pub is_stricter: bool,
 }
 
@@ -139,7 +143,8 @@ impl RouteTable {
     pub fn find(&self, with_tls: bool, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         let is_match = |(_, route): &&(usize, Route)| {
             let is_on_port = if with_tls { route.entry_points.https } else { route.entry_points.http };
-            // If the rule's result is unknown, treat it as a match only if the route blocks or restricts access.
+            // If the rule cannot be evaluated for this request, assume a match only if the route blocks or restricts
+            // access.
             is_on_port && route.rule.evaluate(request).unwrap_or_else(|| route.is_blocked() || route.strictness() > 0)
         };
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
@@ -159,9 +164,9 @@ impl RouteTable {
         Some((found.0, &found.1))
     }
 
-    /// Returns the route that would match this request on port 443, if it is stricter than `plain`, the route that
-    /// matches on port 80. Traefik's static configuration, which the labels do not show, usually redirects all of
-    /// port 80. Serving `plain` could therefore bypass the restrictions of the HTTPS route.
+    /// Returns the HTTPS route for this request if it is stricter than `plain`, the request's HTTP route. Most Traefik
+    /// installations redirect all HTTP requests to HTTPS in their static configuration, so labels often protect only
+    /// the HTTPS route. Serving `plain` would bypass that protection.
     pub fn stricter_with_tls(&self, plain: &Route, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
         if plain.is_https_redirect() {
             return None;
@@ -169,8 +174,8 @@ impl RouteTable {
         if let Some(found) = self.find(true, request) {
             return found.1.is_stricter_than(plain).then_some(found);
         }
-        // No HTTPS route matches for this client. An HTTPS route that would match the same request from another client
-        // address also counts as stricter, because its rule acts as an allow list.
+        // No HTTPS route matches for this client. Look for an HTTPS route whose rule depends on the client address.
+        // Such a rule acts as an allow list, which makes the route stricter.
         let anonymous = RouteRequest { client: None, ..*request };
         let depends_on_client = |route: &Route| route.rule.evaluate(&anonymous).is_none();
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at));
@@ -185,7 +190,7 @@ impl RouteTable {
         at.and_then(|at| self.routes.get(*at)).map_or(&self.default_tls, |(_, route)| &route.tls.options)
     }
 
-    /// Returns true if an HTTP route on port 443 names exactly this host, which is in lowercase.
+    /// Returns true if an HTTPS route names exactly this host. `host` must be lowercase.
     pub fn has_https_route(&self, host: &str) -> bool {
         !host.starts_with('*') && self.tls_hosts.contains_key(host)
     }
@@ -236,6 +241,7 @@ impl RouteTable {
         hosts
     }
 
+    /// Tries sample requests for `host` to find out whether `by` overrides `route`.
     fn sample<'a>(&self, route: (usize, &'a Route), by: (usize, &'a Route), host: &str) -> Option<Override<'a>> {
         let may_block = by.1.is_blocked() && by.0 != route.0 && by.1.priority >= route.1.priority;
         let middlewares = &route.1.middlewares;
@@ -249,7 +255,7 @@ impl RouteTable {
         let is = |found: Option<(usize, &Route)>, expected: &Route| {
             found.is_some_and(|(_, found)| std::ptr::eq(found, expected))
         };
-        // Also sample a subpath of each path, because a third route may match only the exact path.
+        // Also sample a subpath of each path. An unrelated route may take the exact path and hide the override there.
         let below = |path: &&str| [(*path).to_owned(), format!("{}/any", path.trim_end_matches('/'))];
         let paths: Vec<String> = paths.iter().take(MAX_SAMPLES).flat_map(below).collect();
         let requests = paths

@@ -17,7 +17,7 @@ pub struct TcpRoute {
     pub rule_text: String,
     /// The highest priority wins if several routes match. The default is the length of the rule.
     pub priority: i64,
-    /// False if a label of the route is invalid or unsupported. A closed route rejects all connections.
+    /// False if a label of the route is invalid or unsupported. The route then rejects all connections.
     pub is_open: bool,
     /// False if the proxy cannot reach the service's tasks.
     pub is_active: bool,

@@ -1,4 +1,4 @@
-//! Tests with labels from real deployments.
+//! Tests of parsing service labels into routes, with labels from real deployments.
 
 use crate::{
     EntryPoints, Labels, Limits, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route,
@@ -205,7 +205,7 @@ fn traefik_is_enabled_by_default() {
     }
 }
 
-/// Two stacks each define a middleware named `https`.
+/// Two stacks each define a middleware named `https`. Each router must use the definition from its own service.
 #[test]
 fn own_middleware_takes_precedence() {
     let stack = |permanent: &str| {
@@ -305,7 +305,8 @@ fn services_on_one_host_get_distinct_cookies() {
     assert_eq!(cookie(first("shop", backend)), cookie(first("blog", backend)), "both routes have the same backend");
 }
 
-/// The requests must not fall through to a less strict route.
+/// A route with an invalid label is closed, which means that it rejects requests. It must still match them, or they
+/// would fall through to a less strict route.
 #[test]
 fn closed_route_still_matches_requests() {
     let parsed = parse_labels(
@@ -424,7 +425,7 @@ fn unsupported_labels_close_the_route() {
             "invalid header",
         ),
         ("routers.a.middlewares=auth@file", "routers.a.middlewares", "middleware `auth@file` is not defined"),
-        ("routers.a.entrypoints=mqtt", "routers.a.entrypoints", "`web` is port 80"),
+        ("routers.a.entrypoints=mqtt", "routers.a.entrypoints", "`web` (port 80)"),
         ("routers.a.rule=PathPrefix(`/`)", "routers.a.rule", "requests for all hosts"),
         ("routers.a.rule=HostRegexp(`a[`)", "routers.a.rule", "`HostRegexp(a[)` is not supported"),
         (

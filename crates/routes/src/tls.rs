@@ -55,8 +55,9 @@ pub(crate) struct TlsLabels<'a> {
 // === impl TlsOptions ===
 
 impl TlsOptions {
-    /// Returns true if a connection that was accepted with the options `handshake` may use a route with these options.
-    /// The two can differ, because a client can send any `Host` after the handshake.
+    /// Returns true if a connection meets a route's client certificate requirement. `self` holds the route's options,
+    /// and `handshake` the options used to accept the connection. They can differ because a request's `Host` header
+    /// does not have to match the server name in the handshake.
     pub fn is_met_by(&self, handshake: &TlsOptions) -> bool {
         self.client_cas.is_empty() || self.client_cas == handshake.client_cas
     }
@@ -77,7 +78,7 @@ impl TlsOptions {
                     let cas = values.get("clientauth.cafiles").copied().unwrap_or_default();
                     let is_pem = |ca: &str| ca.contains("-----BEGIN CERTIFICATE-----");
                     if !is_pem(cas) || !split_list(cas).all(is_pem) {
-                        return Err(problem("the proxy reads no files: put the CA's PEM text into `caFiles`"));
+                        return Err(problem("`caFiles` must contain the CA certificate as PEM text, not a file path"));
                     }
                     options.client_cas = split_list(cas).map(str::to_owned).collect();
                 }
@@ -88,7 +89,8 @@ impl TlsOptions {
                 ("clientauth.clientauthtype", "NoClientCert" | "RequestClientCert" | "VerifyClientCertIfGiven")
                 | ("clientauth.cafiles", _)
                 | ("", "") => {}
-                // The proxy offers only TLS 1.2 and 1.3, with forward secrecy and authenticated encryption.
+                // These options are ignored. The proxy offers only TLS 1.2 and 1.3, always with forward secrecy and
+                // authenticated encryption.
                 ("minversion", "VersionTLS10" | "VersionTLS11" | "VersionTLS12")
                 | ("maxversion" | "curvepreferences", _)
                 | ("preferserverciphersuites" | "disablesessiontickets", _) => {}
@@ -115,7 +117,7 @@ impl NamedTlsOptions {
         )
     }
 
-    /// Returns the options for routes that name none.
+    /// Returns the options for routes that do not set `tls.options`.
     pub(crate) fn default_options(&self) -> Result<TlsOptions, LabelProblem> {
         self.0.get("default").cloned().unwrap_or_else(|| Ok(TlsOptions::default()))
     }
@@ -130,12 +132,12 @@ impl<'a> TlsLabels<'a> {
         if option == "tls.options" {
             self.options = Some((label, value));
         } else if let Some(rest) = option.strip_prefix("tls.domains[") {
-            // Skip invalid host names without reporting an error, which would make the route reject all requests. The
-            // only consequence is that those names get no certificate.
+            // Silently skip invalid host names, so they get no certificate. Reporting an error instead would make the
+            // route reject all requests.
             let hosts = split_list(value).filter_map(|host| host.parse::<Host>().ok());
             self.domains.entry(rest.split(']').next().unwrap_or(rest).to_owned()).or_default().extend(hosts);
         } else {
-            // The swarm has one certificate resolver.
+            // Accept `tls.certresolver` but ignore its value, because the swarm has only one certificate resolver.
             return option == "tls.certresolver";
         }
         true
@@ -147,7 +149,8 @@ impl<'a> TlsLabels<'a> {
             None | Some((_, "" | "default")) => known.default_options()?,
             Some((label, name)) => {
                 let found = name.strip_suffix("@file").and_then(|name| known.0.get(&name.to_ascii_lowercase()));
-                let advice = "use NAME@file, and define NAME in the config of `swarm update --route-traefik-config`";
+                let advice =
+                    "use NAME@file, and define NAME in the config set with `swarm update --route-traefik-config`";
                 found
                     .ok_or_else(|| (label.to_owned(), format!("TLS options `{name}` are not defined: {advice}")))?
                     .clone()?

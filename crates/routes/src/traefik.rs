@@ -1,4 +1,6 @@
-//! The labels of Traefik 2 and 3, such as `traefik.http.routers.NAME.rule`.
+//! Builds routes from the labels of Traefik 2 and 3, such as `traefik.http.routers.NAME.rule`.
+//!
+//! An invalid or unsupported label *closes* a route: the route still matches requests, but rejects them.
 
 use crate::key::{LabelKey, local_name};
 use crate::middleware::MiddlewareScope;
@@ -66,7 +68,7 @@ pub(crate) fn is_used(labels: &Labels) -> bool {
     labels.keys().any(|label| LabelKey::parse(label).is_some())
 }
 
-/// Returns the valid Traefik services in the labels of the swarm service with the index `service`, by name.
+/// Returns the valid Traefik services in `labels`, with their names. `service` is the index of the swarm service.
 pub(crate) fn backends(labels: &Labels, service: usize) -> Vec<(String, ErrorBackend)> {
     let mut all: BTreeMap<String, TraefikService> = BTreeMap::new();
     for (label, value) in labels {
@@ -124,7 +126,7 @@ fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
 
 /// Explains why a router's `service` is not supported.
 fn unknown_service(name: Option<&str>) -> String {
-    let advice = "it must name one of the Traefik services defined by this swarm service's labels";
+    let advice = "this label must name one of the Traefik services defined by this swarm service's labels";
     match name.and_then(|name| name.split_once('@')) {
         Some((name @ ("api" | "dashboard"), "internal")) => {
             format!(
@@ -206,15 +208,15 @@ impl HttpLabels<'_> {
         };
         if errors.iter().all(|(label, _)| label != rule_label)
             && let Err(text) =
-                route.check_rule("Host(`app.example.org`) to each side of `||`", settings.allows_any_host)
+                route.check_rule("Host(`app.example.org`) (to each side of any `||`)", settings.allows_any_host)
         {
             errors.push((rule_label.to_owned(), text));
         }
         route.is_open = errors.is_empty();
         if router.entry_points.is_none() {
             // Traefik's static configuration may enable TLS for all routers. A router that restricts access therefore
-            // also applies on port 443, even if it has no `tls` label. The exception is when another router with the
-            // same rule and priority already handles TLS.
+            // also applies on port 443, even if it has no `tls` label. Skip this if a TLS router has the same rule and
+            // priority.
             let is_twin = |other: &Router<'_>| {
                 other.tls == Some(true)
                     && other.priority == router.priority
@@ -244,8 +246,8 @@ impl HttpLabels<'_> {
         }
     }
 
-    /// Returns the name and options of the Traefik service that a router names. A router that names none uses the only
-    /// defined service, or the default service if none is defined.
+    /// Returns the name and options of a router's Traefik service. The router can omit its `service` label if exactly
+    /// one service is defined. If no service is defined, a router without that label gets `DEFAULT_SERVICE`.
     fn service_for(&self, router: &Router<'_>) -> Option<(Option<&String>, &TraefikService)> {
         let named = |(name, traefik_service)| (Some(name), traefik_service);
         match router.service.map(local_name) {
@@ -264,7 +266,7 @@ impl<'a> Router<'a> {
         let mut fail = |text: String| self.errors.push((label.to_owned(), text));
         match option {
             "rule" => self.rule = Some((label, value)),
-            // The swarm selects the certificate itself.
+            // An empty `tls` label enables TLS. The swarm selects the certificate itself.
             "tls" if value.is_empty() => self.tls = Some(true),
             "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
             _ if self.tls_labels.set(option, label, value) => self.tls = Some(true),
@@ -274,7 +276,7 @@ impl<'a> Router<'a> {
                 Err(_) if value.trim().is_empty() => {}
                 Err(text) => self.unserved = Some((label.to_owned(), text)),
             },
-            // An invalid priority could mean any value. Use the highest, so that no other route gets these requests.
+            // Treat an invalid priority as the highest, so that requests cannot fall through to another route.
             "priority" => self.priority = Some(value.parse().unwrap_or(i64::MAX)),
             "service" => self.service = Some(value),
             "middlewares" => self.middlewares = Some((label, value)),
@@ -313,8 +315,8 @@ impl TraefikService {
             "loadbalancer.sticky" | "loadbalancer.sticky.cookie" if parse_bool(value).is_some() || value.is_empty() => {
                 self.sticky = Some(parse_bool(value) != Some(false));
             }
-            // This option selects the trusted certificates. The proxy verifies none, because the path to tasks is
-            // internal to the swarm.
+            // Traefik uses this option to verify backend certificates. The proxy does not verify them, because
+            // connections to tasks stay inside the swarm.
             "loadbalancer.serverstransport" => {}
             "loadbalancer.passhostheader" if parse_bool(value).is_some() => {
                 self.replaces_host = parse_bool(value) == Some(false);

@@ -1,4 +1,8 @@
-//! The labels of Traefik 1: `traefik.frontend.rule=Host:a.org;PathPrefix:/x`, and segments such as `traefik.admin.port`.
+//! Builds routes from the labels of Traefik 1, such as `traefik.frontend.rule=Host:a.org;PathPrefix:/x`.
+//!
+//! A *segment* is a named group of labels that defines one route, such as `admin` in `traefik.admin.port`.
+//!
+//! An invalid or unsupported label *closes* a route: the route still matches requests, but rejects them.
 
 use crate::limits::parse_networks;
 use crate::middleware::Middleware;
@@ -13,7 +17,7 @@ use std::collections::BTreeMap;
 /// Keys that Traefik recognizes after a segment name.
 const SEGMENT_KEYS: [&str; 5] = ["port", "portIndex", "weight", "protocol", "backend"];
 
-/// Maps each key of a segment, without `traefik.` and the segment name, to the full label key and its value.
+/// The labels of one segment. Maps a short key (`port`) to the full key (`traefik.admin.port`) and the value.
 type Segment<'a> = BTreeMap<&'a str, (&'a str, &'a str)>;
 
 /// Parses a service's labels and adds its routes.
@@ -30,8 +34,8 @@ pub(crate) fn read(labels: &Labels, settings: &SharedSettings, parsed: &mut Pars
     }
 }
 
-/// Groups labels by segment. Labels without a segment apply to all segments, or form the only segment if there is no
-/// other.
+/// Groups labels by segment. Labels without a segment name apply to all segments. If there are no named segments, these
+/// labels form one unnamed segment.
 fn segments(labels: &Labels) -> BTreeMap<&str, Segment<'_>> {
     let mut segments: BTreeMap<&str, Segment<'_>> = BTreeMap::new();
     for (label, value) in labels {
@@ -106,7 +110,7 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
     middlewares.steps.extend(middlewares.to_https.take().map(MiddlewareStep::RedirectToHttps));
     middlewares.steps.sort_by_key(position);
     // The default cookie name must differ from those of the host's other routes. Derive it from the backend name, or
-    // from the rule if there is none.
+    // from the rule if the backend has no name.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
     route.middlewares.cookie = route.middlewares.cookie.map(|cookie| cookie.with_default_name(server));
     if !has_errors && let Err(text) = route.check_rule("Host:app.example.org", settings.allows_any_host) {
@@ -180,8 +184,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             Ok(0) => {}
             Ok(priority) => route.priority = priority,
             Err(_) => {
-                // An invalid priority could mean any value. Use the highest, so that no other route gets these
-                // requests.
+                // Treat an invalid priority as the highest, so that requests cannot fall through to another route.
                 route.priority = i64::MAX;
                 return Err(format!("`{value}` is not a valid priority: use an integer"));
             }
@@ -232,7 +235,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Parses a rule such as `Host:a.org,b.org;PathPrefix:/x`. Every part must match, with any of its values.
+/// Parses a rule such as `Host:a.org,b.org;PathPrefix:/x`. A `;` means AND, and a `,` means OR.
 fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
     let (mut rules, mut strip) = (Vec::new(), Vec::new());
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {

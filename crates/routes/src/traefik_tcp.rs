@@ -1,4 +1,6 @@
-//! The labels of Traefik's TCP and UDP routers, such as `traefik.tcp.routers.NAME.rule`.
+//! Builds TCP routes from Traefik labels such as `traefik.tcp.routers.NAME.rule`. UDP routers are reported as errors.
+//!
+//! An invalid or unsupported label *closes* a route: the route still matches connections, but rejects them.
 
 use crate::key::local_name;
 use crate::limits::parse_networks;
@@ -13,7 +15,7 @@ use std::collections::BTreeMap;
 
 const UNSUPPORTED: &str = "this label is not supported";
 
-/// The label key and value of each lowercase option of a router, service or middleware.
+/// The options of a router, service or middleware. Maps each lowercase option name to its label key and value.
 type Options<'a> = BTreeMap<String, (&'a str, &'a str)>;
 
 /// The allow lists of the TCP middlewares of all services and of the dynamic configuration, by name.
@@ -96,7 +98,7 @@ fn section<'a>(labels: &'a Labels, prefix: &str) -> BTreeMap<String, Options<'a>
     all
 }
 
-/// Builds a router's route, and adds the problems that close it to `errors`. Fails if the router has no route at all.
+/// Builds a router's route. Problems that only close the route go into `errors`. Fails if no route can be built.
 fn route(
     name: &str,
     options: &Options<'_>,
@@ -180,7 +182,7 @@ fn set_destination(
         None if services.is_empty() => return Ok(()),
         None => services.values().next().filter(|_| services.len() == 1),
     };
-    let text = "it must name one of the TCP services defined by this swarm service's labels";
+    let text = "this label must name one of the TCP services defined by this swarm service's labels";
     let service = service.ok_or_else(|| (format!("traefik.tcp.routers.{}.service", route.name), text.to_owned()))?;
     for (option, &(label, value)) in service {
         match (option.as_str(), value) {

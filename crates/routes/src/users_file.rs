@@ -1,4 +1,6 @@
-//! The secrets that `basicauth.usersfile` names. Labels carry only their IDs, and only the proxy adds their users.
+//! Parses the users for basic authentication, from labels and from htpasswd files. The option `basicauth.usersfile`
+//! names a swarm secret that holds such a file. Internal labels pass the secret's ID to the proxy, but never its
+//! content. Only the proxy adds the secret's users to a route.
 
 use crate::parsed::Labels;
 use crate::settings::under_prefix;
@@ -54,8 +56,8 @@ fn parse(text: &str) -> Result<Vec<&str>, String> {
 
 impl UsersFiles {
     /// Reads the users of each secret that is listed in `first`, the labels of the first service. `data` maps secret
-    /// IDs to their content. If `data` is `None`, each secret's ID is stored as a placeholder for its users. Unlike a
-    /// `name:hash` entry, an ID has no colon, so it matches no credentials.
+    /// IDs to their content. If `data` is `None`, each secret's ID is stored as a placeholder for its users. No login
+    /// can match the placeholder, because it is not a `name:hash` entry.
     pub(crate) fn read(first: &Labels, data: Option<&BTreeMap<&str, &str>>) -> UsersFiles {
         let mut files = BTreeMap::new();
         for (name, id) in under_prefix(first, ID_PREFIX) {

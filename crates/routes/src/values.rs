@@ -5,8 +5,8 @@ use crate::{EntryPoints, Protocol};
 /// A label key and an error message.
 pub(crate) type LabelProblem = (String, String);
 
-/// Removes the quoted value from the start of an error message. Viewers see the errors of the dynamic configuration,
-/// but only administrators may read its values, which can be credentials.
+/// Removes the quoted value from the start of an error message. Values in Traefik's dynamic configuration can be
+/// credentials, which only administrators may read. Error messages are also shown to users with the viewer role.
 pub(crate) fn without_value(message: &str) -> String {
     match message.rsplit_once('`') {
         Some((_, reason)) if message.starts_with('`') => format!("the value{reason}"),
@@ -42,8 +42,8 @@ pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
         return Ok(entry_points);
     }
     Err(format!(
-        "the entry points `{names}` are not served, so the router neither serves nor protects requests: `web` is port 80, \
-         `websecure` port 443, and `swarm update --route-entrypoints` adds other names"
+        "unknown entry points `{names}`: use `web` (port 80) or `websecure` (port 443), or add the names with \
+         `swarm update --route-entrypoints`; a router with no known entry point is ignored, including its access checks"
     ))
 }
 
@@ -63,8 +63,8 @@ pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
     }
 }
 
-/// Headers that control the connection or message framing. Setting them could make the receiver parse a different
-/// message.
+/// Headers that control the connection or message framing. Setting them could make the receiver misread where a message
+/// ends.
 const HOP_BY_HOP_HEADERS: [&str; 8] =
     ["connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 

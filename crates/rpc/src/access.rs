@@ -12,8 +12,8 @@ pub enum RequiredRole {
     Member,
     /// A node that is a manager according to both its certificate and the cluster state.
     Manager,
-    /// Like [`RequiredRole::Manager`], but decided by [`Admission::is_raft_peer`]. A manager must accept Raft calls
-    /// even if its copy of the cluster state is too old to list the caller, or it could never catch up.
+    /// Like [`RequiredRole::Manager`], but decided by [`Admission::is_raft_peer`]. A lagging manager needs Raft calls
+    /// to catch up. It must accept them even if its cluster state does not list the caller yet.
     RaftPeer,
 }
 
@@ -83,9 +83,9 @@ pub const TABLE: &[AccessRule] = &[
 /// Looks up a node's *current* role in the cluster state. Certificates are valid for months, so this check is what
 /// makes a removal or demotion take effect immediately.
 ///
-/// `issued` holds the index of the cluster state from which the caller's certificate was issued. A local state that has
-/// reached that index is at least as current as the certificate. An older state may not yet contain the node or its
-/// role. The implementation must verify the claim before it relies on the index ([`IssuanceClaim::verified_index`]).
+/// The `issued` argument comes from the caller's certificate. It holds the Raft log index at which the certificate was
+/// issued. Until the local state reaches that index, the state may lack the node or show an outdated role. An
+/// implementation must verify `issued` before it relies on the index ([`IssuanceClaim::verified_index`]).
 pub trait Admission: Send + Sync + 'static {
     /// Returns the node's role in the applied state, or `None` if it is not, or no longer, a member.
     fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role>;

@@ -41,14 +41,13 @@ pub(crate) struct ClientCert {
     /// Identifies the cluster state from which the certificate was issued.
     issued: IssuanceClaim,
     chain: Vec<CertificateDer<'static>>,
-    /// The identity whose root CAs the chain was last verified against, and the result.
+    /// The cache of `is_trusted`: the server's identity at the last check, and whether its root CAs verified `chain`.
     last_check: Mutex<(Arc<Identity>, bool)>,
 }
 
 /// Passes a request to `inner` only if the authorization table allows it, without reading the body first. Every data
-/// frame of a stream is authorized again, so a removed or demoted node also loses its open streams. The body of a unary
-/// call is authorized up to its end, so a caller cannot start a call while authorized and complete it after losing
-/// access.
+/// frame of a stream is authorized again, so a removed or demoted node also loses its open streams. A unary call is
+/// also authorized when its request body ends, so a caller that loses access cannot complete a call in progress.
 #[derive(Clone)]
 pub(crate) struct Authorize<S> {
     pub(crate) inner: S,
@@ -73,7 +72,8 @@ enum Direction {
 // === impl ClientCert ===
 
 impl ClientCert {
-    /// Parses a certificate whose chain the handshake has just verified against the root CAs of `identity`.
+    /// Parses a client certificate. The TLS handshake must already have verified `chain` against the root CAs of
+    /// `identity`.
     pub(crate) fn new(
         chain: &[CertificateDer<'_>],
         identity: Arc<Identity>,
@@ -183,8 +183,8 @@ where
                     Body::new(AuthorizedBody { inner, connection, rule, direction, ended: false })
                 }));
                 Box::pin(async move {
-                    // This also covers a request body that never ends, because a unary handler responds only after the
-                    // body is complete.
+                    // The timeout also covers a request body that never ends, because a unary handler responds only
+                    // after the body is complete.
                     tokio::time::timeout(timeout, future).await.unwrap_or_else(|_elapsed| {
                         let text = format!("the call took longer than {} s", timeout.as_secs());
                         Ok(Status::deadline_exceeded(text).into_http())
@@ -198,8 +198,8 @@ where
 // === impl AuthorizedBody ===
 
 impl AuthorizedBody {
-    /// Returns whether the end of the body must be authorized too. A unary handler acts once its request is complete,
-    /// whereas the end of a stream and its trailers always pass.
+    /// Returns whether the end of the body must be authorized too. Unary calls need this check, because their handler
+    /// runs when the request ends. The end of a stream and its trailers are never checked.
     fn checks_end_of_body(&self) -> bool {
         self.rule.kind == RpcKind::Unary
     }
@@ -223,7 +223,10 @@ impl HttpBody for AuthorizedBody {
             return Poll::Ready(frame);
         }
         let Err(denied) = self.connection.authorize(self.rule) else { return Poll::Ready(frame) };
-        tracing::debug!(remote = %self.connection.remote, path = self.rule.path, %denied, "stream terminated: no longer authorized");
+        tracing::debug!(
+            remote = %self.connection.remote, path = self.rule.path, %denied,
+            "call aborted: the calling node is no longer authorized"
+        );
         self.ended = true;
         let status = denied.status();
         Poll::Ready(Some(match self.direction {

@@ -1,4 +1,7 @@
-//! Channels to managers.
+//! Creates and caches the gRPC channels from this node to managers.
+//!
+//! Channels use mutual TLS with the node's [`Identity`]: its certificate, key and trusted root CAs. A manager also
+//! checks the *attestation* in the server's certificate, which proves that the swarm's managers issued it.
 
 use crate::connector::{ConnectError, Connector, TlsSource};
 use crate::proto::ca::GetRootCertificateRequest;
@@ -41,8 +44,8 @@ struct Shared {
     cache: Mutex<BTreeMap<CacheKey, CachedChannel>>,
     /// On a manager, the key that verifies the attestations in certificates.
     attestation_key: watch::Sender<Option<AttestationKey>>,
-    /// The runtime that drives the channels. Otherwise they would run on the first caller's runtime, which may be the
-    /// one that serves thousands of workers.
+    /// The runtime that drives the channels. Without it, a channel would run on its first caller's runtime, which may
+    /// be busy serving thousands of workers.
     runtime: Option<Handle>,
 }
 
@@ -59,8 +62,7 @@ struct CachedChannel {
 pub struct ChannelTimings {
     /// The TCP connect timeout. The TLS handshake may take four times as long.
     pub connect_timeout: Duration,
-    /// The interval between HTTP/2 pings, which are the only way to detect a connection that a partition left half
-    /// open.
+    /// The interval between HTTP/2 pings. Only pings can detect a half-open connection after a network partition.
     pub keep_alive_interval: Duration,
     /// The timeout for the response to a ping.
     pub keep_alive_timeout: Duration,
@@ -124,8 +126,8 @@ impl Channels {
         }
     }
 
-    /// Returns a channel to any manager of this cluster at `addr` (`IP:port`). The channel connects on the first call,
-    /// which fails with `UNAVAILABLE` if it cannot (see [`crate::describe`] and [`crate::not_sent`]).
+    /// Returns a channel to any manager of this cluster at `addr` (`IP:port`). The channel connects on the first call.
+    /// If connecting fails, the call returns `UNAVAILABLE` (see [`crate::describe`] and [`crate::not_sent`]).
     ///
     /// # Errors
     /// [`InvalidAddress`].
@@ -151,7 +153,7 @@ impl Channels {
         Ok(self.open(to, self.member_tls_source(to, Some(node.clone()))))
     }
 
-    /// Sets the key with which a manager verifies the attestation in the server's certificate on new connections
+    /// Sets the key that verifies the attestation in server certificates. It applies to new connections
     /// (docs/internals/adr/0009).
     pub fn set_attestation_key(&self, attestation_key: Option<AttestationKey>) {
         let changed = self.shared.attestation_key.send_if_modified(|known| {
@@ -170,7 +172,8 @@ impl Channels {
         self.shared.attestation_key.subscribe()
     }
 
-    /// Evicts the channels to an address, so that the next one reconnects. Calls in flight are not affected.
+    /// Evicts the channels to an address, so that the next channel opens a new connection. Calls in flight are not
+    /// affected.
     pub fn evict(&self, addr: &str) {
         if let Ok(addr) = parse(addr) {
             self.shared.cache.lock().retain(|(cached, _), _| *cached != addr);

@@ -1,4 +1,4 @@
-//! Opens a connection: TCP through [`Net`], then TLS.
+//! Opens the connection of a gRPC channel to a manager: TCP through [`Net`], then TLS.
 
 use bytes::{Bytes, BytesMut};
 use hyper_util::rt::TokioIo;
@@ -91,8 +91,8 @@ pub(crate) struct EstablishedStream {
     tls: TlsStream<BoxStream>,
 }
 
-/// The handshake timeout as a multiple of the connect timeout. A host that accepted the connection is up but may be
-/// short of CPU, and TLS plus the first bytes need two rounds of work at each end.
+/// The handshake timeout as a multiple of the connect timeout. The handshake gets more time because it takes two round
+/// trips, and each needs CPU time on hosts that may be overloaded.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 /// The buffer size for the server's first bytes, an HTTP/2 SETTINGS frame of a few dozen bytes.
 const FIRST_BYTES_MAX: usize = 1024;
@@ -101,8 +101,8 @@ const FIRST_BYTES_MAX: usize = 1024;
 
 impl EstablishedStream {
     /// Waits for the first bytes from the server, which sends its HTTP/2 settings unprompted. In TLS 1.3 the client
-    /// finishes its handshake before the server has verified the client certificate, so the client learns the result
-    /// only when it receives these bytes (accepted) or a TLS alert (rejected).
+    /// finishes its handshake before the server has verified the client certificate. The first bytes show that the
+    /// server accepted the certificate. A rejection arrives as a TLS alert.
     async fn new(mut tls: TlsStream<BoxStream>) -> io::Result<EstablishedStream> {
         let mut first = BytesMut::with_capacity(FIRST_BYTES_MAX);
         if tls.read_buf(&mut first).await? == 0 {
@@ -174,8 +174,8 @@ impl Connector {
     }
 }
 
-/// Makes a TLS error readable. rustls prints our verifier's error in debug format, so this uses its message instead.
-/// For validity errors rustls gives only the time difference, so this reports the actual times.
+/// Makes two kinds of rustls error readable. Errors from our certificate verifier get their `Display` text instead of
+/// `Debug` output. Errors about a validity period get the actual times instead of only a time difference.
 fn clarify_tls_error(error: io::Error, to: SocketAddr) -> io::Error {
     let inner = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     if let Some(message) = inner.and_then(|e| ca::time_error(e, &format!("the manager at {to}"))) {

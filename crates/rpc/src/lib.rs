@@ -1,11 +1,15 @@
 //! gRPC between nodes: generated messages, authorization and connections.
 //!
-//! **Owns** the code generated from `proto/`, the authorization table ([`access::TABLE`]), the server that enforces it
-//! before any handler runs or any body is read ([`serve`]), and the channels to managers ([`Channels`]): mutual TLS
-//! over [`seams::Net`], keep-alive and limits. It also owns the byte streams between nodes ([`volume_data`]).
+//! **Owns** the following:
 //!
-//! **Must never** interpret a call or forward a caller's identity. A handler finds the authenticated [`ca::Peer`] in
-//! its request ([`caller`]) and acts in its own name.
+//! - The code generated from `proto/`.
+//! - The authorization table ([`access::TABLE`]).
+//! - The server ([`serve`]), which enforces the table before it reads a request body or runs a handler.
+//! - The channels to managers ([`Channels`]), with mutual TLS over [`seams::Net`], keep-alive and limits.
+//! - The byte streams that carry volumes between nodes ([`volume_data`]).
+//!
+//! **Must never** interpret a call or forward a caller's identity. A handler gets the authenticated [`ca::Peer`] from
+//! [`caller`]. If the handler calls another node, it authenticates as its own node, not as the caller.
 
 #![forbid(unsafe_code)]
 

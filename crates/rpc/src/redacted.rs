@@ -71,7 +71,7 @@ impl fmt::Debug for IssueNodeCertificateRequest {
     }
 }
 
-// The state and its transactions contain all secrets and the root CA key.
+// The cluster state and its transactions contain all secrets and the root CA key.
 
 impl fmt::Debug for ProposeRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -169,7 +169,7 @@ impl fmt::Debug for call::What {
     }
 }
 
-// Tickets and the content of volumes and images are confidential.
+// Tickets (access tokens for volume transfers) and the content of volumes and images are confidential.
 
 impl fmt::Debug for Chunk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -197,6 +197,8 @@ impl fmt::Debug for data_message::Body {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // "104, 117" is how `Debug` prints the first two bytes of the test secret, "hunter2".
 
     #[test]
     fn debug_redacts_terminal_data() {

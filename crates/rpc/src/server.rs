@@ -1,4 +1,4 @@
-//! Accepts connections and serves HTTP/2 on them.
+//! The gRPC server of a manager: accepts TLS connections, enforces connection limits and serves HTTP/2.
 
 use crate::access::Admission;
 use crate::authorize::{Authorize, ClientCert, Connection};
@@ -26,7 +26,8 @@ use tonic::service::Routes;
 /// The configuration of a server, apart from its routes.
 #[derive(Clone)]
 pub struct ServeConfig {
-    /// The server's certificate. Each new connection uses the latest value, and is closed if there is none.
+    /// The server's certificate. Each new connection uses the latest value. While the value is `None`, new connections
+    /// are closed.
     pub identity: watch::Receiver<Option<Arc<Identity>>>,
     /// Looks up callers in the cluster state.
     pub admission: Arc<dyn Admission>,
@@ -95,12 +96,13 @@ const ANONYMOUS_MAX: usize = 512;
 const ANONYMOUS_STREAMS_MAX: u32 = 8;
 /// The HTTP/2 flow-control window of one stream on a member's connection.
 pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
-/// The flow-control window of a member's connection. It fits all log and terminal streams that a node serves (64 of
-/// each) even if every one is paused, so that they never block the heartbeats and assignments on the same connection.
+/// The flow-control window of a member's connection. A node serves up to 64 log streams and 64 terminal streams. This
+/// window exceeds the sum of their windows, so paused streams cannot block heartbeats and task assignments.
 pub(crate) const CONNECTION_WINDOW: u32 = 72 << 20;
 /// The flow-control window of a connection without a certificate.
 const ANONYMOUS_WINDOW: u32 = 256 << 10;
-/// The ALPN protocol of a connection for volume data. It uses HTTP/2 like any other, but has its own runtime and limits.
+/// The ALPN protocol of a connection for volume data. Such a connection also uses HTTP/2, but has its own runtime and
+/// limits.
 pub(crate) const DATA_PROTOCOL: &[u8] = b"swarmlite-volume-data";
 /// The flow-control window of a connection for volume data, which bounds the bytes that its receiving end buffers. It
 /// sustains more than 1 Gbit/s at a round-trip time of 20 ms.
@@ -213,8 +215,8 @@ impl Server {
         };
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let client_cert = ClientCert::new(chain, identity.clone())?;
-        // Only a connection without a certificate keeps its slot. For an authenticated connection, `filter` drops the
-        // slot here; otherwise the slot would stay occupied until the connection ends.
+        // The slot counts toward the limit on connections without a certificate. Release it now if the client has
+        // authenticated.
         let slot = Some(slot).filter(|_| client_cert.is_none());
         let is_manager = client_cert.as_ref().is_some_and(|client_cert| client_cert.role() == Role::Manager);
         let is_for_data = client_cert.is_some() && has_data_protocol(&tls);
@@ -240,7 +242,8 @@ impl Server {
         Ok(())
     }
 
-    /// Serves a connection. One without a certificate is closed when its lifetime ends or its slot is evicted.
+    /// Serves a connection. A connection without a certificate is closed after `anonymous_lifetime`, or earlier if a
+    /// new connection takes its `slot`.
     async fn serve_http2(&self, tls: TlsStream<BoxStream>, connection: Connection, slot: Option<ConnectionSlot>) {
         let limits = &self.config.limits;
         let streams = Tasks::new();
@@ -274,8 +277,8 @@ impl Server {
             let Some(slot) = &slot else { return std::future::pending().await };
             tokio::select! {
                 biased;
-                () = slot.wait_for_eviction() => "evicted for a new connection",
-                () = tokio::time::sleep(limits.anonymous_lifetime) => "open for too long",
+                () = slot.wait_for_eviction() => "the connection limit was reached and a new client connected",
+                () = tokio::time::sleep(limits.anonymous_lifetime) => "it exceeded the time limit for joining",
             }
         };
         tokio::select! {

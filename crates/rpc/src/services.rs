@@ -24,8 +24,8 @@ use tonic::transport::Channel;
 /// The request size limit of the CA service, which is small because any client may call it. A token and a certificate
 /// signing request total about 1 KiB.
 const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// The size limit for messages to the exec service. The largest is the engine's description of a container, whose size
-/// the agent limits.
+/// The size limit for messages to the exec service. The largest message is a container's inspect output, which the
+/// sending node already limits in size.
 const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// The size limit for messages to the volume data service, which is twice the size of a chunk.
 const DATA_MESSAGE_BYTES_MAX: usize = 512 << 10;

@@ -1,4 +1,4 @@
-//! Helpers for reading requests and statuses.
+//! Helpers that identify the caller of a gRPC request, and that build, describe and classify gRPC error statuses.
 
 use crate::connector::ConnectError;
 use ca::Peer;
@@ -42,7 +42,7 @@ pub fn describe(status: &Status) -> String {
 
 /// Returns true if the call certainly had no effect: the connection was never established, or the server denied the
 /// caller before any handler ran. Returns false for a message size error, because the oversized message may have been
-/// the response. Any other transport failure is an unknown outcome.
+/// the response. After any other transport failure, the call may or may not have taken effect.
 pub fn not_sent(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) || find_connect_error(status).is_some()
 }

@@ -64,7 +64,8 @@ async fn world(limits: ServerLimits) -> (TestCluster, RecordingCa) {
 async fn attack_05_token_is_not_sent_to_an_impostor() {
     let (world, ours) = world(ServerLimits::default()).await;
     let token = ca::generate_join_tokens(&world.root.cert_pem, &OsRand).manager;
-    // A man in the middle, first with its own root CA, then with our root certificate but without its key.
+    // Two servers impersonate the manager. The first serves its own root certificate. The second serves the swarm's
+    // root certificate, but does not have its key.
     let evil_root = ca::generate_root(START, &OsRand).unwrap();
     let received: Arc<Mutex<Vec<String>>> = Arc::default();
     let channels = world.channels(None);
@@ -189,7 +190,7 @@ async fn attack_18_connection_limit_applies_to_members() {
 async fn attack_18_anonymous_streams_are_limited() {
     let (world, service) = world(ServerLimits::default()).await;
     let channel = world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap();
-    // Requests with an endless body occupy their streams ...
+    // An anonymous connection may have 8 streams. Occupy all of them with requests that never end.
     for _ in 0..8 {
         let mut grpc = tonic::client::Grpc::new(channel.clone());
         world.tasks.spawn("endless request", async move {
@@ -204,7 +205,7 @@ async fn attack_18_anonymous_streams_are_limited() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let mut client = node_ca_client(channel);
     let ninth = client.get_root_certificate(GetRootCertificateRequest {});
-    // ... and the ninth waits for one of them.
+    // The ninth request must wait for a free stream.
     let waited = tokio::time::timeout(Duration::from_secs(30), ninth).await;
     assert!(waited.is_err(), "{waited:?}");
     assert!(service.received.lock().is_empty());

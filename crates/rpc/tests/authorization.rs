@@ -1,4 +1,4 @@
-//! Every RPC against every kind of caller, over real TLS and HTTP/2.
+//! Tests the authorization of every RPC for every kind of caller, over real TLS and HTTP/2.
 
 use crate::common::{HOUR, MANAGER_ADDR, START, TestCluster, id};
 use model::Role;
@@ -91,7 +91,7 @@ async fn revocation_applies_to_open_connections() {
     world.state.0.lock().insert(id('n'), Role::Worker);
     let denied = call(channel.clone(), propose).await;
     assert_eq!((denied.code(), denied.message().contains("is not a manager")), (Code::PermissionDenied, true));
-    assert_eq!(call(channel.clone(), renew).await.code(), Code::Unimplemented, "it can still renew its certificate");
+    assert_eq!(call(channel.clone(), renew).await.code(), Code::Unimplemented, "a demoted node can still renew");
 
     world.state.0.lock().insert(id('n'), Role::Manager);
     world.clock.set(START + 25 * HOUR);

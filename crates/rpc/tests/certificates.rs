@@ -1,4 +1,6 @@
-//! Certificates that expire, are renewed or are revoked while connections and streams are open.
+//! Tests of certificates that expire, are renewed or are revoked while connections and streams are open.
+//!
+//! The number in an `attack_` test name refers to the attack list in `docs/internals/security.md`.
 
 use crate::common::{self, HOUR, MANAGER_ADDR, START, TestCluster, id};
 use ca::{Identity, cross_sign};
@@ -137,7 +139,7 @@ async fn attack_08_expiry_ends_open_streams() {
 async fn attack_08_root_removal_ends_open_streams() {
     let mut fixture = setup().await;
     let streams = fixture.streams().await;
-    // The manager has moved to a new root CA and trusts both, so the streams continue.
+    // The manager has moved to a new root CA but still trusts the old one, so the streams continue.
     let (old, new) = (fixture.world.root.clone(), ca::generate_root(START, &OsRand).unwrap());
     let moved = |trust: String| {
         let identity = fixture.world.identity('m', Role::Manager, 'c', &new, HOUR);
@@ -187,14 +189,14 @@ impl NodeCa for CountingCa {
         &self,
         _: Request<GetRootCertificateRequest>,
     ) -> Result<Response<GetRootCertificateResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("unused in this test"))
     }
 
     async fn issue_node_certificate(
         &self,
         _: Request<IssueNodeCertificateRequest>,
     ) -> Result<Response<IssueNodeCertificateResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("unused in this test"))
     }
 
     async fn renew_node_certificate(
@@ -219,8 +221,9 @@ impl Admission for CountingAdmission {
     }
 }
 
-/// Starts a unary call, waits for `checks` admission checks, optionally removes the node, and only then finishes the
-/// call.
+/// Holds a unary call open until the server has made `checks` admission checks. The first check is for the headers, and
+/// the second is for the message. If `removed` is true, the caller is then removed from the swarm. Finally completes
+/// the call, and returns its result and the number of times that the handler ran.
 #[allow(clippy::disallowed_methods)] // the call runs concurrently with the test
 async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32) {
     let (world, reached) = (TestCluster::new(), CountingCa::default());
@@ -264,7 +267,7 @@ async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32)
 #[tokio::test]
 async fn attack_08_held_call_fails_after_removal() {
     // Each case names the part of the request that arrives before the node is removed.
-    for (what, checks) in [("the head", 1), ("all but the end", 2)] {
+    for (what, checks) in [("headers", 1), ("headers and message", 2)] {
         let (done, reached) = hold_call_open(checks, false).await;
         assert!(done.is_ok() && reached == 1, "{what}: {done:?}");
         let (done, reached) = hold_call_open(checks, true).await;
@@ -304,8 +307,8 @@ async fn expiry_and_clock_skew_are_reported() {
         let status = renew_error(&channels_at(&fixture.world, worker.clone(), now)).await;
         assert!(not_sent(&status) && describe(&status).starts_with(&message), "{what}: {}", describe(&status));
     }
-    // A certificate that is not valid yet, as if its issuer's clock was ahead, is accepted. `Unimplemented` shows that
-    // the call reached the manager, which has no CA service in this test.
+    // The caller's clock is behind, so the certificates appear not to be valid yet. They must still be accepted.
+    // `Unimplemented` shows that the call reached the manager, which has no CA service in this test.
     assert_eq!(
         renew_error(&channels_at(&fixture.world, worker.clone(), START - 2 * HOUR)).await.code(),
         Code::Unimplemented
@@ -319,7 +322,7 @@ async fn expiry_and_clock_skew_are_reported() {
     assert!(describe(&status).starts_with(message), "{}", describe(&status));
 
     // The caller's certificate has expired only by the manager's clock. The manager rejects it, and the caller reports
-    // that.
+    // the reason.
     let short = fixture.world.identity('w', Role::Worker, 'c', &fixture.world.root, 2 * HOUR);
     fixture.world.clock.set(START + 5 * HOUR);
     let status = renew_error(&channels_at(&fixture.world, short, START)).await;
@@ -342,7 +345,8 @@ async fn attack_09_forged_certificate_is_rejected() {
     let status = renew_error(&channels).await;
     assert!(status.code() != Code::Unimplemented && status.code() != Code::Ok, "{status:?}");
 
-    // A manager does not call a server whose certificate lacks the swarm's attestation, even if the root CA signed it.
+    // An attestation in a certificate proves that the swarm's managers requested the certificate. A manager that
+    // requires attestations rejects a server without one, even if the root CA signed the server's certificate.
     let member = fixture.world.member('w', Role::Manager);
     let channels = fixture.world.channels(Some(member));
     let attestation_key = model::AttestationKey { key: [7; 32], required: true };

@@ -1,4 +1,4 @@
-//! Joining, limits, timeouts, partitions and shutdown.
+//! Tests of gRPC connections to a manager: joining, limits, timeouts, partitions and shutdown.
 
 use crate::common::{HOUR, MANAGER_ADDR, OTHER_MANAGER, START, TestCluster, id};
 use model::Role;
@@ -180,7 +180,8 @@ async fn busy_workers_do_not_block_managers() {
     let meanwhile = async {
         started.notified().await;
         manager_behind_nat.relay(Subscription::default()).await.unwrap();
-        // This connection takes the only handshake slot.
+        // This connection takes the only anonymous slot. A manager's address has a separate quota, so the manager below
+        // can still connect.
         let _anonymous = world.net.connect(MANAGER_ADDR.parse().unwrap()).await.unwrap();
         *world.net.source.lock() = Some(OTHER_MANAGER);
         client('o', Role::Manager).relay(Subscription::default()).await.unwrap();
@@ -238,7 +239,7 @@ async fn half_open_connection_is_detected_and_replaced() {
     let mut stream = client.listen(ListenRequest::default()).await.unwrap().into_inner();
     let cut_at = tokio::time::Instant::now();
     world.net.partitioned.store(true, Ordering::SeqCst);
-    let ended = tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("keep-alive notices");
+    let ended = tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("the ping times out");
     let message = describe(&ended.unwrap_err());
     assert!(message.contains("stream closed"), "{message}");
     assert!(cut_at.elapsed() <= Duration::from_secs(6), "{:?}", cut_at.elapsed());
@@ -253,7 +254,7 @@ async fn half_open_connection_is_detected_and_replaced() {
 async fn anonymous_connections_have_count_and_time_limits() {
     let limits = ServerLimits { anonymous_max: 3, anonymous_per_source_max: 3, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
-    // Three connections that never start TLS take all slots ...
+    // Three connections that never start TLS take all anonymous slots, which blocks further handshakes.
     let addr = MANAGER_ADDR.parse().unwrap();
     let mut slow = Vec::new();
     for _ in 0..3 {
@@ -263,7 +264,7 @@ async fn anonymous_connections_have_count_and_time_limits() {
     let mut client = node_ca_client(channels.manager(MANAGER_ADDR).unwrap());
     let renew = RenewNodeCertificateRequest::default;
     assert!(client.renew_node_certificate(renew()).await.is_err());
-    // ... until the handshake timeout frees them.
+    // The handshake timeout frees the slots.
     tokio::time::sleep(limits.handshake_timeout).await;
     client.renew_node_certificate(renew()).await.unwrap();
 
@@ -325,7 +326,7 @@ async fn endless_request_times_out() {
     let endless = Request::new(tokio_stream::pending::<IssueNodeCertificateRequest>());
     let started = tokio::time::Instant::now();
     let ended = tokio::time::timeout(Duration::from_secs(600), grpc.client_streaming(endless, path, codec)).await;
-    assert!(ended.expect("the server ends it").is_err());
+    assert!(ended.expect("the server ends the request").is_err());
     assert!(started.elapsed() <= Duration::from_secs(61), "{:?}", started.elapsed());
 }
 

@@ -16,7 +16,7 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The number of stalled streams on one connection: as many as an agent serves.
+/// The number of stalled streams on one connection. A node serves at most 64 log and 64 terminal streams.
 const STREAMS: usize = 128;
 /// The size of one message.
 const MESSAGE_BYTES: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! All integration tests of this crate, in one binary, because linking one per file takes minutes.
+//! The integration tests of this crate. They share one binary, because linking a binary for each file takes minutes.
 
 mod attacks;
 mod authorization;

@@ -1,4 +1,4 @@
-//! Data channels between two nodes, over real TLS and HTTP/2.
+//! Tests of the byte streams that carry a volume between two nodes through a manager, over real TLS and HTTP/2.
 
 use crate::common::{MANAGER_ADDR, TestCluster, id};
 use model::{DataChannel, Role, VolumeFailure};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-/// A manager with a ticket for the nodes `s` and `r`.
+/// A manager that has issued a ticket (an access token) for a transfer from node `s` to node `r`.
 struct Fixture {
     cluster: TestCluster,
     channel: DataChannel,

@@ -1,4 +1,4 @@
-//! The ciphertext format.
+//! Encrypts and decrypts single messages with XChaCha20-Poly1305. A ciphertext has this format (sizes in bytes):
 //!
 //! ```text
 //! header:     version u8 | key id u32 | nonce 24
@@ -53,8 +53,8 @@ fn associated_data(key: KeyId, context: &[u8]) -> Vec<u8> {
     aad
 }
 
-/// The unencrypted prefix of a ciphertext, and the authenticated context (such as a file name) that binds the
-/// ciphertext to its location.
+/// The unencrypted inputs to `seal`. `prefix` is written before the header. `context`, such as a file name, is
+/// authenticated but not stored. It binds the ciphertext to its location.
 pub(crate) struct Framing<'a> {
     pub(crate) prefix: &'a [u8],
     pub(crate) context: &'a [u8],

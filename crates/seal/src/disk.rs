@@ -85,8 +85,8 @@ impl EncryptedDisk {
     /// Re-encrypts every file below the root that uses an older key, except below the paths in `skip`. Afterward, no
     /// file needs an older key. Returns the number of re-encrypted files.
     ///
-    /// A file in `backups` that cannot be decrypted is left unchanged. It is corrupt, nothing depends on it, and it
-    /// must not keep older keys alive indefinitely.
+    /// `backups` lists files that are kept only as a fallback. If such a file cannot be decrypted, it is skipped with a
+    /// warning. Failing instead would prevent the caller from ever removing the older keys.
     ///
     /// # Errors
     /// Fails on a disk error, or if any other file cannot be decrypted. Some files may have been re-encrypted by then.
@@ -109,7 +109,12 @@ impl EncryptedDisk {
                     Err(ReencryptError::Unreadable(e) | ReencryptError::Disk(e)) => return Err(e),
                     Ok(Some(done)) => reencrypted += usize::from(done),
                     Ok(None) if depth < DEPTH_MAX => dirs.push((path, depth + 1)),
-                    Ok(None) => return Err(io::Error::other(format!("{} is nested too deeply", path.display()))),
+                    Ok(None) => {
+                        return Err(io::Error::other(format!(
+                            "directory {} is nested more than {DEPTH_MAX} levels deep; check for a symlink loop",
+                            path.display()
+                        )));
+                    }
                 }
             }
         }
@@ -124,7 +129,7 @@ impl EncryptedDisk {
         let file = match self.inner.read(path).await {
             Ok(Some(file)) => file,
             Err(e) if e.kind() == io::ErrorKind::IsADirectory => return Ok(None),
-            // Deleted since it was listed, or a directory on a disk that does not report `IsADirectory`.
+            // The file was deleted after it was listed. Some `Disk` implementations also return `None` for a directory.
             Ok(None) => return Ok(None),
             // A socket, which is never encrypted.
             Err(e) if e.raw_os_error() == Some(ENXIO) => return Ok(Some(false)),

@@ -1,4 +1,6 @@
-//! The key file format: JSON with the data keys, either unencrypted or locked with the unlock key.
+//! The JSON format of the key file. The file holds the data keys, which encrypt a node's data on disk. With autolock
+//! on, the data keys are themselves encrypted ("locked") with the swarm's unlock key. `Generation` is the version of
+//! that unlock key.
 //!
 //! ```text
 //! {"Format":1,"Keys":[{"Id":1,"CreatedAt":1700000000,"Key":"<base64>"}]}
@@ -110,7 +112,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
     struct Head {
         format: u32,
     }
-    // serde's error messages can quote the input, which may contain a key.
+    // `syntax_error` reports only the position, because serde's own message could quote a key.
     let head: Head = serde_json::from_slice(bytes).map_err(syntax_error)?;
     if head.format != FORMAT {
         return Err(KeyFileError::Format(head.format));
@@ -183,11 +185,11 @@ mod tests {
     fn key_file_round_trips() {
         for n in 1..=3 {
             let keys = keys(n);
-            let Ok(KeyFile::Unlocked(read)) = parse(&encode(&keys, None, &OsRand)) else { panic!("it is open") };
+            let Ok(KeyFile::Unlocked(read)) = parse(&encode(&keys, None, &OsRand)) else { panic!("expected unlocked") };
             assert!(same(&keys, &read));
             let kek = Key::generate(&OsRand);
             let Ok(KeyFile::Locked(locked)) = parse(&encode(&keys, Some((4, &kek)), &OsRand)) else {
-                panic!("it is locked")
+                panic!("expected locked")
             };
             assert_eq!(locked.generation, 4);
             assert!(locked.unlock(&Key::generate(&OsRand)).is_none(), "a different key does not unlock it");

@@ -30,12 +30,12 @@ impl Keyring {
         Keyring::from_keys(std::slice::from_ref(&first), rand)
     }
 
-    /// Creates a keyring from these keys. The newest encrypts.
+    /// Creates a keyring from these keys. The newest key is used for encryption.
     pub(crate) fn from_keys(keys: &[DataKey], rand: Arc<dyn Rand>) -> Arc<Keyring> {
         Arc::new(Keyring { ring: RwLock::new(Ring::from_keys(keys)), rand })
     }
 
-    /// Replaces all keys. The newest encrypts from now on.
+    /// Replaces all keys. The newest key is used for encryption from now on.
     pub(crate) fn replace(&self, keys: &[DataKey]) {
         *self.ring.write() = Ring::from_keys(keys);
     }

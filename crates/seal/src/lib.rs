@@ -1,8 +1,8 @@
 //! Encryption at rest for the data on a node's disk.
 //!
 //! **Owns** the ciphertext format (XChaCha20-Poly1305 with random nonces), keys and their text form (`SWMKEY-1-…`), the
-//! key file that holds the node's data keys (unencrypted, or locked with the cluster's unlock key), and a
-//! [`seams::Disk`] that encrypts whole files.
+//! key file, and a [`seams::Disk`] that encrypts whole files. The key file holds the node's data keys. With autolock
+//! on, it is encrypted with the cluster's unlock key.
 //!
 //! **Must never** interpret the data that it encrypts, decide when to rotate a key, or reveal a key in a message, a log
 //! or `Debug` output.
@@ -11,7 +11,7 @@
 //!
 //! * [`Key`] encrypts and decrypts single messages, such as a backup or a key file. [`KeyFormat`] is a key's text form.
 //! * [`Keyring`] encrypts with the newest data key and decrypts with any key that it still has. Each ciphertext names
-//!   its key. Raft log entries are encrypted with it individually.
+//!   its key. The Raft log uses the keyring to encrypt each entry separately.
 //! * [`KeyStore`] is a keyring with its file. It orders changes so that, after a crash at any point, the file has every
 //!   key that the data on disk needs.
 //! * [`EncryptedDisk`] encrypts files as they are written.

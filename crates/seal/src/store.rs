@@ -1,4 +1,4 @@
-//! A node's data keys, persisted in the key file.
+//! Stores and rotates the data keys, which encrypt a node's data on disk. The keys are kept in the key file.
 
 use crate::key_file::{self, DataKey, KEYS_MAX, KeyFile, KeyFileError, LockedKeys};
 use crate::{Key, KeyId, Keyring};
@@ -65,7 +65,7 @@ struct State {
 
 /// The error for an incorrect unlock key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("wrong unlock key: the data keys are locked with a different key (generation {generation})")]
+#[error("wrong unlock key: this manager was locked with version {generation} of the swarm's unlock key")]
 pub struct WrongKey {
     /// The generation of the correct key.
     pub generation: u64,
@@ -180,21 +180,22 @@ impl KeyStore {
         Duration::from_secs(state.keys.last().map_or(0, |k| k.created_unix_s))
     }
 
-    /// Locks the file with another key, or unlocks it for `None`. Returns true if anything changed.
+    /// Locks the file with `lock`, or unlocks it if `lock` is `None`. Returns true if anything changed.
     ///
     /// A new lock also adds a new data key in the same write, because anyone who could read the file before may know
     /// the old data key. The new key encrypts from now on. Older keys only decrypt, until [`KeyStore::retire_older`]
     /// removes them.
     ///
     /// # Errors
-    /// Fails if the file cannot be written. The change then has no effect, or takes full effect after a restart.
+    /// Fails if the file cannot be written. The write may still have reached the disk, in which case the change takes
+    /// effect after a restart.
     pub async fn relock(&self, lock: Option<KeyFileLock>, now: Duration) -> Result<bool, KeyStoreError> {
         let mut state = self.state.lock().await;
         if state.lock == lock && !state.in_doubt {
             return Ok(false);
         }
         let mut next = State { lock, ..state.clone() };
-        // If the file already holds `KEYS_MAX` keys, lock it without adding one, because locking matters more. The
+        // Locking must succeed even if the file already holds `KEYS_MAX` keys, so add no data key in that case. The
         // caller is already retiring old keys.
         if next.lock.is_some() && next.keys.len() < KEYS_MAX {
             next.keys.push(next.new_key(&*self.file.rand, now));
@@ -233,8 +234,8 @@ impl KeyStore {
         self.commit(&mut state, next).await
     }
 
-    /// Writes the file before it updates the keyring, because data encrypted with a key that the file lacks would be
-    /// lost.
+    /// Writes the file, then updates the keyring. In the reverse order, a crash could lose a key that is already in
+    /// use.
     async fn commit(&self, state: &mut State, next: State) -> Result<(), KeyStoreError> {
         state.in_doubt = true;
         self.file.write(&next).await?;

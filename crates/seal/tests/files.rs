@@ -12,6 +12,7 @@ use std::time::Duration;
 use swarmlite_seal::{EncryptedDisk, Key, KeyFileLock, KeyId, KeyStore, LoadedKeyStore};
 use tempfile::TempDir;
 
+/// The files that stay unencrypted.
 const CLEAR: &[&str] = &["certificates/public.crt"];
 const MARKER: &[u8] = b"a known marker";
 
@@ -54,7 +55,7 @@ impl Fixture {
         self.disk
             .write_atomic(&self.dir.path().join(name), Bytes::from_static(bytes), 0o600)
             .await
-            .expect("it is written");
+            .expect("the write succeeds");
     }
 
     async fn read(&self, name: &str) -> std::io::Result<Option<Bytes>> {
@@ -114,7 +115,7 @@ async fn attack_25_key_file_is_private_and_lockable() {
     assert!(fixture.keys.relock(Some(first.clone()), at(8)).await.unwrap());
     assert!(!fixture.keys.relock(Some(first.clone()), at(9)).await.unwrap(), "it is already locked with this key");
     assert!(fixture.keys.relock(Some(second.clone()), at(10)).await.unwrap());
-    let LoadedKeyStore::Locked(locked) = load(fixture.dir.path()).await else { panic!("it is locked") };
+    let LoadedKeyStore::Locked(locked) = load(fixture.dir.path()).await else { panic!("expected locked") };
     assert_eq!(locked.generation(), 2);
     assert_eq!(locked.unlock(&first.key).unwrap().unwrap_err().generation, 2, "the previous key no longer unlocks it");
     let keys = locked.unlock(&second.key).unwrap().unwrap();
@@ -186,7 +187,7 @@ async fn corrupt_backup_does_not_block_reencryption() {
         1,
         "the first file was already re-encrypted"
     );
-    assert_eq!(fixture.raw("raft/snapshots/2.snapshot"), corrupted, "it is left as it is");
+    assert_eq!(fixture.raw("raft/snapshots/2.snapshot"), corrupted, "the corrupt file is unchanged");
     fixture.keys.retire_older(fixture.keys.keyring().current()).await.unwrap();
     for n in [1, 3] {
         assert_eq!(fixture.read(&format!("raft/snapshots/{n}.snapshot")).await.unwrap().unwrap(), MARKER);
@@ -229,11 +230,11 @@ async fn failed_write_forces_the_next_write() {
     let lock = lock(1);
     let crashing = CrashingDisk { writes_left: 0.into(), last_write_persists: true };
     let loaded = KeyStore::load(Arc::new(crashing), Arc::new(OsRand), fixture.dir.path().join("data-keys")).await;
-    let Ok(Some(LoadedKeyStore::Unlocked(keys))) = loaded else { panic!("it is open") };
+    let Ok(Some(LoadedKeyStore::Unlocked(keys))) = loaded else { panic!("expected unlocked") };
     keys.relock(Some(lock.clone()), at(8)).await.expect_err("the write reports failure but is persisted");
     assert!(matches!(load(fixture.dir.path()).await, LoadedKeyStore::Locked(_)));
     assert!(!keys.is_locked_with(None).await && !keys.is_locked_with(Some(&lock)).await, "the lock state is unknown");
-    assert!(keys.relock(None, at(9)).await.is_err(), "it writes again, although the last known state was unlocked");
+    assert!(keys.relock(None, at(9)).await.is_err(), "relock must attempt a write while the state is unknown");
 }
 
 /// An operation on the key store or the disk.
@@ -355,7 +356,7 @@ async fn rotate_and_reencrypt(
 ) -> Result<(), Box<dyn std::error::Error>> {
     let disk = Arc::new(disk);
     let loaded = KeyStore::load(disk.clone(), Arc::new(OsRand), dir.join("data-keys")).await?;
-    let Some(LoadedKeyStore::Unlocked(keys)) = loaded else { panic!("it is not locked yet") };
+    let Some(LoadedKeyStore::Unlocked(keys)) = loaded else { panic!("expected unlocked") };
     let sealed = EncryptedDisk::new(disk, dir, CLEAR, keys.keyring());
     keys.relock(Some(lock.clone()), at(50)).await?;
     keys.rotate(at(51)).await?;
@@ -381,7 +382,7 @@ async fn power_loss_during_rotation_loses_nothing() {
             LoadedKeyStore::Locked(locked) => locked.unlock(&lock.key).unwrap().unwrap(),
         };
         let disk = EncryptedDisk::new(Arc::new(FileDisk), fixture.dir.path(), CLEAR, keys.keyring());
-        // The next start resumes the rotation.
+        // Finish the rotation, as the next start would. The files must be readable both before and after.
         for _ in 0..2 {
             for name in ["node.json", "agent/one", "raft/snapshots/9.snapshot"] {
                 assert_eq!(disk.read(&fixture.dir.path().join(name)).await.unwrap().unwrap(), MARKER, "{n} {name}");

@@ -17,8 +17,8 @@ pub struct SystemClock;
 impl Clock for SystemClock {
     #[allow(clippy::disallowed_methods)] // this implements the I/O trait
     fn unix_now(&self) -> Duration {
-        // A clock set before 1970 is broken. Returning zero makes every certificate check fail with an error instead of
-        // a panic.
+        // If the clock is set before 1970, return zero instead of panicking. Certificate checks then fail with an
+        // error.
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
     }
 }

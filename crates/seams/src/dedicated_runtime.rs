@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A tokio runtime with its own threads. A runtime runs each task until it yields, so thousands of tasks, or one long
-/// computation, delay all its other tasks. The operating system schedules threads more fairly.
+/// A tokio runtime with its own threads. Tokio does not preempt tasks, so a heavy workload delays every other task on
+/// the same runtime. On separate threads, the operating system can preempt that workload.
 ///
 /// The threads start on first use and stop when the last clone is dropped. The default value has no threads and runs
 /// all work on the caller's runtime.
@@ -30,7 +30,7 @@ impl DedicatedRuntime {
     }
 
     /// Runs `work`, and all tasks that it spawns, on this runtime. Dropping the returned future cancels the work at its
-    /// next await point, which may be slightly later.
+    /// next await point, so the work may continue briefly after the drop.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         let Some(runtime) = self.0.as_ref().and_then(|pool| pool.runtime()) else { return work.await };
         // The only possible error is a panic, because the runtime lives as long as `self`.

@@ -14,9 +14,9 @@ pub trait Disk: Send + Sync + 'static {
     async fn read_prefix(&self, path: &Path, limit: u64) -> io::Result<Option<Bytes>> {
         Ok(self.read(path).await?.map(|bytes| bytes.slice(..limit.min(bytes.len() as u64) as usize)))
     }
-    /// Replaces a file atomically, so that a crash leaves either the old or the new content: write a temporary file,
-    /// fsync, rename, fsync the directory. `mode` is the Unix permission (0o600 for secrets). Creates the parent
-    /// directory.
+    /// Replaces a file atomically, so that a crash leaves either the old or the new content. Writes and syncs a
+    /// temporary file, renames it, and syncs the directory. `mode` is the Unix permission (0o600 for secrets). Creates
+    /// the parent directory.
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()>;
     /// Removes a file. Succeeds if the file does not exist.
     async fn remove(&self, path: &Path) -> io::Result<()>;

@@ -4,8 +4,8 @@
 //! an in-memory disk ([`MemoryDisk`]). It also provides task groups, thread pools and retry backoff ([`Backoff`]).
 //!
 //! **Must never** contain application logic or interpret the data that passes through it. Code that needs I/O receives
-//! an [`Env`], or one of its parts, from the composition root, so that the simulation can run production code in a
-//! simulated environment. Durations and timers use `tokio::time`, which the simulation controls directly.
+//! an [`Env`], or one of its parts, at startup. Simulation tests can therefore run production code with a simulated
+//! `Env`. Durations and timers use `tokio::time`, which the simulation controls directly.
 
 #![forbid(unsafe_code)]
 
@@ -31,7 +31,7 @@ pub use threads::ThreadPerCore;
 
 use std::sync::Arc;
 
-/// The I/O environment of one node, passed down from the composition root.
+/// The I/O environment of one node, created at startup and passed to each component.
 #[derive(Clone)]
 pub struct Env {
     /// Wall-clock time, for timestamps and certificate validity. Never use it to measure durations.

@@ -1,4 +1,4 @@
-//! TCP and UDP.
+//! Traits for TCP and UDP sockets, and their tokio implementations. Tests can substitute a simulated network.
 
 use async_trait::async_trait;
 use std::io;
@@ -13,7 +13,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 /// A type-erased [`Stream`].
 pub type BoxStream = Box<dyn Stream>;
 
-/// An accepted connection that is not yet registered with a runtime. Calling it registers it with the current runtime.
+/// An accepted connection that is not yet registered with a runtime. Call the closure to register the connection with
+/// the current runtime.
 pub type DetachedStream = Box<dyn FnOnce() -> io::Result<BoxStream> + Send>;
 
 /// Opens sockets.
@@ -25,8 +26,8 @@ pub trait Net: Send + Sync + 'static {
     async fn listen(&self, on: SocketAddr) -> io::Result<Box<dyn Listener>>;
     /// Binds a UDP address.
     async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>>;
-    /// Resolves a host name to addresses with `port`, in order of preference. Fails by default, for networks without
-    /// DNS.
+    /// Resolves a host name to addresses with `port`, in order of preference. The default implementation is for
+    /// networks without DNS, and always fails.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let _ = port;
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot resolve `{host}`: this network has no DNS")))
@@ -159,7 +160,7 @@ mod tests {
         let attempts = AtomicUsize::new(0);
         let accept = async || match attempts.fetch_add(1, Ordering::Relaxed) {
             attempt @ 2.. => Ok(attempt),
-            _ => Err(io::Error::from_raw_os_error(24)),
+            _ => Err(io::Error::from_raw_os_error(24)), // EMFILE
         };
         assert_eq!(accept_with_retry("a connection", accept).await, 2);
     }

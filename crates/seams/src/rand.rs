@@ -1,6 +1,7 @@
-//! Randomness.
+//! The trait for random bytes, with helpers for random numbers and object IDs.
 
-/// A source of random bytes. Production uses the operating system's; the simulation uses a seeded one.
+/// A source of random bytes. Production uses the operating system's randomness. Simulation tests use a seeded
+/// generator.
 pub trait Rand: Send + Sync + 'static {
     /// Fills `buf` with random bytes that are suitable for keys and tokens.
     fn fill(&self, buf: &mut [u8]);
@@ -22,7 +23,7 @@ pub trait RandExt: Rand {
     }
 
     /// Returns an object ID in SwarmKit's format (identity/randomid.go): 128 random bits as 25 lowercase base-36
-    /// digits. All bits are kept, so the first digit is at most `f`.
+    /// digits. The first digit is at most `f`, because 128 bits do not fill the range of 25 digits.
     fn id25(&self) -> String {
         let mut b = [0; 16];
         self.fill(&mut b);

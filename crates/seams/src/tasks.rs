@@ -1,4 +1,4 @@
-//! Groups of async tasks with an owner.
+//! Groups of async tasks that are stopped together.
 
 use std::future::Future;
 use std::time::Duration;

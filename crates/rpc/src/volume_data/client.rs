@@ -1,4 +1,6 @@
-//! A node's end of a data channel: presents the gRPC stream as a byte stream.
+//! The client side of a volume transfer between two nodes. Each node opens a gRPC stream to a manager and sends a
+//! ticket (an access token for the transfer). The manager then relays the data. This module wraps the gRPC stream as a
+//! byte stream.
 
 use super::relay::PEER_TIMEOUT;
 use crate::channels::Channels;
@@ -73,7 +75,8 @@ pub async fn connect(channels: &Channels, channel: &DataChannel) -> Result<BoxSt
     let (received, incoming) = mpsc::channel(QUEUE_LENGTH);
     let end_reason = Arc::new(OnceLock::new());
     let reason = Arc::clone(&end_reason);
-    // The task has its own group because it must outlive the stream, by at most `LINGER_TIMEOUT`.
+    // The task must outlive the `DataStream`, so it gets its own task group. It ends at most `LINGER_TIMEOUT` after the
+    // stream is dropped.
     Tasks::new().spawn("volume data", async move {
         let linger = async {
             received.closed().await;

@@ -1,4 +1,5 @@
-//! The manager's end of a data channel: issues tickets, and joins the streams of the two nodes.
+//! Relays a volume transfer between two nodes. The leader issues a ticket, which is an access token for one transfer.
+//! Both nodes connect with that ticket, and the relay forwards each node's messages to the other node.
 
 use crate::proto::volume::DataMessage;
 use crate::proto::volume::data_message::Body;

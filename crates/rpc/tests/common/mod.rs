@@ -63,6 +63,7 @@ struct MemListener {
     incoming: tokio::sync::Mutex<mpsc::UnboundedReceiver<Incoming>>,
 }
 
+/// One end of an in-memory connection. During a partition, reads block and writes are discarded.
 struct Wire {
     inner: DuplexStream,
     partitioned: Arc<AtomicBool>,
