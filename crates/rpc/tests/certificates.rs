@@ -358,6 +358,6 @@ async fn attack_09_forged_certificate_is_rejected() {
 
     // Without a certificate, only the join RPCs are allowed.
     let anonymous = fixture.world.channels(None).anonymous(MANAGER_ADDR, &fixture.world.root.cert_pem).unwrap();
-    let is_rejected = logs_client(anonymous).listen(ListenRequest::default()).await.unwrap_err();
-    assert_eq!(is_rejected.code(), Code::PermissionDenied);
+    let status = logs_client(anonymous).listen(ListenRequest::default()).await.unwrap_err();
+    assert_eq!(status.code(), Code::PermissionDenied);
 }
