@@ -529,7 +529,7 @@ async fn logs_are_published_to_subscribers() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     fixture.engine.faults().kill(&task(1, "").name(), 4);
     fixture.until("subscription `follow` ends", |w| published(w, "follow").1).await;
-    assert_eq!(published(&fixture, "follow").0, ["ended with code 4\n"]);
+    assert_eq!(published(&fixture, "follow").0, ["container exited with code 4\n"]);
     assert!(!published(&fixture, "closed").1 && published(&fixture, "closed").0.len() == 1);
 
     let container = fixture.engine.containers()[0].id.clone();

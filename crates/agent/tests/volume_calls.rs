@@ -194,7 +194,7 @@ async fn missing_source_fails_and_staging_is_discarded() {
     let staging = stage(&target).await;
     let (sent, received) = copy(&source, &target, &staging, CopyPass::Final).await;
     assert_fails(sent, "volume data does not exist");
-    assert_fails(received, "the connection for volume data failed");
+    assert_fails(received, "volume transfer between nodes failed");
     assert_eq!(call(&target, discard(&staging)).await, Ok(staging_state(false, false)));
     assert_fails(call(&target, activate(&staging)).await, "was removed");
     assert!(target.engine.volume_names().is_empty());

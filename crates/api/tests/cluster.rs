@@ -214,7 +214,7 @@ async fn swarm_inspect_update_and_token_rotation_work() {
         (
             "LogEntriesForSlowFollowers",
             100_001,
-            "rpc error: code = InvalidArgument desc = Raft.LogEntriesForSlowFollowers is 100001: a manager keeps at most 100000",
+            "rpc error: code = InvalidArgument desc = Raft.LogEntriesForSlowFollowers is 100001: it must be at most 100000",
         ),
         (
             "KeepOldSnapshots",

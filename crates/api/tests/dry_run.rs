@@ -147,7 +147,7 @@ async fn simulate_predicts_node_failure_without_effect() {
     for (body, status, text) in [
         (json!({"Kill": ["none"]}), 404, "node none not found"),
         (json!({"Scale": {"none": 3}}), 404, "service none not found"),
-        (json!({}), 400, "there is nothing to simulate: name nodes to Kill or Drain, or services to Scale"),
+        (json!({}), 400, "there is nothing to simulate: list nodes in the field Kill or Drain, or services in Scale"),
     ] {
         world.post("/swarmlite/simulate", &body).await.is(status, text);
     }

@@ -190,7 +190,7 @@ async fn exec_supports_tty_detach_and_no_upgrade() {
     world
         .post(&format!("/exec/{exec}/resize?h=x&w=99"), &json!({}))
         .await
-        .is(400, "invalid h \"x\": it must be a number of characters");
+        .is(400, "invalid terminal size h=\"x\": use a number up to 65535");
 
     let exec = create(&world, &container, &attached(&["false"])).await;
     let reply = world.post(&format!("/exec/{exec}/start"), &json!({"Detach": true})).await.ok(200);

@@ -170,7 +170,7 @@ async fn invalid_fields_return_docker_errors() {
         (
             in_container("Privileges", json!({"Seccomp": {"Mode": "custom", "Profile": "eA=="}})),
             400,
-            "invalid Privileges.Seccomp: the mode custom needs a profile: a JSON object in the engine's format, in base64"
+            "invalid Privileges.Seccomp: the mode custom needs a profile: set Profile to a base64-encoded seccomp profile in JSON"
                 .into(),
         ),
         (

@@ -144,7 +144,7 @@ fn restore_recovers_services_and_secrets() {
     // A newly formatted disk has this directory.
     std::fs::create_dir(cluster.dir.join("new/lost+found")).unwrap();
     let output = cluster.ok(&["restore", "--key", &key, "--data-dir", "new", "--listen-addr", &address, "b.bak"]);
-    assert!(output.contains("its only manager") && output.contains("swarmlite daemon --data-dir"), "{output}");
+    assert!(output.contains("only manager") && output.contains("swarmlite daemon --data-dir"), "{output}");
     assert!(output.contains("2 nodes"), "the count must include only the nodes in the backup: {output}");
     let new = cluster.dir.join("new.sock");
     let args = ["daemon", "--data-dir", "new", "--engine", "embedded", "--listen-addr", &address, "--socket"];

@@ -168,7 +168,7 @@ fn stored_alerts_are_bounded() {
     world.node_ids().iter().for_each(|node| world.node_down(node));
     assert_eq!(messages(&mut world, 200).len(), 1);
     assert_eq!(stored(&world).alerts.len(), ALERTS_PER_KIND_MAX + 1);
-    assert_eq!(stored(&world).alerts[0].message, "5 more of the kind node-down");
+    assert_eq!(stored(&world).alerts[0].message, "too many node-down alerts to list: 5 more omitted");
 }
 
 #[test]

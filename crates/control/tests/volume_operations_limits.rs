@@ -393,7 +393,8 @@ async fn no_write_is_lost_under_random_drains_and_faults() {
 async fn anonymous_volume_on_a_lost_node_does_not_block_a_restore() {
     let swarm = database(&[]).await;
     assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
-    let mut task = Task::clone(swarm.snapshot().tasks_of_service(&swarm.service("db").id).find(|t| t.should_run()).unwrap());
+    let mut task =
+        Task::clone(swarm.snapshot().tasks_of_service(&swarm.service("db").id).find(|t| t.should_run()).unwrap());
     task.status.container.get_or_insert_default().anonymous_volumes = vec!["/rows/data".into()];
     swarm.update(task).await;
     swarm.set_state("a", NodeState::Down).await;

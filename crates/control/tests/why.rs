@@ -117,7 +117,7 @@ fn each_filter_explains_its_rejection() {
                 t.resources = Some(ResourceRequirements { named, ..ResourceRequirements::default() });
             },
             Filter::Resources,
-            "gpu is allocated by count, not by name: request DiscreteResourceSpec gpu",
+            "generic resource gpu cannot be reserved by name: request a count, such as gpu=1",
         ),
         (
             |_| {},
@@ -149,9 +149,14 @@ fn each_filter_explains_its_rejection() {
                 t.placement = Some(Placement { platforms: vec![arm], ..Placement::default() });
             },
             Filter::Platform,
-            "platform linux/x86_64, the image exists for linux/arm64",
+            "platform is linux/x86_64, but the image supports only linux/arm64",
         ),
-        (|_| {}, |t| t.log_driver = None, Filter::MaxReplicas, "runs 1 of at most 1 replica"),
+        (
+            |_| {},
+            |t| t.log_driver = None,
+            Filter::MaxReplicas,
+            "already has 1 replica, and --replicas-max-per-node is 1",
+        ),
     ];
     for (on_node, on_task, filter, reason) in table {
         let (mut world, nodes) = world(&["a"]);

@@ -180,7 +180,7 @@ async fn logs_can_be_read_and_followed() {
     let follow = engine.logs(&id, LogOptions { follow: true, tail: Some(0), ..both }).await.unwrap();
     assert!(engine.faults().kill("a", 2));
     let rest: Vec<_> = follow.map(|c| (c.clone().unwrap().stderr, c.unwrap().data)).collect().await;
-    assert_eq!(rest, [(true, bytes::Bytes::from_static(b"ended with code 2\n"))]);
+    assert_eq!(rest, [(true, bytes::Bytes::from_static(b"container exited with code 2\n"))]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -105,7 +105,7 @@ fn kernel_reports_uplink_mtu() {
             lab::ip(command);
         }
         let error = fabric.uplink(ip("203.0.113.1"), None).await.unwrap_err().to_string();
-        assert!(error.contains("no interface of this host has it"), "{error}");
+        assert!(error.contains("no interface of this host has that address"), "{error}");
         for (data_path, peer, mtu) in [
             ("198.51.100.1", None, 1400),
             // These addresses are on the loopback interface, so the MTU comes from the route to the peer, if any.

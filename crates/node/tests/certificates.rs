@@ -294,8 +294,7 @@ async fn expired_worker_errors_and_sole_manager_renews() {
     for host in &mut hosts {
         host.boot().await;
     }
-    until("the manager to resume", async || (hosts[0].node().local().state == LocalState::Manager).then_some(()))
-        .await;
+    until("the manager to resume", async || (hosts[0].node().local().state == LocalState::Manager).then_some(())).await;
     let worker = hosts[1].id();
     let LocalState::Error(message) = hosts[1].node().local().state else {
         panic!("the worker's certificate should have expired")

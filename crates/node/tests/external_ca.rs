@@ -384,7 +384,7 @@ async fn init_with_external_ca_attests_first_certificate() {
     let message = late.join(&hosts[0], &token).await.expect_err("no CA can sign").to_string();
     assert!(
         message.contains(&ca.url)
-            && message.contains("its server certificate must be issued by the root CA on whose behalf it signs"),
+            && message.contains("the external CA's HTTPS certificate must be issued by the swarm's root CA"),
         "{message}"
     );
     hosts.push(late);

@@ -74,7 +74,7 @@ async fn join_resolves_a_manager_host_name() {
     };
     for (remote, expected) in [
         ("m2.example.org", "cannot find the manager `m2.example.org`: no such host; check the name"),
-        ("nowhere:2377", "cannot find the manager `nowhere`: it has no address; check the name"),
+        ("nowhere:2377", "cannot find the manager `nowhere`: the name resolves to no IP address; check the name"),
     ] {
         let error = join(remote).await.expect_err(remote);
         assert!(matches!(&error, SwarmError::Unavailable(text) if text.starts_with(expected)), "{error}");

@@ -307,7 +307,7 @@ async fn proposal_outcomes_are_reported_accurately() {
     );
     assert_eq!(other.read_index(LIMIT).await, Err(ReadError::NotLeader { leader: Some(leader_hint) }));
     let error = other.wait_applied(applied.index + 1000, Duration::from_millis(50)).await.unwrap_err();
-    assert!(error.to_string().contains("still waiting"), "{error}");
+    assert!(error.to_string().contains("timed out after"), "{error}");
 
     // Without a majority nothing is acknowledged, and reads are not confirmed.
     for at in (0..3).filter(|at| *at != leader) {

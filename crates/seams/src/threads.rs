@@ -20,7 +20,8 @@ pub struct ThreadPerCore {
 // === impl ThreadPerCore ===
 
 impl ThreadPerCore {
-    /// Creates a pool with one thread per CPU. The first is the calling thread, which should have its own runtime.
+    /// Creates a pool with one thread per CPU. The calling thread counts as one of them, and should not share its
+    /// runtime with other threads.
     ///
     /// # Errors
     /// Fails if the system is out of threads or file descriptors.
@@ -29,8 +30,9 @@ impl ThreadPerCore {
         let mut threads = ThreadPerCore { runtimes: vec![Handle::current()], stop: CancellationToken::new() };
         for _ in 1..count {
             let (stop, (ready, started)) = (threads.stop.clone(), mpsc::sync_channel(1));
-            // The simulation never spawns threads, so it never gets here. The runtime is built on the new thread,
-            // because a failed spawn would otherwise drop the new runtime inside another runtime, which tokio forbids.
+            // Spawning a real thread is safe for the deterministic simulation tests, which never call `start`. Build
+            // the runtime on the new thread: tokio forbids dropping a runtime inside another runtime. That would happen
+            // if the calling thread built the runtime and `spawn` then failed.
             Builder::new().name(name.to_owned()).spawn(move || {
                 match runtime::Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {
@@ -45,7 +47,7 @@ impl ThreadPerCore {
         Ok(threads)
     }
 
-    /// Like [`Tasks::spawn_graceful`], but on the thread with the fewest tasks. Tasks that it spawns stay on that
+    /// Like [`Tasks::spawn_graceful`], but on the thread with the fewest tasks. Tasks that `task` spawns stay on that
     /// thread and count toward its load.
     pub fn spawn_graceful(&self, tasks: &Tasks, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let _entered = self.runtimes.iter().min_by_key(|thread| thread.metrics().num_alive_tasks()).map(Handle::enter);

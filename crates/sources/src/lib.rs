@@ -1,8 +1,8 @@
-//! Connection and rate limits per source.
+//! Connection and rate limits per source. A *source* is a client's IPv4 address or IPv6 /64 network.
 //!
-//! **Owns** the mapping from an address to its source network, and connection slots with a total and a per-source
-//! limit, so that one source cannot lock out the others. A slot held by an unauthenticated client can be evicted for a
-//! new connection. It also owns the arithmetic of rate limits.
+//! **Owns** the mapping from an address to its source, the arithmetic of rate limits, and connection slots. Each open
+//! connection holds one slot. Slots are limited in total and per source, so that one source cannot lock out the others.
+//! An unauthenticated client can be evicted from its slot to admit a new connection.
 //!
 //! **Must never** know what a slot is used for, or the identity of the peer.
 
@@ -51,8 +51,8 @@ pub struct ConnectionSlot {
     shared: Arc<Shared>,
 }
 
-/// Returns the source that an address belongs to: the IPv4 address itself, or the IPv6 /64, because a host with one
-/// address in a /64 can use all 2^64.
+/// Returns the source that an address belongs to: the IPv4 address itself, or the IPv6 /64 network. IPv6 addresses are
+/// grouped because one host can use every address of its /64.
 pub fn network_of(source: IpAddr) -> IpAddr {
     match source.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & !u128::from(u64::MAX)).into()),
@@ -99,7 +99,8 @@ impl ConnectionLimiter {
 // === impl Usage ===
 
 impl Usage {
-    /// Evicts the oldest evictable slot of the source that holds the most slots. Returns false if no slot is evictable.
+    /// Evicts one evictable slot. Prefers the source that holds the most slots, and then the oldest slot. Returns false
+    /// if no slot is evictable.
     fn evict_one(&mut self) -> bool {
         let priority = |(number, (source, _)): &(&u64, &(IpAddr, _))| (self.by_source.get(source), Reverse(**number));
         let Some(number) = self.evictable.iter().max_by_key(priority).map(|(number, _)| *number) else { return false };

@@ -6,7 +6,8 @@ use std::time::Duration;
 /// A sustained rate with a burst allowance.
 ///
 /// The caller stores `refilled_at` for each source: the time at which the source regains its full burst. If that time
-/// has passed, the full burst is available and the caller can drop the entry. `T` is a reading of any monotonic clock.
+/// has passed, the full burst is available and the caller can drop the entry. The methods accept timestamps (`T`) from
+/// any monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimit {
     /// The time in which a source regains one attempt.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The limit on the total weight of a stack's values. A thousand services use about a tenth of it.
 const MAX_WEIGHT: usize = 64 << 20;
 
-/// The weight of a value in addition to its text.
+/// The fixed overhead of each value, in bytes. The length of its text is added to this.
 const NODE_WEIGHT: usize = 64;
 
 /// The weight that may still be added.

@@ -114,7 +114,7 @@ async fn restore_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     if printed.code != 0 {
         return Err(printed.report("expected the restore to succeed"));
     }
-    check_contains(&printed.stdout, &format!("is its only manager, at {remote}."))?;
+    check_contains(&printed.stdout, &format!("is the swarm's only manager, at {remote}."))?;
     cluster.spawn_node(&mut restored_node)?;
     restored_node.wait_responsive().await?;
     restored_node.wait_active().await?;

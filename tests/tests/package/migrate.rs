@@ -202,7 +202,7 @@ impl Swarm {
         self.migrate("--plan", 2, "5 nodes, 4 stacks, 13 services, 4 networks, 1 secret, 2 configs, 1 registry login")?;
         self.migrate("--undo", 1, "no migration to undo")?;
         self.migrate(&format!("--ssh slw1=admin@{SUBNET}.4:23"), 1, "Every node must be reachable")?;
-        self.migrate(&format!("--ssh slw1=admin@{SUBNET}.5"), 1, "it is another machine")?;
+        self.migrate(&format!("--ssh slw1=admin@{SUBNET}.5"), 1, "leads to the wrong host")?;
         self.sh("create loop --replicas 0 --env 'A={{range .Service.Labels}}x{{end}}' $image
                  docker service create --quiet --name cache --mount target=/bin localhost/serve:1
                  docker run --detach --name attached --network shop_back localhost/serve:1")?;

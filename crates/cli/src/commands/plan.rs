@@ -248,11 +248,9 @@ fn format_outcome(ends: &str) -> String {
     match ends {
         "" => "This is a plan; nothing was changed.\n".to_owned(),
         "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
-        "waiting" => {
-            "Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
+        "waiting" => "Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
              This is a plan; nothing was changed.\n"
-                .to_owned()
-        }
+            .to_owned(),
         other => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
     }
 }

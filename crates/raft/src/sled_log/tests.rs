@@ -169,7 +169,7 @@ async fn open_rejects_a_lost_vote_or_tail() {
         assert!(text.contains(expected), "{text}");
     }
     std::fs::write(dir.path().join("FENCE"), "nonsense").unwrap();
-    assert!(damage(dir.path()).await.contains("fence file is damaged"));
+    assert!(damage(dir.path()).await.contains("(FENCE) is damaged"));
 }
 
 /// Modifies rows directly, bypassing the log.

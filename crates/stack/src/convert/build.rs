@@ -27,11 +27,11 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
 /// Which services' `build` sections are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BuildMode {
-    /// None, so every service needs an `image`.
+    /// Build no images. Every service needs an `image`.
     Never,
-    /// Those of services without an `image`.
+    /// Build only for services without an `image`.
     IfNoImage,
-    /// All.
+    /// Build for every service that has a `build` section.
     Always,
 }
 

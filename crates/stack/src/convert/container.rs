@@ -51,7 +51,8 @@ pub(super) fn container(scope: StackScope<'_>, service: &mut Section<'_>, defini
 }
 
 /// Reads a list of arguments, or a string that is split as in a shell. The API treats an empty list as unset, so an
-/// empty value gets a note. `if_empty` is the part of the note that explains what runs instead.
+/// empty value has no effect. The user is warned with a note. `if_empty` is the part of the note that explains what
+/// runs instead.
 fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
@@ -104,7 +105,7 @@ fn dns(service: &mut Section<'_>) -> Option<DnsConfig> {
     (config != DnsConfig::default()).then_some(config)
 }
 
-/// Reads the IP address of a DNS server. An empty value, as from an unset variable, is omitted, as in Compose.
+/// Reads the IP address of a DNS server. Like Compose, skips an empty value, which an unset variable can produce.
 fn nameserver(field: &Field<'_>) -> Option<String> {
     let address = field.parse(|text| {
         let is_valid = match text.split_once('%') {
@@ -130,8 +131,8 @@ fn health(field: &Field<'_>) -> HealthConfig {
         }
     });
     if health.flag("disable") {
-        // Consume the other keys, so that they are not reported as unknown: they may come from a file that this one
-        // overrides.
+        // Consume the other keys, so that they are not reported as unknown. A base Compose file may configure the
+        // health check that an override file disables.
         let _ = ["interval", "timeout", "start_period", "start_interval", "retries"].map(|key| health.take(key));
         health.end();
         return HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() };

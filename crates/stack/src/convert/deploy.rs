@@ -1,4 +1,4 @@
-//! Converts `deploy`: mode, placement, resources, and the restart and update policies.
+//! Converts a Compose service's `deploy` section: mode, placement, resources, and the restart and update policies.
 
 use super::reader::{Field, Section};
 use docker_api::{

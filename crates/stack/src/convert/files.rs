@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// The default file mode.
 const DEFAULT_MODE: u32 = 0o444;
 
-/// Converts the top-level secrets or configs, and returns their swarm names by key. Those that the stack creates are
-/// added to `to_create`.
+/// Converts the top-level secrets or configs, and returns a map from each key in the Compose file to the object's name
+/// in the swarm. Objects that are not external are added to `to_create`.
 pub(super) fn objects(
     scope: StackScope<'_>,
     kind: &str,
@@ -50,8 +50,8 @@ pub(super) fn objects(
                     *earlier = spec;
                 }
             }
-            // These keys are still unread only if the size limit prevented loading. Consume them, so that `end` does
-            // not report them as unknown.
+            // `data` normally reads these keys, but is skipped once the stack's secrets and configs exceed their size
+            // limit. Consume the keys, so that `end` does not report them as unknown.
             let _ = ["file", "content", "environment"].map(|key| object.take(key));
             object.end();
         }
@@ -116,7 +116,7 @@ fn file_references(kind: &str, known: &BTreeMap<String, String>, field: Option<F
     let items = field.map(|field| field.items()).unwrap_or_default();
     let references = items.into_iter().filter_map(|field| one(&field).map(|references| (field, references))).collect();
     let mut references: Vec<FileReference> = last_per_target(references, |(_, file): &FileReference| &file.name);
-    // Sort, so that reordering the file does not replace tasks.
+    // Sort the references. Otherwise, reordering them in the Compose file would change the spec and replace the tasks.
     references.sort_by(|(one, _), (other, _)| one.cmp(other));
     references
 }

@@ -42,7 +42,8 @@ pub struct Stack {
     pub configs: Vec<SecretOrConfigSpec>,
     /// The services, each after its dependencies. They refer to other objects by name.
     pub services: Vec<StackService>,
-    /// Where the files define each object, by kind (`service`, `network`, `secret` or `config`) and name in the swarm.
+    /// The location of each object's definition. The key is the object's kind (`service`, `network`, `secret` or
+    /// `config`) and its name in the swarm.
     pub origins: BTreeMap<(String, String), Origin>,
 }
 
@@ -92,7 +93,7 @@ struct Definitions {
     configs: BTreeMap<String, String>,
 }
 
-/// Converts loaded files to the stack `name`. Returns the stack with its notes, or all errors.
+/// Converts loaded files to the stack `name`. Returns the stack with its notes (warnings), or all errors.
 pub fn convert(
     name: &str,
     loaded: &LoadedProject,
@@ -164,11 +165,11 @@ fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
     }
 }
 
-/// Reports services that publish the same port, if at least one of them uses the routing mesh. Otherwise the swarm
-/// would reject the second service only after the first had been created.
+/// Reports services that publish the same port, if at least one of them uses the routing mesh. The swarm also detects
+/// this conflict, but only partway through a deployment, when the first service already exists.
 fn check_ports(all: &[StackService], field: &Field<'_>) {
-    // For each port: the first service that publishes it in any mode, and the first that publishes it on all nodes
-    // (through the routing mesh).
+    // Both maps record the first service that publishes each port. `any` covers every publish mode, and `on_all_nodes`
+    // covers only the routing mesh.
     let (mut any, mut on_all_nodes) = (BTreeMap::new(), BTreeMap::new());
     for spec in all.iter().map(|service| &service.spec) {
         let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
@@ -193,7 +194,7 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
 
 /// Sorts services after their dependencies, and otherwise keeps their order.
 fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String)) -> Vec<StackService> {
-    /// The most services that the error for a cycle names.
+    /// The maximum number of services listed in a cycle error.
     const MAX_LISTED: usize = 20;
     let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect();
     let (mut blockers, mut dependents) = (vec![0_usize; all.len()], vec![Vec::new(); all.len()]);

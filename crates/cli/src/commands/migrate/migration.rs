@@ -243,7 +243,8 @@ impl Migration {
     /// Stores the record, and then the phase.
     pub(super) async fn save(&self, phase: Phase) -> Result<(), CliError> {
         let record = migrate::encrypt(&self.record, &self.key, &seams::real::OsRand);
-        let record = record.map_err(|error| CliError::text(format!("cannot serialize the migration state: {error}")))?;
+        let record =
+            record.map_err(|error| CliError::text(format!("cannot serialize the migration state: {error}")))?;
         self.write("key", if self.unlock_key().is_some() { &[] } else { self.key.as_bytes() }).await?;
         self.write("record", &record).await?;
         self.enter(phase).await
