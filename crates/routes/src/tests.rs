@@ -473,3 +473,11 @@ fn unsupported_labels_close_the_route() {
     }
     assert_eq!(parse_labels("traefik.port=80\ntraefik.docker.network=public\nother=1"), ParsedLabels::default());
 }
+
+#[test]
+fn empty_traefik_1_entry_points_select_the_defaults() {
+    let rule = "traefik.frontend.rule=Host:a.org";
+    let parsed = parse_labels(&format!("{rule}\ntraefik.frontend.entryPoints="));
+    assert_eq!(parsed.errors, []);
+    assert_eq!(parsed.routes, parse_labels(rule).routes);
+}

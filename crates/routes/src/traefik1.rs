@@ -68,7 +68,8 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
         let text = "this label is missing: set it to a rule such as Host:app.example.org".to_owned();
         return (None, vec![("traefik.frontend.rule".to_owned(), text)]);
     };
-    if let Some((label, names)) = segment.get("frontend.entryPoints").filter(|(_, names)| !names.trim().is_empty())
+    let entry_points = segment.get("frontend.entryPoints").filter(|(_, names)| !names.trim().is_empty());
+    if let Some((label, names)) = entry_points
         && let Err(text) = parse_entry_points(names)
     {
         return (None, vec![((*label).to_owned(), text)]);
@@ -116,7 +117,7 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
     if !has_errors && let Err(text) = route.check_rule("Host:app.example.org", settings.allows_any_host) {
         errors.push(((*rule_label).to_owned(), text));
     }
-    if !segment.contains_key("frontend.entryPoints") {
+    if entry_points.is_none() {
         // Redirect to HTTPS by default. Most Traefik users configure this redirect globally, so it does not appear in
         // their labels.
         route.middlewares.to_https.get_or_insert(Redirect::Temporary);
@@ -179,6 +180,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
     let middlewares = &mut route.middlewares;
     match key {
         "frontend.rule" => {}
+        "frontend.entryPoints" if value.trim().is_empty() => {}
         "frontend.entryPoints" => route.entry_points = parse_entry_points(value)?,
         "frontend.priority" => match value.parse() {
             Ok(0) => {}
