@@ -1,5 +1,5 @@
-//! Resolves a service's environment: `env_file` first, then `environment`, and the user's environment for variables
-//! left without a value.
+//! Resolves a Compose service's environment variables. Values under `environment` override those from `env_file`. A
+//! variable that still has no value is looked up in the user's environment.
 
 use crate::budget::weight_of_text;
 use crate::env_file::{self, Assignment};
@@ -56,7 +56,7 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
             _ if loader.is_stopped() => break,
             Value::Null => loader.variables.get(&entry.key),
             // Like `docker`, fill in an empty value only from the user's environment. Using `.env` too would restore a
-            // variable that the file deliberately cleared.
+            // variable that the Compose file deliberately cleared.
             Value::Text(text) if text.is_empty() => loader.variables.file_source.variable(&entry.key),
             _ => None,
         };
@@ -74,8 +74,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     }
 }
 
-/// Inlines the value of each variable that an included file references only by name in a service, secret or config.
-/// Otherwise the variable would be resolved later, with the including file's default, which may differ or be missing.
+/// Resolves the bare variable names under `environment` in an included file's services, secrets and configs. Such names
+/// are normally resolved after all files are merged. By then, the included file's `.env` defaults no longer apply.
 pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };
@@ -99,7 +99,7 @@ pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     }
 }
 
-/// Returns the value of a variable, and charges the budget for the copy.
+/// Returns the value of a variable, and counts the copy toward the stack's size limit.
 fn copy_variable(name: &str, location: &Location, loader: &mut Loader<'_>) -> Option<String> {
     let value = if loader.is_stopped() { None } else { loader.variables.get(name) };
     value.filter(|value| loader.spend(value.len(), location, ""))
@@ -185,7 +185,8 @@ fn read(
     let name: Arc<str> = Arc::from(path.as_str());
     for assignment in assignments(&name, &bytes, file.raw, known, loader) {
         let location = Location { file: name.clone(), line: assignment.line };
-        // A bare name takes the user's value. If there is none, omit it, so that the image's value applies.
+        // A bare name takes its value from the user's environment or `.env`. If neither sets the variable, omit it, so
+        // that the image's value applies.
         let Some(value) = assignment.value.or_else(|| copy_variable(&assignment.name, &location, loader)) else {
             continue;
         };

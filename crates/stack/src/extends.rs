@@ -45,7 +45,8 @@ struct ExtendsResolver<'a, 'b> {
 /// The services of one file, by name.
 struct ServiceIndex {
     file: Arc<str>,
-    /// Each service with the keys that its `!reset` and `!override` tags remove.
+    /// Each service's definition, and the paths of its keys tagged `!reset` or `!override`. Those keys are not
+    /// inherited from the base service.
     services: BTreeMap<String, (Node, Vec<Vec<String>>)>,
 }
 
@@ -73,7 +74,8 @@ impl ServiceIndex {
 // === impl ExtendsResolver ===
 
 impl ExtendsResolver<'_, '_> {
-    /// Returns a service merged with everything that it extends. `chain` lists the services that extend it.
+    /// Returns the service `name` merged on top of its base services. `chain` lists the (file, service) pairs visited
+    /// on the way to `name`, to detect cycles.
     fn service(&mut self, file: &str, name: &str, chain: &mut Vec<(String, String)>) -> Option<Node> {
         let index = self.known.get(file)?.clone()?;
         let (service, resets) = index.services.get(name)?;

@@ -1,5 +1,5 @@
-//! Resolves `include`. Each included file has its own base directory and variable defaults. The including file's values
-//! override those of the files that it includes.
+//! Resolves a Compose file's `include` section. Each included file has its own base directory and variable defaults
+//! (`.env`). The including file's values override those of the files that it includes.
 
 use crate::budget::weight_of_relocation;
 use crate::key_path::KeyPath;
@@ -28,9 +28,9 @@ pub(crate) struct Includer<'a, 'b> {
 struct IncludeEntry {
     /// The files to merge. Later ones override earlier ones.
     paths: Vec<String>,
-    /// The base directory for their paths, if it is not the first file's directory.
+    /// The base directory for relative paths in those files. `None` means the first file's directory.
     directory: Option<String>,
-    /// The environment files to use instead of that directory's `.env`.
+    /// The environment files to use instead of the base directory's `.env`.
     env_files: Vec<String>,
 }
 

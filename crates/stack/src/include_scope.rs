@@ -1,15 +1,16 @@
-//! Tracks the variable defaults of included files. An `env_file` is read after all files are merged, but must use the
-//! defaults of the file that lists it.
+//! Records which variable defaults apply to each `env_file` entry. Every included Compose file can have its own
+//! defaults, from its `.env`. An `env_file` must use the defaults of the Compose file that lists it, but is read only
+//! after all files are merged. Each entry is therefore tagged with its defaults before the merge.
 
 use crate::budget::weight_of_pairs;
 use crate::loader::Loader;
 use crate::tree::{Entry, Node, Value};
 
-/// The key in an `env_file` entry that holds its index into [`Loader::include_defaults`]. The `x-` prefix makes other
-/// code ignore it.
+/// The key that tags an `env_file` entry. Its value is an index into [`Loader::include_defaults`]. The `x-` prefix
+/// makes other code ignore the key.
 const SCOPE_KEY: &str = "x-part";
 
-/// Tags a file's `env_file` entries with the current defaults. Entries from files that it includes are already tagged.
+/// Tags a file's `env_file` entries with the current defaults. Entries from nested includes keep their existing tags.
 pub(crate) fn tag_env_files(tree: &mut Node, loader: &mut Loader<'_>) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     let mut all = services.iter_mut().filter_map(|service| service.node.get_mut("env_file")).peekable();

@@ -14,8 +14,8 @@ const MAX_INDENT: usize = 256;
 /// The size limit for the re-indented text.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
-/// Indents continuation lines in brackets and quotes past the column where their value starts. The meaning and the line
-/// numbers do not change.
+/// Finds bracketed or quoted values that span several lines, and indents their continuation lines past the opening
+/// bracket or quote. The meaning and the line numbers do not change.
 ///
 /// This runs only on text that the parser rejected, so mishandling rare syntax is acceptable. Returns `None` if nothing
 /// changes or the result is too long.

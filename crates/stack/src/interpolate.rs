@@ -1,6 +1,6 @@
 //! Interpolates `$NAME` and `${NAME:-default}` in a string.
 
-/// The maximum nesting depth of defaults.
+/// The maximum nesting depth of expressions such as `${A:-${B}}`.
 const MAX_DEPTH: usize = 16;
 
 /// The size limit for an interpolated string. Larger data belongs in a config.
@@ -47,8 +47,9 @@ enum OperatorKind {
 // === impl Interpolator ===
 
 impl<'a> Interpolator<'a> {
-    /// Parses to the end of the input or, at a `depth` above 0, to the closing brace. If `emit` is false, the text is
-    /// parsed but not added to the result, as for the unused default of a variable that is set.
+    /// Parses to the end of the input. Inside `${…}`, where `depth` is above 0, stops at the closing brace instead. If
+    /// `emit` is false, the text is parsed but not added to the result. For example, a default is skipped this way when
+    /// its variable is set.
     fn text(&mut self, depth: usize, emit: bool) -> Result<(), String> {
         let mut open = 0_usize;
         while let Some(at) = self.rest.find(|c: char| c == '$' || (depth > 0 && matches!(c, '{' | '}'))) {
@@ -103,7 +104,7 @@ impl<'a> Interpolator<'a> {
                 return Err(format!("missing variable name in `{}`; {SYNTAX_HINT}", excerpt(self.rest)));
             }
             if depth >= MAX_DEPTH {
-                return Err(format!("defaults are nested more than {MAX_DEPTH} levels deep"));
+                return Err(format!("`${{...}}` is nested more than {MAX_DEPTH} levels deep; use fewer levels"));
             }
             let begin = self.rest;
             self.rest = rest;

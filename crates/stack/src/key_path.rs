@@ -1,4 +1,5 @@
-//! The key path of a value, for messages and for rules that apply only to certain keys.
+//! The path to a value in a Compose file, such as `services.web.ports[2]`. Paths appear in messages, and select the
+//! values that a rule applies to.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -46,10 +46,10 @@ pub struct LoadedProject {
 
 /// Merges several files into one tree. Later files override earlier ones.
 ///
-/// The tree contains the services that have no profile or an enabled one. `profiles`, `extends` and `env_file` are
-/// resolved and removed, as are `version` and all `x-` keys. Keys that accept a `name=value` list or a map
-/// (`environment`, `labels`, `sysctls`) become maps, as do `networks` and `depends_on`, and `extra_hosts` becomes a
-/// list. Paths remain relative to the first file. Invalid values are left for the conversion to report.
+/// A service that lists profiles is kept only if one of them is enabled. `profiles`, `extends` and `env_file` are
+/// resolved and then removed. `version` and `x-` extension keys are dropped. Keys that accept a `name=value` list or a
+/// map (`environment`, `labels`, `sysctls`) become maps, as do `networks` and `depends_on`. `extra_hosts` becomes a
+/// list. Paths remain relative to the first file. Invalid values are left for `convert` to report.
 pub fn load(
     sources: &[Source],
     profiles: &[String],
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// An in-memory directory and environment.
+    /// In-memory files and environment variables, as (name, content) pairs. A variable's name starts with `$`.
     struct FakeFiles(&'static [(&'static str, &'static str)]);
 
     impl FileSource for FakeFiles {

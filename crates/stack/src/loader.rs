@@ -1,4 +1,5 @@
-//! The state that is shared while loading a stack's files.
+//! The state that is shared while loading a stack's Compose files: variables, errors, notes (warnings), and a size
+//! budget that limits memory use.
 
 use crate::budget::{Budget, weight_of_text};
 use crate::file_source::Variables;
@@ -18,7 +19,7 @@ const MAX_ERRORS: usize = 20;
 /// The variables, budget and diagnostics of one load.
 pub(crate) struct Loader<'a> {
     pub(crate) variables: Variables<'a>,
-    /// The distinct sets of variable defaults of included files.
+    /// The `.env` defaults that apply to included files. Files with identical defaults share one entry.
     pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
     /// The first file's directory, to which all paths are relative.
     pub(crate) directory: String,
@@ -51,8 +52,8 @@ impl<'a> Loader<'a> {
         self.errors.len() >= MAX_ERRORS || self.budget.is_exhausted()
     }
 
-    /// Charges the budget, and returns whether loading may continue. Exceeding the budget is recorded as an error at
-    /// `location`.
+    /// Charges `weight` bytes to the budget, and returns whether loading may continue. Exceeding the budget is recorded
+    /// as an error at `location`.
     pub(crate) fn spend(&mut self, weight: usize, location: &Location, key: &str) -> bool {
         if self.is_stopped() {
             return false;
@@ -92,7 +93,7 @@ impl<'a> Loader<'a> {
         );
     }
 
-    /// Adds a note for each key of a map that is neither in `known` nor an extension.
+    /// Adds a note for each key of a map that is not in `known`. `x-` extension keys are exempt.
     pub(crate) fn note_unknown_keys(&mut self, map: &Node, key: &str, known: &[&str]) {
         let Value::Map(entries) = &map.value else { return };
         for entry in entries.iter().filter(|entry| !entry.key.starts_with("x-") && !known.contains(&&*entry.key)) {

@@ -1,4 +1,4 @@
-//! Merges two trees by Compose's rules: maps are merged, lists are appended, and everything else is replaced.
+//! Merges two parsed files by Compose's rules: maps are merged, lists are appended, and everything else is replaced.
 
 use crate::budget::weight;
 use crate::key_path::KeyPath;
@@ -6,7 +6,7 @@ use crate::paths::join;
 use crate::tree::{Entry, Node, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Lists that form a single value, so the later one replaces the earlier.
+/// Keys whose list is treated as a single value: a later file replaces the list instead of appending to it.
 const REPLACED: &[&str] = &["services.*.command", "services.*.entrypoint", "services.*.healthcheck.test"];
 /// Keys that accept a string or a list. Two different strings merge into a list.
 const STRING_OR_LIST: &[&str] =
@@ -71,8 +71,8 @@ fn remove_paths(tree: &mut Node, paths: Vec<&[String]>) {
     });
 }
 
-/// Estimates the work of merging two trees, as a charge to the size budget. A value that is in only one tree costs just
-/// its key lookup, because it is moved without being visited.
+/// Estimates the work of merging two trees. The caller counts the result toward the stack's size limit. A value that is
+/// in only one tree costs just its key lookup, because it is moved without being visited.
 pub(crate) fn merge_cost(base: &Node, over: &Node) -> usize {
     /// The cost of looking up one key.
     const LOOKUP: usize = 8;
@@ -110,7 +110,8 @@ fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, key_path: &KeyPath<'_>) ->
     base
 }
 
-/// Appends new items. An item with the same identity as an existing one, such as the same port, replaces it.
+/// Appends the items of `over` to `base`. If two items have the same `identity`, such as the same port, the new item
+/// replaces the old one instead.
 fn merge_lists(mut base: Vec<Node>, over: Vec<Node>, key_path: &KeyPath<'_>) -> Vec<Node> {
     let known: BTreeSet<String> = base.iter().map(fingerprint).collect();
     let kept: BTreeSet<String> = over.iter().map(fingerprint).collect();
@@ -176,7 +177,7 @@ fn write_fingerprint(node: &Node, out: &mut String) {
     }
 }
 
-/// Returns the key by which a list item overrides an earlier one, if the list has such a key.
+/// Returns the key that identifies an item of `ports`, `volumes`, `configs` or `secrets`, or `None` for other lists.
 fn identity(item: &Node, key_path: &KeyPath<'_>) -> Option<String> {
     if key_path.matches("services.*.ports") {
         port(item)

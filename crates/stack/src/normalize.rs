@@ -23,8 +23,8 @@ const PAIRS: &[&str] = &[
 /// Keys that accept a list of names or a map.
 const NAMES: &[&str] = &["services.*.depends_on", "services.*.networks"];
 
-/// Converts each key that allows several forms to its most general form. Invalid values are left for the conversion to
-/// report.
+/// Converts each key that allows several forms to its most general form. Invalid values are left unchanged, and
+/// `convert` reports them later.
 pub(crate) fn normalize(node: &mut Node, key_path: &KeyPath<'_>) {
     let normalized = match &node.value {
         Value::List(items) if key_path.matches_any(PAIRS) => map(items, pair),

@@ -1,4 +1,6 @@
-//! Path handling for Compose files. Paths from a file in another directory are rebased onto the first file's directory.
+//! Path handling for Compose files. A relative path starts at the directory of the file that contains it. Paths from
+//! included or extended files are *rebased*: that directory is prepended, which makes them relative to the stack's
+//! first Compose file.
 
 use crate::tree::{Entry, Node, Value};
 

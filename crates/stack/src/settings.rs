@@ -8,7 +8,7 @@ use crate::loader::Loader;
 use crate::tree::{Diagnostic, Location, Node};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The files that are looked for when none is named, in order of preference.
+/// The file names to try if the user specifies no Compose file, in order of preference.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// The override files that `docker compose` merges into the default file. They usually hold development settings, so
@@ -143,7 +143,7 @@ pub(crate) fn note_ignored(tree: &Node, loader: &mut Loader<'_>) {
         loader.note(
             None,
             PROJECT_NAME,
-            format_args!("is ignored as the stack's name, because the command line names the stack `{stack}`"),
+            format_args!("does not set the stack's name: the command line names the stack `{stack}`"),
         );
     }
     if let Some(name) = tree.get("name").filter(|name| name.value.text().as_ref().is_some_and(is_other)) {

@@ -3,7 +3,8 @@
 /// The phrases of the parser's errors about tabs.
 const TAB_ERRORS: &[&str] = &["a tab", "tabs ", "tab cannot"];
 
-/// Returns the line to change and an explanation, given the parser's error line (starting at 1) and message.
+/// Returns the number of the line to change, and an explanation. `line` is where the parser failed, starting at 1.
+/// `parser` is the parser's error message.
 pub(crate) fn diagnose(text: &str, line: usize, parser: &str) -> (usize, String) {
     if let Some(at) = text.lines().position(|line| line.starts_with("<<<<<<< ")) {
         return (at + 1, "unresolved git merge conflict; keep one of the two versions".to_string());

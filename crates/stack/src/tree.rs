@@ -60,7 +60,7 @@ pub struct Diagnostic {
     pub text: String,
 }
 
-/// The most notes that one pass over the files reports.
+/// The maximum number of notes (warnings). The limit applies separately to loading and to conversion.
 const MAX_NOTES: usize = 1000;
 
 /// Adds a note unless the list is full. The last note of a full list says that others were omitted.
@@ -110,7 +110,7 @@ impl Node {
 // === impl Value ===
 
 impl Value {
-    /// Formats a scalar as the `docker` command does where it expects a string. Returns `None` for null, lists and
+    /// Converts a scalar to a string, in the same format as the `docker` command. Returns `None` for null, lists and
     /// maps.
     pub fn text(&self) -> Option<String> {
         match self {
@@ -143,7 +143,7 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Formats a float as the `docker` command does where it expects a string.
+/// Converts a float to a string, in the same format as the `docker` command.
 fn float_text(number: f64) -> String {
     let scientific = format!("{number:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };

@@ -1,4 +1,5 @@
-//! Interpolates variables in a tree, and converts the result where Docker expects a number or a boolean.
+//! Interpolates variables in a parsed Compose file. If Docker expects a number or a boolean for a key, the resulting
+//! string is converted to that type.
 
 use crate::file_source::{PROJECT_NAME, VariableLookup};
 use crate::interpolate::interpolate;
@@ -57,11 +58,13 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
                 let advice = format!("set it, or use `${{{name}:-default}}`, or `$$` for a literal dollar sign");
                 loader.note_missing(&name, &node.location, key_path, &advice);
             }
-            // The stack name replaces an unset `COMPOSE_PROJECT_NAME` only where the file gives no default. Overriding
-            // a default could rename a volume that already holds data.
+            // An unset `COMPOSE_PROJECT_NAME` expands to the stack name, but `${COMPOSE_PROJECT_NAME:-x}` still expands
+            // to `x`. The expression may be part of a volume's name, so overriding `x` could rename a volume that
+            // already holds data.
             if let Some(name) = stack_name.filter(|_| lacks_project_name) {
-                let text =
-                    format_args!("`{PROJECT_NAME}` is not set; using `{name}` wherever the file gives no default");
+                let text = format_args!(
+                    "`{PROJECT_NAME}` is not set; using the stack name `{name}`, except where the file gives a default"
+                );
                 loader.note_variable(PROJECT_NAME, &node.location, key_path, text);
             }
             match interpolated {

@@ -1,4 +1,4 @@
-//! Writes a tree as YAML. Any string that some YAML parser could read differently is quoted.
+//! Writes a tree as YAML. Strings are quoted unless every YAML parser would read them back unchanged.
 
 use crate::{Node, Value};
 

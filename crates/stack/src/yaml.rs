@@ -1,6 +1,7 @@
 //! Parses the YAML text of one file into a tree.
 //!
-//! [`scalar`] resolves the scalars. This module builds the tree and enforces the limits.
+//! [`scalar`] resolves the scalars. This module builds the tree and limits its depth and its *weight*, the estimated
+//! memory use in bytes.
 
 use crate::budget::{Budget, weight_of_text};
 use crate::indentation::reindent;
@@ -37,8 +38,8 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<
     *budget = before;
     let error = match reindent(text).map(|text| build(file, &text, budget)) {
         Some(Ok(result)) => return result,
-        // Prefer the retry's error, unless it is about quotes: after re-indenting, an unterminated quote runs to the
-        // next quote, so that error would point at a valid line.
+        // Report the retry's error, unless it is about quotes. In re-indented text, a string without a closing quote
+        // extends to the next quote in the file. The parser then reports that later line, which is valid.
         Some(Err(second)) if !is_about_quotes(&second) => second,
         _ => error,
     };

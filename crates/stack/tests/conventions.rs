@@ -1,4 +1,5 @@
-//! Tests that Compose's `COMPOSE_*` variables, default file names and keys either take effect or produce a note.
+//! Tests that Compose's `COMPOSE_*` variables, default file names and keys either take effect or produce a note (a
+//! warning).
 
 use crate::support::{Project, read_file};
 use docker_api::{ContainerSpec, ServiceSpec};
@@ -12,7 +13,8 @@ fn container(spec: &ServiceSpec) -> &ContainerSpec {
     spec.task_template.container_spec.as_ref().unwrap()
 }
 
-/// Reads a service `web` with the keys `keys`, in a file with the top-level keys `top`.
+/// Converts a file with one service, `web`, and returns its spec and the notes. `keys` is YAML to add to the service,
+/// and `top` is YAML to add at the top level.
 fn web(keys: &str, top: &str) -> Result<(ServiceSpec, String), String> {
     let (mut stack, notes) = read_file(&format!("services: {{web: {{image: a, {keys}}}}}\n{top}"))?;
     Ok((stack.services.remove(0).spec, notes))
@@ -72,7 +74,7 @@ fn ignored_files_and_variables_get_a_note() {
             "docker-compose.yml: is ignored because compose.yml exists",
         ),
         (("$COMPOSE_REMOVE_ORPHANS", "1"), "use --prune"),
-        ((".env", "COMPOSE_PROJECT_NAME=blog"), "COMPOSE_PROJECT_NAME: is ignored as the stack's name"),
+        ((".env", "COMPOSE_PROJECT_NAME=blog"), "COMPOSE_PROJECT_NAME: does not set the stack's name"),
         ((".env", "COMPOSE_ENV_FILES=a.env"), "COMPOSE_ENV_FILES: is ignored in `.env`"),
     ] {
         let (stack, notes) =
@@ -85,7 +87,7 @@ fn ignored_files_and_variables_get_a_note() {
 fn project_name_falls_back_to_the_stack_name() {
     let (spec, notes) = web("hostname: '$COMPOSE_PROJECT_NAME-${COMPOSE_PROJECT_NAME:-kept}'", "").unwrap();
     assert_eq!(container(&spec).hostname, "shop-kept");
-    assert!(notes.contains("using `shop` wherever the file gives no default"), "{notes}");
+    assert!(notes.contains("using the stack name `shop`, except where the file gives a default"), "{notes}");
 }
 
 // Promise: stack-conventions

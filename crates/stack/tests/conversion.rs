@@ -1,5 +1,6 @@
-//! Checks that each file converts to the same stack as its recorded `docker stack config` output, which is also a
-//! Compose file.
+//! Compares the conversion of Compose files with Docker's. For each `NAME.yml` in `tests/files`, `NAME.docker.yml`
+//! holds the recorded output of `docker stack config`. That output is also a Compose file, and both files must convert
+//! to the same stack.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,10 @@ fn directory() -> PathBuf {
 }
 
 impl FileSource for RecordedFiles {
-    #[allow(clippy::disallowed_methods, reason = "a test's own files")]
+    #[allow(clippy::disallowed_methods, reason = "the test reads its fixtures from disk")]
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        // The recorded output refers to secret and config files under this directory. They are not in the repository,
-        // so use the path as the content.
+        // The recorded output refers to secret and config files under `/stack/`. They are not in the repository, so use
+        // the path as the content.
         if path.starts_with("/stack/") {
             return Ok(path.into());
         }
@@ -78,5 +79,5 @@ fn converted_stacks_match_docker() {
         files += 1;
     }
     assert_eq!(differ, 0, "the differences are printed above");
-    assert!(files >= 20, "only {files}");
+    assert!(files >= 20, "only {files} files were compared");
 }

@@ -6,7 +6,7 @@ use swarmlite_stack::{FileSource, Node, Source, Value, load};
 struct RecordedFiles;
 
 impl FileSource for RecordedFiles {
-    #[allow(clippy::disallowed_methods, reason = "a test's own files")]
+    #[allow(clippy::disallowed_methods, reason = "the test reads its fixtures from disk")]
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files").join(path)).map_err(|e| e.to_string())
     }
@@ -40,7 +40,7 @@ const REWRITTEN: &[&str] = &[
     "external",
 ];
 
-/// Compares the scalars that both trees have at the same path, and returns their number.
+/// Compares the scalars that both trees have at the same path, and returns how many were compared.
 fn compare(ours: &Node, docker: &Node, key_path: &str) -> usize {
     match (&ours.value, &docker.value) {
         (Value::Map(entries), Value::Map(_)) => {

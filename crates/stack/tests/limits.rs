@@ -1,4 +1,4 @@
-//! Tests that small files cannot expand without bound, and that large ones load in linear time.
+//! Tests that small Compose files cannot expand without bound, and that large ones load in linear time.
 //!
 //! No test measures time. The inputs are sized so that a quadratic algorithm would run for many minutes.
 

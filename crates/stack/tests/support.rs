@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use swarmlite_stack::{Diagnostic, FileSource, LoadOptions, ProjectDirectory, Stack, convert, load_with};
 
-/// Files by path, and environment variables under `$NAME`.
+/// In-memory files and environment variables. A file's key is its path, and a variable's key is `$NAME`.
 pub(crate) struct Project(BTreeMap<String, String>);
 
 impl FileSource for Project {
@@ -22,7 +22,8 @@ impl Project {
         Project(entries.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect())
     }
 
-    /// Reads the project as the stack `shop`, without naming a file. Returns the stack and the notes, or the errors.
+    /// Reads the project as the stack `shop`, as if no `--compose-file` were given. Returns the stack and the notes, or
+    /// the errors.
     pub(crate) fn read_stack(&self, profiles: &[&str]) -> Result<(Stack, String), String> {
         let lines =
             |errors: Vec<Diagnostic>| errors.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>();

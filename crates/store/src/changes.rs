@@ -1,4 +1,4 @@
-//! The change stream. It delivers each commit once, in log order, or reports that commits were missed.
+//! The store's change stream. It delivers each commit once, in log order, or reports that commits were missed.
 
 use crate::{Object, ObjectId};
 use model::Timestamp;
@@ -13,7 +13,8 @@ const BACKLOG_COMMITS: usize = 1024;
 pub struct Commit {
     /// The log index of the transaction.
     pub index: u64,
-    /// The time of the proposal by the proposer's clock, and therefore the same on every manager.
+    /// When the transaction was proposed. The time comes from the proposer's clock, so every manager sees the same
+    /// value.
     pub at: Timestamp,
     /// The user who requested the change. See [`Transaction::by`](crate::Transaction::by).
     pub by: String,

@@ -12,8 +12,8 @@ pub trait StoreClient: Send + Sync + 'static {
     fn local(&self) -> Snapshot;
     /// Performs a linearizable read on any manager: the result includes every write acknowledged before the call.
     async fn current(&self) -> Result<Snapshot, ReadError>;
-    /// Proposes a transaction to the current leader and waits for the outcome. On success, returns its log index, which
-    /// [`StoreClient::local`] has already reached.
+    /// Proposes a transaction to the current leader and waits for the outcome. On success, returns the transaction's
+    /// log index. The change is then already visible in [`StoreClient::local`].
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError>;
     /// Subscribes to all future changes, as this manager applies them.
     fn changes(&self) -> Changes;
@@ -48,9 +48,9 @@ pub enum ProposeError {
     /// This node is not, or is no longer, a manager; nothing was changed.
     #[error("this node is not a manager")]
     NotManager,
-    /// The transaction was a leader's own decision, and that leader's term has ended. Nothing was changed, and the new
-    /// leader makes its own decisions.
-    #[error("this manager lost leadership after deciding on this change in term {term}; nothing was changed")]
+    /// This manager prepared the transaction in its role as leader, but its Raft term has since ended. Nothing was
+    /// changed. The new leader decides whether the change is still needed.
+    #[error("this manager lost leadership (Raft term {term}) before it could commit the change; nothing was changed")]
     Deposed {
         /// The term in which the decision was made.
         term: u64,

@@ -3,9 +3,9 @@
 //! **Owns** [`Transaction`]s (checks and changes), their deterministic application, immutable [`Snapshot`]s with
 //! indexes, the change stream, and the persisted form of all of these.
 //!
-//! **Must never** know the semantics of a service. Applying a transaction makes no decisions: other components read a
-//! snapshot and propose a transaction, and a failed check is a [`Conflict`] with no effect. The result of applying
-//! given bytes must never change between releases, or managers of different releases would diverge.
+//! **Must never** know the semantics of a service. Other components make the decisions: they read a snapshot and
+//! propose a transaction. If one of its checks fails, the store returns a [`Conflict`] and changes nothing. Every
+//! release must apply the same log entry in the same way, or managers of different releases would diverge.
 
 #![forbid(unsafe_code)]
 

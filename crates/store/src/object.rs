@@ -12,9 +12,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-// Each row generates the code common to all kinds: the variants of `Kind`, `ObjectId` and `Object` (their names are
-// persisted and must never change), the conversions into them, and the snapshot's lookups by ID and by name. Snapshot
-// files list the kinds in this order, so that services come before the tasks that share their specs.
+// Each row generates the code common to all kinds: the variants of `Kind`, `ObjectId` and `Object`, the conversions
+// into them, and the snapshot's lookups by ID and by name. The variant names are persisted and must never change.
+// Snapshot files list the kinds in this order. Services must come before tasks, so that a restored task can share its
+// service's spec in memory.
 kinds! {
     // Columns: kind, ID type, display name, getter for all objects, getter by ID, name field.
     Cluster,  ClusterId,  "cluster", clusters;
@@ -80,22 +81,23 @@ impl Object {
         }
     }
 
-    /// Returns the value of [`Meta::user_change_index`] for this object when it replaces `before`: the version at which
-    /// the user-specified part last changed, or 0 if this write changes it.
+    /// Computes [`Meta::user_change_index`] for a write that replaces `before` with this object. Returns 0 if the write
+    /// changes a user-specified field. Otherwise returns the version at which such a field last changed.
     pub(crate) fn user_version_after(&self, before: &Object) -> u64 {
         if self.has_same_user_state(before) { before.meta().last_user_change() } else { 0 }
     }
 
     /// Returns true if the two objects differ only in fields that the swarm maintains, such as the status. Any change
-    /// to the user-visible spec counts as a difference, whether a user or a rollback made it, so that a client with an
-    /// older copy of the object detects it.
+    /// to the user-visible spec counts as a difference, whether a user or a rollback made it. A client that holds an
+    /// older copy of the object must be able to detect the change.
     fn has_same_user_state(&self, before: &Object) -> bool {
         match (self, before) {
             (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_same_keys(a, b),
             (Object::Node(a), Object::Node(b)) => a.spec == b.spec,
-            // A spec update counts as a user change even if the new spec equals the old one, because such an update
-            // reruns a job. A rollback also counts as a user change even if it reverts only secret or config data,
-            // because a second rollback would undo the first.
+            // A new spec version is a user change, with one exception: an update that only switches to new secret or
+            // config data. Resubmitting an identical spec is a user change, because it reruns a job. Every rollback is
+            // a user change too: a client that missed the rollback could request another one, which would undo the
+            // first.
             (Object::Service(a), Object::Service(b)) if a.spec_version != b.spec_version => {
                 let is_rollback = a.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
                 !is_rollback && a.spec != b.spec && a.spec.matches_ignoring_data_versions(&b.spec)
@@ -124,8 +126,8 @@ impl Object {
                     data.chain(spec.task.swarm_networks().map(ObjectId::from))
                 });
                 let named = named.chain(o.local_mounts(1).map(|mount| mount.name.into()));
-                // Add the networks of the service's VIPs, because the spec names neither the ingress network nor
-                // networks that the service was attached to earlier.
+                // Add the networks of the service's VIPs, which may be missing from the spec. A service can hold a VIP
+                // on the ingress network, or on a network from an earlier spec.
                 named.chain(o.endpoint.addresses.iter().map(|a| ObjectId::from(&a.network))).collect()
             }
             Object::Task(o) => {
@@ -171,7 +173,8 @@ impl From<Dependency> for Object {
 /// not count.
 fn has_same_keys(cluster: &Cluster, before: &Cluster) -> bool {
     let (new, old) = (&cluster.security, &before.security);
-    // Completing a CA rotation installs the requested root CA and replaces the join tokens without a user request.
+    // Completing a CA rotation installs the requested root CA and also replaces the join tokens. That replacement is
+    // automatic, so it does not count.
     let is_rotation_complete = cluster.root_ca.cert_pem != before.root_ca.cert_pem;
     cluster.signing_root() == before.signing_root()
         && new.force_rotate == old.force_rotate

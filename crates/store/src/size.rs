@@ -1,5 +1,5 @@
-//! Estimates the size of objects in a snapshot file. Tasks are numerous and change often, so a task counts as its spec
-//! plus a fixed size. A status update then leaves the estimate unchanged and needs no encoding.
+//! Estimates the size of objects in a snapshot file. Tasks are numerous and change often, so a task's estimate is the
+//! size of its spec plus a constant. This avoids encoding the task again on every status update.
 
 use crate::Object;
 use model::TaskSpec;

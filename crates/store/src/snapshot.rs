@@ -1,4 +1,4 @@
-//! Immutable, indexed views of the whole state. Cloning a snapshot copies only a few pointers.
+//! Immutable, indexed views of the swarm's whole state. Cloning a snapshot copies only a few pointers.
 
 use crate::object::{Objects, snapshot_getters};
 use crate::{Delta, Kind, Object, ObjectId, size};
@@ -26,14 +26,15 @@ pub struct Snapshot {
     users: Index<ObjectId>,
     tasks_of_service: Map<ServiceId, Map<TaskSortKey, Arc<Task>>>,
     tasks_on_node: Map<NodeId, Map<TaskId, Arc<Task>>>,
-    /// The resource usage of each node that has any.
+    /// The resources that tasks use on each node. Nodes with no usage have no entry.
     usage: Map<NodeId, Arc<NodeUsage>>,
     unplaced: Map<TaskId, Arc<Task>>,
-    /// The global services, which every node change affects.
+    /// The global services. They are indexed because a change to any node affects them.
     global_services: Map<ServiceId, ()>,
     /// The services with a task that is being moved to another node.
     moving_services: Map<ServiceId, ()>,
-    /// The services that wait for another service, keyed by the name of that service, which may not exist yet.
+    /// The services that wait for a dependency, keyed by the dependency's service name. The dependency may not exist
+    /// yet.
     waiting: Index<ServiceName>,
     /// The members of the Raft group, whose addresses are sent to every node.
     managers: Map<NodeId, ()>,
@@ -43,9 +44,9 @@ pub struct Snapshot {
     outdated_payloads: Map<PayloadId, ()>,
     /// The holders of each network address.
     addresses: Index<(NetworkId, IpAddr)>,
-    /// The most recently allocated address for each network and family (true for IPv6). Allocation continues after it,
-    /// so that freed addresses are not reused immediately. It cannot be derived from the objects, so
-    /// [`Store::encode`](crate::Store::encode) persists it separately.
+    /// The *allocation cursor* of each network and address family (true for IPv6): the most recently allocated address.
+    /// Allocation continues after the cursor, so that freed addresses are not reused immediately. A cursor cannot be
+    /// derived from the objects, so [`Store::encode`](crate::Store::encode) persists it separately.
     last_allocated_addresses: Map<(NetworkId, bool), IpAddr>,
 }
 
@@ -159,8 +160,7 @@ impl Snapshot {
         self.managers.keys().filter_map(|id| self.node(id)).filter_map(|node| Some((node, node.manager.as_ref()?)))
     }
 
-    /// Returns the node that most recently started to accept tasks, among those that still do. The highest ID wins a
-    /// tie.
+    /// Among the schedulable nodes, returns the one that became schedulable most recently. The highest ID wins a tie.
     pub fn newest_schedulable_node(&self) -> Option<&Arc<Node>> {
         self.schedulable_nodes.last().and_then(|((_, id), ())| self.node(id))
     }
@@ -278,7 +278,8 @@ impl Snapshot {
     }
 
     /// Moves each network's allocation cursor to the last address that a transaction allocated. The deltas are not in
-    /// allocation order, so the last address is taken to be the one furthest after the previous cursor.
+    /// allocation order. Because allocation moves forward from the cursor, the new address furthest from the old cursor
+    /// is treated as the last.
     pub(crate) fn advance_address_cursors(&mut self, deltas: &[Delta]) {
         let before = self.last_allocated_addresses.clone();
         // Standalone containers get random addresses, which must not move the cursor.
@@ -463,9 +464,9 @@ impl Snapshot {
         self.recompute_slot_usage(b, None, Some(b));
     }
 
-    /// Updates the usage of the node that the task `like` is assigned to, for a change from `old` to `new` in that
-    /// task's slot. It subtracts the slot's usage computed with `old`, then adds the usage computed with `new`. Both
-    /// computations include the slot's other tasks on that node.
+    /// Updates a node's usage when a task changes from `old` to `new`. `like` only identifies the node and the replica
+    /// slot. Subtracts the slot's usage computed with `old`, then adds the usage computed with `new`. Both computations
+    /// include the slot's other tasks on that node.
     fn recompute_slot_usage(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
         let Some(node) = &like.node_id else { return };
         let others: Vec<Arc<Task>> = self.slot_siblings(like, node).cloned().collect();

@@ -1,4 +1,5 @@
-//! The state machine.
+//! The Raft state machine. [`Store`] applies committed transactions to the swarm's state, and encodes and restores that
+//! state for Raft snapshots.
 
 use crate::changes::{ChangeFeed, Changes, Commit, Delta};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
@@ -74,7 +75,7 @@ impl Store {
     pub fn apply(&self, index: u64, transaction: &Transaction) -> Result<(), Conflict> {
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.snapshot();
-        debug_assert!(index > next.index(), "log index {index} applied after {}", next.index());
+        debug_assert!(index > next.index(), "Raft entry {index} was applied out of order, after {}", next.index());
         next.set_index(index);
         let outcome = transaction.checks.iter().try_for_each(|check| verify_check(&next, check));
         let deltas: Vec<Delta> = match outcome {
@@ -122,7 +123,7 @@ impl Store {
     /// Replaces the state with the output of [`Store::encode`]. On an error, nothing is changed.
     pub fn restore(&self, bytes: &[u8]) -> Result<(), RestoreError> {
         let decode_error = |source| DecodeError { what: "snapshot", bytes: bytes.len(), source };
-        // Check the format first, so that a file from a newer release reports its version instead of a decoding error.
+        // Check the format first, so that a file from a newer release fails with a version error, not a decoding error.
         let header: FormatHeader = model::persisted::decode(bytes).map_err(decode_error)?;
         if !(1..=FORMAT).contains(&header.format) {
             return Err(RestoreError::Format { found: header.format });

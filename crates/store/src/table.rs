@@ -2,7 +2,8 @@
 
 /// Each row is `Kind, IdType, "display name", getter_for_all, getter_by_id, name.field;`.
 ///
-/// Trailing columns are optional: there is only one cluster, and tasks are not looked up by name.
+/// The last two columns are optional. For example, the single cluster object needs no `getter_by_id`, and tasks have no
+/// `name.field` because they are not looked up by name.
 macro_rules! kinds {
     ($(
         $kind:ident, $id:ident, $word:literal, $all:ident $(, $one:ident $(, $spec:ident . $name:ident)?)?;
@@ -120,7 +121,8 @@ macro_rules! kinds {
             }
         }
 
-        /// Generates the getters of `Snapshot`. `snapshot.rs` expands it, so that `object.rs` does not depend on that file.
+        /// Generates the getters of `Snapshot`. This is a separate macro, invoked in `snapshot.rs`, so that `object.rs`
+        /// does not depend on `Snapshot`.
         macro_rules! snapshot_getters {
             () => {
                 impl Snapshot {

@@ -214,7 +214,8 @@ impl Transaction {
         if bytes.len() > limits::TRANSACTION_BYTES_MAX || self.changes.len() > limits::TRANSACTION_CHANGES_MAX {
             return Err(TransactionTooLarge { changes: self.changes.len(), bytes: bytes.len() });
         }
-        // Drop the spare capacity, because recent entries are cached and accounted for by their length.
+        // Drop the spare capacity. The cache of recent log entries counts only each entry's length toward its size
+        // limit.
         Ok(bytes.into_boxed_slice().into())
     }
 

@@ -57,7 +57,7 @@ pub(super) fn restart(policy: Option<Section<'_>>, restart: Option<Field<'_>>) -
         let found = field.parse(short_restart).flatten();
         if found.as_ref().is_some_and(|policy| policy.condition == "none") {
             field.note(
-                "tasks are not restarted; `docker stack` would restart them unless `deploy.restart_policy.condition` is `none`",
+                "tasks are not restarted; `docker stack deploy` ignores this key, so set `deploy.restart_policy.condition: none` for the same behavior with both tools",
             );
         }
         return found;

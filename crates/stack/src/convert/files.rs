@@ -72,7 +72,7 @@ fn data(
         (Some(file), None, None) => file.parse(|path| variables.file_source.read(&scope.directory.absolute(path))),
         (None, Some(content), None) => content.text().map(String::into_bytes),
         (None, None, Some(variable)) => variable.parse(|name| {
-            let unset = || format!("the variable {name}, which provides the {kind}, is not set");
+            let unset = || format!("the environment variable {name} is not set; set it to the content of the {kind}");
             variables.get(name).map(String::into_bytes).ok_or_else(unset)
         }),
         (None, None, None) if has_driver => None,

@@ -1,4 +1,4 @@
-//! Converts networks, both external ones and those that the stack creates.
+//! Converts the networks of a Compose file, and the services' attachments to them, to Docker API objects.
 
 use super::reader::{Field, Section};
 use super::{Stack, StackScope};
@@ -6,7 +6,7 @@ use crate::budget::weight_of_text;
 use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The network of services that specify none.
+/// The network that a service joins if it lists no networks.
 const DEFAULT_NETWORK: &str = "default";
 /// The engine's predefined networks, which do not support aliases.
 const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
@@ -169,7 +169,7 @@ pub(super) fn attachments(
     attachments
 }
 
-/// Adds the networks that services use to the stack. Unused ones are not created.
+/// Adds a network to `stack` only if a service uses it. Unused networks are not created.
 pub(super) fn add_used(known: BTreeMap<String, NetworkDefinition>, stack: &mut Stack) {
     let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
     let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();

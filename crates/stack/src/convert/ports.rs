@@ -1,4 +1,4 @@
-//! Converts published ports.
+//! Converts a Compose service's `ports` to the Docker API's `PortConfig` entries.
 
 use super::reader::Field;
 use docker_api::PortConfig;
@@ -16,6 +16,7 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
     let mut ports = Vec::new();
     for field in field.map(|field| field.items()).unwrap_or_default() {
         let before = ports.len();
+        // Stop if the stack has already exceeded its size limit.
         if !field.spend(|| 0) {
             return Vec::new();
         }
@@ -44,8 +45,8 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
     without_repeats(ports)
 }
 
-/// Removes exact duplicates of a published port. Entries that differ are kept: those that differ only in their host IP
-/// are merged later, and the API rejects the ones that conflict.
+/// Removes exact duplicates of a published port. Other entries for the same port are kept. If they differ only in their
+/// host IP, a later step merges them. If they conflict, the API rejects them.
 fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
     let mut first = BTreeMap::new();
     let mut kept: Vec<PortConfig> = Vec::new();

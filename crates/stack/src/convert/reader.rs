@@ -1,5 +1,5 @@
-//! Typed access to a loaded Compose file, key by key, for the conversion. Nothing is silently dropped: an unread key
-//! and a value of the wrong type are both errors.
+//! Typed access to a loaded Compose file, key by key, for its conversion to Docker API objects. Nothing is silently
+//! dropped: it is an error if a key is never read or a value has the wrong type.
 
 use super::Origin;
 use crate::budget::Budget;
@@ -14,7 +14,7 @@ use std::fmt::Display;
 /// The limit on reported errors.
 const MAX_ERRORS: usize = 100;
 
-/// The most bytes of secrets and configs in one stack. A swarm stores no more than this in total.
+/// The maximum total size of one stack's secrets and configs. A swarm stores no more than this in total.
 const MAX_DATA_BYTES: usize = 128 << 20;
 
 /// Collects errors and notes during the conversion.
@@ -41,7 +41,7 @@ pub(super) struct Field<'a> {
 pub(super) struct Section<'a> {
     own: Field<'a>,
     remaining: Vec<(&'a str, &'a Node)>,
-    /// The keys requested so far, used for suggestions.
+    /// The keys passed to `take` so far. Used to suggest a correction for a misspelled key.
     known: Vec<&'static str>,
 }
 
@@ -79,7 +79,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Records a note for the user.
+    /// Records a note: a warning that does not prevent deployment.
     pub(super) fn note(&self, text: impl Display) {
         add_note(&mut self.report.notes.borrow_mut(), || self.diagnostic(text));
     }
@@ -97,7 +97,7 @@ impl<'a> Field<'a> {
         !budget.is_exhausted() && budget.charge(weight()).map_err(|text| self.error(text)).is_ok()
     }
 
-    /// Loads the data of a secret or config, unless the stack has too much of it already.
+    /// Loads the data of a secret or config, unless the stack has already exceeded `MAX_DATA_BYTES`.
     pub(super) fn load_data(&self, load: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
         if self.report.data_budget.borrow().is_exhausted() {
             return Vec::new();
@@ -331,7 +331,8 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Keeps the last of the items that share a target, as Compose does, with a note for each one that it replaces.
+/// If several items have the same target path, keeps only the last, as Compose does. Records a note for each
+/// replacement.
 pub(super) fn last_per_target<T>(items: Vec<(Field<'_>, T)>, target: impl Fn(&T) -> &String) -> Vec<T> {
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
     let mut kept: Vec<T> = Vec::new();

@@ -1,4 +1,4 @@
-//! Converts a Compose service.
+//! Converts one service of a Compose file to a Docker API service spec.
 
 use super::build::{self, BuildMode};
 use super::deploy::{self, LegacyResources};
@@ -26,29 +26,29 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
     ("cpu_rt_period", "use `cpus`"),
     ("cpu_rt_runtime", "use `cpus`"),
     ("cpu_shares", "use `cpus`, or reserve CPUs under `deploy.resources`"),
-    ("cpuset", "use `cpus`, because CPU numbers differ between nodes"),
+    ("cpuset", "use `cpus`, because a service cannot be pinned to specific CPU cores"),
     ("develop", "it applies only to `docker compose` on a single host"),
     ("device_cgroup_rules", "list the devices under `devices`"),
     ("domainname", "include the domain in `hostname`"),
     ("expose", "services on the same network can reach each other on all ports"),
     ("external_links", "services on the same network resolve each other by name"),
-    ("ipc", "services cannot share this namespace; use `shm_size` for more shared memory"),
+    ("ipc", "services cannot share an IPC namespace; use `shm_size` for more shared memory"),
     ("label_file", "use `labels`"),
     ("links", "services on the same network resolve each other by name"),
     ("mac_address", "the swarm assigns each task's addresses"),
     ("models", NO_MODELS),
     ("oom_kill_disable", "use `oom_score_adj`"),
-    ("pid", "services cannot share this namespace"),
+    ("pid", "a service cannot share the PID namespace of the host or another container"),
     ("post_start", "run the command from the image's entrypoint"),
     ("pre_start", "run the step as a job, and wait for it with `depends_on`"),
     ("pre_stop", "handle the stop signal in the application"),
     ("pull_policy", "a node pulls the image if it does not have it"),
-    ("pull_refresh_after", "each deployment resolves the image's tag; see `--resolve-image`"),
-    ("runtime", "configure it on each engine"),
-    ("storage_opt", "configure it on each engine"),
+    ("pull_refresh_after", "each deployment looks up the image's tag in the registry; see `--resolve-image`"),
+    ("runtime", "set `default-runtime` in Docker's `daemon.json` on each node"),
+    ("storage_opt", "set `storage-opts` in Docker's `daemon.json` on each node"),
     ("use_api_socket", "mount `/var/run/docker.sock` under `volumes`"),
-    ("userns_mode", "configure it on each engine"),
-    ("uts", "services cannot share this namespace"),
+    ("userns_mode", "set `userns-remap` in Docker's `daemon.json` on each node"),
+    ("uts", "a service cannot share the UTS namespace of the host or another container"),
 ];
 
 pub(super) fn service(
@@ -119,8 +119,9 @@ pub(super) fn service(
     let mut labels = scope.label(deploy.labels("labels"));
     let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
-    // A route label on the container is reported only if `deploy.labels` has no Traefik or Swarmlite labels. A
-    // misplaced backup or volume label puts data at risk, so it is reported unless `deploy.labels` has that same label.
+    // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. A misplaced label normally gets a
+    // note only if `deploy.labels` has no such labels at all. The check is stricter for backup and volume labels,
+    // because data is at risk: each must also appear in `deploy.labels`.
     let protects_data = |label: &str| label.starts_with("swarmlite.backup.") || label.starts_with("swarmlite.volume.");
     let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
     if let Some(label) = misplaced_data.or(misplaced_route) {
@@ -148,8 +149,9 @@ pub(super) fn service(
         ..ServiceSpec::default()
     };
     deploy.end();
-    // Host IPs are stored in a label, which the file may also set directly. Store them, load the label back to validate
-    // it against the ports, and then store the result.
+    // The host IPs of published ports are stored in a service label. The Compose file may also set that label directly,
+    // so it needs validation. Write the ports' IPs to the label, parse the label to check it against the ports, and
+    // then write it again.
     spec.store_host_ips();
     if let Err(error) = spec.load_host_ips() {
         field.error(error);

@@ -1,5 +1,5 @@
-//! Tests of the conversion and its error messages. A conformance test checks that `docker stack deploy` sends the same
-//! requests.
+//! Tests the conversion of Compose files to Docker API objects, and its error messages. A separate conformance test
+//! compares the objects with the requests that `docker stack deploy` sends.
 
 use super::{DependencyCondition, ProjectDirectory, Stack, convert};
 use crate::{FileSource, Source, load};

@@ -1,4 +1,4 @@
-//! Splits a command into words as the Docker CLI does, which is close to a shell's rules.
+//! Splits a command into words as the Docker CLI does. The rules are close to those of a shell.
 
 /// Splits a command into words. Returns `None` if a quote is unterminated.
 pub(super) fn words(text: &str) -> Option<Vec<String>> {
