@@ -31,7 +31,7 @@ struct Args {
     /// Number of targets to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Replay one iteration in this process, together with the earlier inputs of its round.
+    /// Replay one iteration in this process. Inputs since the target's last reset are replayed first.
     #[arg(long, value_name = "ITERATION", requires = "targets")]
     replay: Option<u64>,
     /// Run one input from a file in this process.

@@ -1,4 +1,4 @@
-//! Mutates valid inputs.
+//! Generates fuzz inputs by applying random mutations to valid inputs.
 
 use crate::rng::FuzzRng;
 
@@ -111,7 +111,7 @@ fn overwrite(bytes: &mut Vec<u8>, at: usize, piece: &[u8]) {
     bytes.splice(at..end, piece.iter().copied());
 }
 
-/// Overwrites bytes with a boundary value of random width and byte order, which produces false length fields.
+/// Overwrites bytes with a boundary value of random width and byte order, in order to corrupt length fields.
 fn write_boundary_value(rng: &mut FuzzRng, bytes: &mut Vec<u8>, at: usize) {
     let value = rng.pick(&BOUNDARY_VALUES).copied().unwrap_or_default();
     let width = [1, 2, 4, 8][rng.below(4)];

@@ -1,4 +1,5 @@
-//! Runs a target in a child process, which may crash, under a supervising process.
+//! Runs a fuzz target in a child process. If the child fails, crashes or hangs, the supervising process reports the
+//! input that caused it.
 
 use crate::mutate::{self, SeedData};
 use crate::rng::FuzzRng;
@@ -13,7 +14,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A target is reset after this many inputs, so that replaying a failure needs only a short history.
+/// A target is reset after this many inputs, so that replaying a failure needs only the inputs since the last reset.
 pub const INPUTS_PER_ROUND: u64 = 64;
 const INPUT_TIME_MAX: Duration = Duration::from_secs(2);
 /// How often a slow input is timed again before it is reported, in case the host was busy.

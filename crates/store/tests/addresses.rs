@@ -4,7 +4,7 @@ use model::testing::{self, id};
 use model::{Attachment, Meta, Network, NetworkId, NetworkSpec, Subnet, Task, TaskState, Timestamp, Vni};
 use swarmlite_store::{Change, Snapshot, Store, Transaction};
 
-/// Returns a running task whose address has this last octet.
+/// Returns a running task with the IP address `10.0.1.<address>`.
 fn task(n: u64, address: u8) -> Task {
     let addresses = vec![format!("10.0.1.{address}/24").parse().unwrap()];
     Task {

@@ -56,7 +56,7 @@ fn snapshot() -> Vec<u8> {
 fn record() {
     let Ok(number) = std::env::var("SWARMLITE_RECORD_GOLDEN") else { return };
     let sample = samples().into_iter().find(|s| s.number.to_string() == number).expect("a sample has this number");
-    let transaction = sample.transaction.encode().expect("it fits").to_vec();
+    let transaction = sample.transaction.encode().expect("within the size limit").to_vec();
     for (name, bytes) in [("transaction", transaction), ("snapshot", snapshot_of(sample.objects))] {
         let path = dir().join(format!("{name}-{number}.msgpack"));
         assert!(!path.exists(), "golden file {} must not be overwritten", path.display());
@@ -72,7 +72,7 @@ fn old_transactions_still_decode() {
             let decoded = Transaction::decode(&bytes).unwrap_or_else(|e| panic!("{name}: {e}"));
             assert_eq!(decoded, now, "{name}");
         }
-        assert_eq!(Transaction::decode(&now.encode().expect("it fits")).expect("ours"), now);
+        assert_eq!(Transaction::decode(&now.encode().expect("within the size limit")).expect("valid encoding"), now);
     }
 }
 
@@ -143,13 +143,13 @@ fn eq_ignoring_meta(a: Object, b: Object) -> bool {
 #[test]
 fn invalid_snapshot_is_rejected_without_changes() {
     let store = Store::new();
-    store.restore(&snapshot()).expect("ours");
+    store.restore(&snapshot()).expect("valid encoding");
     let before = Store::encode(&store.snapshot());
     let mut newer_format = snapshot();
     // `{"format": 1, ...}`: a map with three entries, a six-byte string, and the integer 1.
     assert_eq!(&newer_format[..9], b"\x83\xa6format\x01");
     newer_format[8] = 4;
-    let error = store.restore(&newer_format).expect_err("another format");
+    let error = store.restore(&newer_format).expect_err("format 4 is unknown");
     assert!(matches!(error, RestoreError::Format { found: 4 }), "{error}");
     assert!(error.to_string().contains("upgrade this manager"));
     for cut in [0, 1, 20, before.len() / 2, before.len() - 1] {

@@ -1,4 +1,4 @@
-//! Property tests of the state machine with random logs.
+//! Property tests of the store, which is the Raft state machine. Most tests apply a random log of transactions.
 
 use crate::sample;
 use model::*;

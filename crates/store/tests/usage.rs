@@ -106,6 +106,7 @@ fn slot_usage_sums_concurrent_and_maxes_sequential() {
         port: 1,
         gpus: 0,
     };
+    // A slot uses the larger of two amounts: the sum over its active tasks, and the maximum over its stopping tasks.
     // Each case is (CPUs of active tasks, CPUs of stopping tasks, expected CPU usage).
     for (active, stopping, held) in
         [(&[2][..], &[][..], 2), (&[2, 3], &[], 5), (&[2], &[3, 1], 3), (&[], &[3, 1], 3), (&[2, 3], &[4], 5)]

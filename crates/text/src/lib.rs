@@ -1,6 +1,7 @@
 //! Decoding of text files.
 //!
-//! **Owns** the conversion from a file's bytes to text, whichever editor wrote the file.
+//! **Owns** the conversion of a file's bytes to a string. It accepts UTF-8 and UTF-16, with or without a byte-order
+//! mark.
 //!
 //! **Must never** interpret the text.
 
@@ -25,8 +26,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Detects UTF-16 without a byte-order mark: no text file starts with NUL, and every second byte of ASCII text
-        // in UTF-16 is zero.
+        // Detects UTF-16 without a byte-order mark. In UTF-16, one of the two bytes of an ASCII character is zero. A
+        // UTF-8 text file contains no zero bytes.
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
         _ => utf8(bytes),

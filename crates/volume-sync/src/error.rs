@@ -1,4 +1,5 @@
-//! The error of a pass, and whether another pass can succeed.
+//! The error type of this crate. A pass is one run of the protocol that copies a volume to another node. An error
+//! reports why a pass failed and whether a retry can succeed.
 
 use std::{fmt, io};
 
@@ -7,10 +8,10 @@ use rustix::io::Errno;
 /// The result of the functions of this crate.
 pub type Result<T, E = SyncError> = std::result::Result<T, E>;
 
-/// The longest path in an error message, in bytes. A longer one loses its beginning.
+/// The longest path in an error message, in bytes. Only the end of a longer path is shown.
 const MAX_SHOWN_PATH: usize = 300;
 
-/// Why a pass failed, at this end or at the peer.
+/// The error of a failed pass. It either occurred locally or was reported by the peer.
 #[derive(Debug, Clone)]
 pub struct SyncError {
     message: String,
@@ -34,18 +35,22 @@ impl SyncError {
     }
 
     pub(crate) fn invalid(what: &str) -> Self {
-        Self::new(format!("the transfer contains invalid data ({what}); try again"), true)
+        Self::new(format!("the volume transfer contains invalid data ({what}); try again"), true)
     }
 
     pub(crate) fn source_changed() -> Self {
-        Self::new("the volume changed during the final pass; stop the processes that write to it and try again", true)
+        Self::new(
+            "the volume changed during the final pass of its transfer to the target node; stop the processes that \
+             write to the volume and try again",
+            true,
+        )
     }
 
     pub(crate) fn copy_differs() -> Self {
         Self::new("the copy on the target node differs from the data that was sent; try again", true)
     }
 
-    /// Names the file that the error is about, unless the error names one already.
+    /// Attaches the path of the affected file, unless the error already has a path.
     pub(crate) fn at(mut self, path: &[u8]) -> Self {
         let start = path.len().saturating_sub(MAX_SHOWN_PATH);
         let prefix = if start > 0 { "..." } else { "" };
@@ -77,7 +82,7 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
             let error = error.into();
             let (advice, retryable) = match Errno::from_io_error(&error) {
                 Some(Errno::NOSPC | Errno::DQUOT) => ("; free disk space on the node and try again", false),
-                Some(Errno::NOTSUP) => ("; use a node whose file system supports this", false),
+                Some(Errno::NOTSUP) => ("; use a node whose file system supports this operation", false),
                 Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::INTR | Errno::AGAIN) => ("; try again", true),
                 _ => ("", false),
             };

@@ -1,7 +1,9 @@
-//! The format of the index that describes the receiver's copy, and a reader that both ends use.
+//! The format of the index, and a reader for it. The index describes the receiver's copy of a volume. In each pass (one
+//! run of the copy protocol), the sender compares the source with the index to find what has changed.
 //!
-//! The index has two files. The entry file has one record for each name, in the order of the walk. The block file has
-//! a list of block hashes for each regular file. The sender fetches pages of both as it needs them.
+//! The index has two files. The entry file has one record for each directory entry, in the order of a depth-first walk
+//! sorted by name. The block file has a list of block hashes for each regular file. The sender fetches pages of both as
+//! it needs them.
 
 use std::cmp::Ordering;
 
@@ -12,13 +14,14 @@ pub(crate) const PAGE: usize = if cfg!(test) { 1000 } else { 256 << 10 };
 /// The number of pages that a reader caches. Each pass appends its block lists to the block file, so a reader
 /// alternates between several regions of that file.
 const CACHED_PAGES: usize = 12;
-/// The space before the first record of the entry file.
+/// The size of the entry file's header, in bytes.
 pub(crate) const HEADER: usize = 16;
 /// The size of a record without its name.
 const RECORD: usize = 86;
 /// The size of a block's number and hash.
 pub(crate) const BLOCK_RECORD: usize = 24;
 
+/// One of the two files of an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     Entries,
@@ -50,6 +53,7 @@ pub(crate) struct BlockList {
     pub(crate) count: u64,
 }
 
+/// A record of the entry file. It describes one directory entry of the copy.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Record {
     /// The nesting depth, which is 1 for an entry of the root directory.
@@ -88,7 +92,7 @@ pub(crate) fn encode_block(number: u64, block_hash: u128) -> [u8; BLOCK_RECORD] 
     bytes
 }
 
-/// Reads an index alongside a walk.
+/// Reads the records of an index in order, while the caller walks the directory tree in the same order.
 pub(crate) struct IndexReader {
     /// The most recently used page is first.
     cache: Vec<(Part, u64, Vec<u8>)>,
@@ -115,7 +119,7 @@ impl IndexReader {
             let start = usize::try_from(offset % PAGE as u64).unwrap_or(0);
             let count = out.len().min(PAGE - start);
             let bytes = self.cache[0].2.get(start..start + count);
-            out[..count].copy_from_slice(bytes.ok_or_else(|| SyncError::invalid("a truncated index"))?);
+            out[..count].copy_from_slice(bytes.ok_or_else(|| SyncError::invalid("a truncated file list"))?);
             out = &mut out[count..];
             offset = offset.saturating_add(count as u64);
         }
@@ -133,7 +137,7 @@ impl IndexReader {
             depth: input.u32()? as usize,
             kind: *[Kind::Directory, Kind::File, Kind::Special, Kind::Link]
                 .get(usize::from(input.u8()?))
-                .ok_or_else(|| SyncError::invalid("an unknown file type in the index"))?,
+                .ok_or_else(|| SyncError::invalid("an unknown file type in the list of transferred files"))?,
             source_version: input.u128()?,
             fingerprint: input.u128()?,
             content: input.u128()?,
@@ -147,9 +151,9 @@ impl IndexReader {
         Ok(Some(record))
     }
 
-    /// Advances to `name` in the current directory, whose entries are at `depth`, and returns its record. Without a
-    /// name, it advances to the end of the directory. Calls `passed` with the name of each skipped entry in that
-    /// directory.
+    /// Advances to the entry `name` in the current directory and returns its record. `depth` is the nesting depth of
+    /// that directory's entries. If `name` is `None`, advances to the end of the directory. Calls `passed` with the
+    /// name of each skipped entry in that directory.
     pub(crate) fn find(
         &mut self,
         pages: &mut dyn Pages,

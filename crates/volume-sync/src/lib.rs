@@ -1,9 +1,10 @@
 //! Copies a directory to another node over a byte stream. The transfer can be repeated: each run, called a pass, sends
 //! only what changed since the previous pass.
 //!
-//! One node calls [`send`] and the other calls [`receive`], both as root. The receiver keeps an index of its copy, and
-//! the sender walks the source in the order of that index. The sender skips a file if its change time (ctime) matches
-//! the index. For every other file, it sends the 8 KiB blocks that changed.
+//! One node calls [`send`] and the other calls [`receive`], both as root. The receiver keeps an index of its copy,
+//! which lists each file and the hashes of its blocks. The sender walks the source in the order of that index. The
+//! sender skips a file if its change time (ctime) matches the index. For every other file, it sends the 8 KiB blocks
+//! that changed.
 //!
 //! The copy preserves owners, modes, access and modification times, extended attributes, holes, hard links, symbolic
 //! links and special files. It does not preserve `security.selinux`, which each host assigns, or `chattr` flags. A
@@ -13,14 +14,15 @@
 //!
 //! All functions block. They start no threads and have no timeouts. After [`Progress::cancel`], or when the peer is
 //! lost, the caller must therefore interrupt any blocked read or write on the stream. When a function returns, the
-//! caller must deliver the bytes that were written and then close the stream, because the peer may be waiting. Each
-//! pass needs a new stream. The stream must be authenticated, because the checksums detect only accidental damage.
+//! caller must flush the stream and then close it, because the peer may be waiting. Each pass needs a new stream. The
+//! stream must be authenticated, because the checksums detect only accidental damage.
 //!
 //! # Limits
 //!
 //! A pass fails with an error that is not retryable if the volume has more than 256 levels of directories, more than
 //! 5,000,000 entries in a directory, more than 256 KiB of extended attributes on a file, or more than 250,000 files
-//! with hard links that the walk has yet to reach. Within these limits, each end uses about 32 MB of memory at most.
+//! with pending hard links. A hard link is pending if the sender has visited the file under another name but has not
+//! reached this link yet. Within these limits, each end uses about 32 MB of memory at most.
 
 mod error;
 mod index;

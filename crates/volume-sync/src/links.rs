@@ -1,4 +1,4 @@
-//! Recognizes hard links to files that a walk has already visited.
+//! Detects hard links during a directory walk, so that a file with several names is processed only once.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,11 @@ use crate::metadata::Stat;
 /// The maximum number of files in a [`LinkTable`]. A full table takes about 16 MB.
 const MAX_FILES: usize = if cfg!(test) { 500 } else { 250_000 };
 
-/// The visited files that have hard links which the walk has not reached yet.
+/// Tracks files with several hard links. A file is added when the walk visits its first link, and removed when the walk
+/// visits its last link.
 #[derive(Default)]
 pub(crate) struct LinkTable {
-    /// Maps a file's device and inode number to the value passed to `insert` and the number of unvisited hard links.
+    /// The key is (device, inode number). The value is (the caller's value from `insert`, number of unvisited links).
     files: BTreeMap<(u64, u64), (u64, u32)>,
 }
 

@@ -1,4 +1,6 @@
-//! The messages of a pass, and the digest with which the two ends compare their trees.
+//! The messages of the volume copy protocol. In each run of the protocol, called a pass, the sender walks the source
+//! tree and compares it with the receiver's index of the copy. At the end, both sides must have computed the same
+//! `TreeDigest`.
 
 use crate::error::{Result, SyncError};
 use crate::index::Part;
@@ -26,7 +28,7 @@ pub struct Summary {
 
 /// A message that the receiver answers.
 pub(crate) enum Request {
-    /// Starts the pass. The reply is the size of the index's entry file.
+    /// Starts the pass. The reply is the size of the index file that lists the copy's directory entries.
     Start { version: u32, pass: Pass },
     /// The reply is a page of the index.
     Page(Part, u64),
@@ -73,8 +75,8 @@ impl Request {
     }
 }
 
-/// A file other than a directory. If the file has several hard links, only the first that the walk visits is sent as an
-/// `Entry`. The others are sent as [`Message::Link`].
+/// A file other than a directory. If the file has several hard links, the first link in walk order is sent as an
+/// `Entry`. The other links are sent as [`Message::Link`].
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
     pub(crate) name: &'a [u8],

@@ -19,7 +19,7 @@ pub(crate) const BLOCK_BYTES: u64 = BLOCK as u64;
 /// The number of blocks in one read, which is small enough to stay in the processor's cache.
 const BLOCKS_PER_READ: u64 = 32;
 const MAX_XATTR_BYTES: usize = 256 << 10;
-/// Each host assigns this label by its own policy.
+/// This extended attribute is not copied, because each host assigns it according to its own policy.
 const SELINUX_LABEL: &[u8] = b"security.selinux";
 
 /// The metadata that a copy preserves, apart from extended attributes.
@@ -98,7 +98,7 @@ pub(crate) struct Stat {
     pub(crate) ctime: Timespec,
     pub(crate) links: u32,
     pub(crate) allocated: u64,
-    /// `None` before Linux 5.8, which does not report it.
+    /// Whether the file is the root of a mount. `None` before Linux 5.8, which does not report this attribute.
     mount_root: Option<bool>,
 }
 
@@ -172,7 +172,8 @@ pub(crate) fn open_root(path: &Path) -> Result<File> {
 pub(crate) struct Handle {
     pub(crate) file: File,
     /// The descriptor's path in `/proc`, if it was opened with `O_PATH`. Most system calls reject such a descriptor, so
-    /// they get this path instead. If the file is a symbolic link, the path refers to the link and not to its target.
+    /// the methods pass this path instead. If the file is a symbolic link, the path refers to the link and not to its
+    /// target.
     proc_path: Option<String>,
 }
 
@@ -259,13 +260,13 @@ impl Handle {
     /// Gives the file the wanted metadata, verifies it, and returns the new status.
     pub(crate) fn apply(&self, wanted: &Metadata, xattrs: &[u8]) -> Result<Stat> {
         let before = Stat::of(&self.file)?.metadata;
-        // The owner comes first, because changing it clears the setuid bit and the capabilities.
+        // Set the owner first, because changing it clears the setuid bit and the capabilities.
         let new_owner = (before.uid, before.gid) != (wanted.uid, wanted.gid);
         if new_owner {
             let (uid, gid) = (Uid::from_raw(wanted.uid), Gid::from_raw(wanted.gid));
             fs::chownat(&self.file, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH).cannot("set the owner")?;
         }
-        // Setting an ACL can change the mode.
+        // Set the extended attributes before the mode. They may include an ACL, and setting an ACL can change the mode.
         self.set_xattrs(xattrs)?;
         if wanted.file_type() != FileType::Symlink && (new_owner || before.mode != wanted.mode || !xattrs.is_empty()) {
             let mode = Mode::from_raw_mode(wanted.mode);
@@ -304,7 +305,7 @@ fn decode_xattrs(encoded: &[u8]) -> Result<BTreeMap<&[u8], &[u8]>> {
     Ok(xattrs)
 }
 
-/// Reads the blocks of a file that are not entirely in a hole.
+/// Reads a file block by block. In a sparse file, it skips blocks that lie entirely in a hole.
 pub(crate) struct DataReader<'a> {
     file: &'a File,
     size: u64,
@@ -325,7 +326,7 @@ impl<'a> DataReader<'a> {
         if self.next >= self.data_end && self.next < blocks {
             let seek = |position| match fs::seek(self.file, position) {
                 Err(Errno::NXIO) => Ok(u64::MAX),
-                result => result.cannot("find the holes in the file"),
+                result => result.cannot("find the sparse regions of the file"),
             };
             let start = seek(SeekFrom::Data(self.next * BLOCK_BYTES))?;
             self.next = start / BLOCK_BYTES;

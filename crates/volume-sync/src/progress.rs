@@ -1,4 +1,5 @@
-//! Observes and cancels a pass from another thread.
+//! Lets another thread monitor or cancel a pass (one run of the volume copy protocol) or a measurement of a volume's
+//! size.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,15 +20,15 @@ impl Progress {
         Self::default()
     }
 
-    /// Returns the bytes of file content that were transferred or measured so far. The number stands still while a
-    /// pass compares unchanged data or flushes the disk, so it cannot show that a pass is stuck.
+    /// Returns the bytes of file content that were transferred or measured so far. Do not use this number to detect a
+    /// stalled pass: it also stays constant while a pass compares unchanged data or flushes the disk.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Makes the function that uses this value fail at its next step. It does not interrupt a blocked read or write, so
-    /// the caller must also close the stream.
+    /// Cancels the operation, which fails the next time that it checks the flag. Canceling does not interrupt a blocked
+    /// read or write, so the caller must also close the connection to the peer.
     pub fn cancel(&self) {
         self.canceled.store(true, Ordering::Relaxed);
     }
@@ -38,6 +39,10 @@ impl Progress {
 
     /// Fails after [`Progress::cancel`].
     pub(crate) fn check(&self) -> Result<()> {
-        if self.canceled.load(Ordering::Relaxed) { Err(SyncError::new("the copy was canceled", true)) } else { Ok(()) }
+        if self.canceled.load(Ordering::Relaxed) {
+            Err(SyncError::new("the volume transfer was canceled", true))
+        } else {
+            Ok(())
+        }
     }
 }

@@ -1,7 +1,9 @@
-//! The receiving end: applies the sender's messages to the copy, and records the result in a new index.
+//! The receiving end of a volume transfer. It applies the sender's messages to the local copy of the volume. An index
+//! lists the copy's files and their block hashes. Each pass (one run of the transfer) reads the old index and writes a
+//! new index.
 //!
-//! Every change goes through the descriptor of a directory of the copy and a single validated name, and no call follows
-//! a symbolic link, so no message can affect a file outside the copy.
+//! A message cannot affect a file outside the copy. Every file is addressed by the descriptor of its parent directory
+//! and a single validated name, and symbolic links are never followed.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -27,9 +29,9 @@ const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 /// Makes the existing directory `root` a durable copy of the tree that a peer passes to [`send`](crate::send).
 /// The crate documentation says what the caller must do with the stream.
 ///
-/// `state_dir` holds the index of the copy. It is created if necessary and must be outside `root`. Each pass adds to
-/// the index about 0.3% of the size of the files that it compares. Nothing else may write to either directory. After a
-/// failed pass, the next one reads all files at both ends, but it still transfers only the differences.
+/// `state_dir` holds the index of the copy. It is created if necessary and must be outside `root`. In each pass, the
+/// index grows by about 0.3% of the total size of the compared files. Nothing else may write to either directory. After
+/// a failed pass, the next one reads all files at both ends, but it still transfers only the differences.
 ///
 /// # Errors
 ///
@@ -118,8 +120,9 @@ struct OpenFile {
     metadata: Metadata,
     xattrs: Vec<u8>,
     record: Record,
-    /// The file's previous blocks from `next` on.
+    /// The file's block hashes in the old index, starting at block `next`.
     old: BlockList,
+    /// The number of the first block that has not been processed yet.
     next: u64,
     /// The current length of the copy.
     length: u64,
@@ -300,7 +303,7 @@ impl Receiver<'_> {
     /// hashes in `first..end`. Returns whether any hash was skipped.
     fn replace_blocks(&mut self, file: &mut OpenFile, first: u64, end: u64) -> Result<bool> {
         if first < file.next || end < first || end > file.metadata.size.div_ceil(BLOCK_BYTES) {
-            return Err(SyncError::invalid("a block that is out of range"));
+            return Err(SyncError::invalid("a file block number that is out of range"));
         }
         file.next = end;
         let mut forgot = false;
@@ -336,7 +339,7 @@ impl Receiver<'_> {
         if self.replace_blocks(&mut file, first, end)? {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fs::fallocate(&file.handle.file, flags, first * BLOCK_BYTES, (end - first) * BLOCK_BYTES)
-                .cannot("make a hole in the file")?;
+                .cannot("deallocate a range of the sparse file")?;
         }
         self.open = Some(file);
         Ok(())
@@ -376,8 +379,8 @@ impl Receiver<'_> {
     }
 }
 
-/// Converts the result of a system call that relied on the index to know whether a file exists. `ENOENT` or `EEXIST`
-/// means that the index is wrong. That error is retryable, because the next pass rebuilds the index.
+/// Converts the result of a system call that assumes that the index lists exactly the existing files. `ENOENT` or
+/// `EEXIST` means that the index is wrong. That error is retryable, because the next pass rebuilds the index.
 fn as_indexed<T>(result: Result<T, Errno>, action: &str) -> Result<T> {
     match result {
         Err(Errno::NOENT | Errno::EXIST) => Err(SyncError::copy_differs()),

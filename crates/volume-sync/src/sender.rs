@@ -1,7 +1,10 @@
-//! The sending end: compares the source with the receiver's index and sends the differences.
+//! The sending end of a volume transfer. Each pass (one run of the transfer) compares the source with the receiver's
+//! index of the copy and sends the differences. Live passes run while the volume is in use. The final pass runs after
+//! all writers have stopped.
 //!
-//! A file is skipped if its version, which includes its change time, is the one in the index. That is safe only if
-//! every write after the file was read gives it a new change time. [`trusted_before`] decides when that is certain.
+//! A file's version is a hash of its metadata, including its change time (ctime). The sender skips a file if the index
+//! has the same version. However, a write does not always update the ctime. A version is therefore recorded in the
+//! index only if the next write is certain to update the ctime; see [`trusted_before`].
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -104,11 +107,12 @@ fn add_version(sum: &mut u128, step: &Step) {
     }
 }
 
-/// Returns a cutoff time. If a file's change time is before the cutoff, the next write is certain to update it.
+/// Returns a cutoff time. If a file's change time is before the cutoff, the next write is certain to update the change
+/// time. Returns `None` if the file system gives no such guarantee.
 ///
 /// A process can write to a dirty memory-mapped page without the kernel noticing. This function therefore flushes the
-/// file system, which write-protects all such pages. A final pass does not call it, because the flush would add to the
-/// downtime.
+/// file system, which write-protects all such pages. A final pass does not call this function, because the flush would
+/// add to the downtime.
 fn trusted_before(root: &File, settle_time: Duration) -> Result<Option<Timespec>> {
     let file_system = fs::fstatfs(root).cannot("identify the volume's file system")?.f_type;
     if !u32::try_from(file_system).is_ok_and(|magic| TRACKS_MAPPED_WRITES.contains(&magic)) {
@@ -179,7 +183,7 @@ struct Sender<'a, 'w> {
     index: IndexReader,
     trusted_before: Option<Timespec>,
     links: LinkTable,
-    /// The size of the receiver's list of link targets.
+    /// The byte offset at which the receiver will append the next path to its list of hard link targets.
     link_offset: u64,
     digest: TreeDigest,
     summary: Summary,

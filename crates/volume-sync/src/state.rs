@@ -1,4 +1,5 @@
-//! The receiver's state directory, which holds the index between passes.
+//! The state directory on the node that receives a copy of a volume. It stores the index, which describes the copy,
+//! from one pass (one run of the transfer) to the next.
 //!
 //! The index consists of an entry file, with a record for each directory entry, and a block file, with the hashes of
 //! the files' blocks. The entry file exists only while it describes the copy exactly. A pass durably removes it before
@@ -27,10 +28,11 @@ const NEW_ENTRIES: &str = "entries.new";
 const BLOCKS: &str = "blocks";
 const LINK_TARGETS: &str = "link-targets";
 const WRITE_BUFFER: usize = 64 << 10;
-/// The number of entries and reads between two heartbeats while an index is built.
+/// While the index is rebuilt, the sender gets a heartbeat after this many steps. A step is one directory entry or one
+/// read from a file.
 const HEARTBEAT_INTERVAL: u64 = 256;
-const READ: &str = "read the index of the copy";
-const WRITE: &str = "write the index of the copy";
+const READ: &str = "read the list of transferred files on the target node";
+const WRITE: &str = "write the list of transferred files on the target node";
 
 type Heartbeat<'a> = &'a mut dyn FnMut() -> Result<()>;
 
@@ -59,7 +61,7 @@ fn unlink(dir: &File, name: &str) -> Result<()> {
     }
 }
 
-/// Starts a new entry file. An earlier one stays readable through its descriptor.
+/// Starts a new entry file. An existing `entries.new` is unlinked, but stays readable through any open descriptor.
 fn create_entries(dir: &File) -> Result<File> {
     unlink(dir, NEW_ENTRIES)?;
     let mut file = open(dir, NEW_ENTRIES, OFlags::CREATE | OFlags::EXCL).cannot(WRITE)?;
@@ -77,7 +79,11 @@ impl State {
     /// Opens the stored index and unlinks its entry file. Builds a new index if the stored one is missing or invalid.
     /// Building reads the whole copy, and calls `heartbeat` regularly.
     pub(crate) fn take(path: &Path, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path).cannot("create the directory for the index")?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)
+            .cannot("create the directory for the list of transferred files on the target node")?;
         let dir = open_root(path)?;
         match fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => {
@@ -86,7 +92,7 @@ impl State {
                     true,
                 ));
             }
-            result => result.cannot("lock the index of the copy")?,
+            result => result.cannot("lock the list of transferred files on the target node")?,
         }
         let blocks = open(&dir, BLOCKS, OFlags::CREATE | OFlags::APPEND).cannot(WRITE)?;
         let blocks_length = Stat::of(&blocks)?.metadata.size;
@@ -111,8 +117,9 @@ impl State {
         Ok(state)
     }
 
-    /// Rebuilds the old index by reading the copy. The versions of the source files cannot be recovered from the copy,
-    /// so the sender will compare the content of every file.
+    /// Rebuilds the old index by reading the copy. The sender normally skips unchanged files by their
+    /// `Record::source_version`. That value cannot be recovered from the copy, so the sender will compare the content
+    /// of every file.
     fn rebuild(&mut self, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<()> {
         self.blocks.get_ref().set_len(0).cannot(WRITE)?;
         self.blocks_length = 0;
@@ -131,7 +138,7 @@ impl State {
             } else if stat.metadata.is_file() && links.find(&stat).is_none() {
                 links.insert(&stat, 0)?;
                 (record.kind, record.blocks) = (Kind::File, self.new_list());
-                let handle = Handle::pin(walk.dir(), &name).cannot("open a file of the copy")?;
+                let handle = Handle::pin(walk.dir(), &name).cannot("open a transferred file on the target node")?;
                 if Stat::of(&handle.file)?.fingerprint() != record.fingerprint {
                     return Err(SyncError::copy_differs().at(&walk.path(&name)));
                 }
@@ -178,7 +185,8 @@ impl State {
         self.link_targets.write_all(Vec::new().bytes(path)).cannot(WRITE)
     }
 
-    /// Returns the path at an offset that the peer chose. The caller must validate the names in it.
+    /// Returns the path at `offset` in the file of hard link targets. The offset comes from the peer, so the caller
+    /// must validate each component of the path.
     pub(crate) fn link_target(&self, offset: u64) -> Result<Vec<u8>> {
         let invalid = || SyncError::invalid("a hard link to an unknown file");
         let mut length = [0; 4];
@@ -192,12 +200,12 @@ impl State {
         Ok(path)
     }
 
-    /// Makes the copy durable, and then the new index.
+    /// Flushes the copy to disk, and then durably installs the new index.
     pub(crate) fn commit(&mut self, root: &File) -> Result<()> {
         self.blocks.flush().and_then(|()| self.new_entries.flush()).cannot(WRITE)?;
         let entries = self.new_entries.get_ref();
         entries.write_all_at(&header(root, self.blocks_length)?, 0).cannot(WRITE)?;
-        fs::syncfs(root).cannot("flush the copy to disk")?;
+        fs::syncfs(root).cannot("flush the transferred files to disk")?;
         self.blocks.get_ref().sync_all().and_then(|()| entries.sync_all()).cannot(WRITE)?;
         fs::renameat(&self.dir, NEW_ENTRIES, &self.dir, ENTRIES).cannot(WRITE)?;
         self.dir.sync_all().cannot(WRITE)

@@ -1,4 +1,5 @@
-//! Runs passes between two directories, and compares them with a walk that shares no code with the crate.
+//! Test helpers. `Fixture` runs passes (runs of the copy protocol) from a source directory to a target directory. Tests
+//! then compare the two directories using `describe`, which shares no code with the implementation.
 
 #![allow(clippy::disallowed_methods)] // the tests use real files and threads
 
@@ -23,7 +24,8 @@ use crate::{Pass, Progress, Result, Summary, receive};
 /// Longer than a tick of the clock that the kernel uses for file times.
 const SETTLE_TIME: Duration = Duration::from_millis(20);
 
-/// Waits until the files' change times are old enough for a live pass to record their versions in the index.
+/// Waits until all files are older than `SETTLE_TIME`. If a file is copied sooner, its change time is not trusted, and
+/// the next pass reads the file again.
 fn settle() {
     std::thread::sleep(SETTLE_TIME * 2);
 }
@@ -32,6 +34,7 @@ fn settle() {
 /// to write, and may change those bytes or fail the write.
 type Hook<'a> = &'a mut (dyn FnMut(usize, &mut [u8]) -> io::Result<()> + Send);
 
+/// A writer that calls a `Hook` before each write. The second field counts the bytes written.
 struct Hooked<'a>(&'a UnixStream, usize, Hook<'a>);
 
 impl Write for Hooked<'_> {
@@ -116,7 +119,7 @@ impl Fixture {
         sent.unwrap().bytes
     }
 
-    /// Like `pass`, and the trees must then be equal.
+    /// Like `pass`, but also asserts that the source and the target are equal afterwards.
     fn sync(&self, pass: Pass) -> u64 {
         let bytes = self.pass(pass);
         assert_eq!(describe(&self.source), describe(&self.target));

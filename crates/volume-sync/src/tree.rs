@@ -1,4 +1,4 @@
-//! Measures and removes local trees.
+//! Measures the size of a local directory tree, and deletes its contents.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::walk::{Step, Walk};
 pub struct Usage {
     /// The bytes of file content, without holes. A file with several hard links counts once.
     pub bytes: u64,
-    /// The entries of all types below the root.
+    /// The number of entries of all types below the root.
     pub files: u64,
 }
 
@@ -25,7 +25,7 @@ pub struct Usage {
 ///
 /// # Errors
 ///
-/// Fails if the tree cannot be read, if it exceeds a limit on directories, or on cancellation.
+/// Fails if the tree cannot be read, if it exceeds the maximum depth or directory size, or on cancellation.
 pub fn measure(root: &Path, progress: &Progress) -> Result<Usage> {
     let mut walk = Walk::new(&open_root(root)?, progress)?;
     let (mut usage, mut links) = (Usage::default(), LinkTable::default());
@@ -33,8 +33,8 @@ pub fn measure(root: &Path, progress: &Progress) -> Result<Usage> {
         let (Step::Entry(_, stat) | Step::Enter(_, stat)) = step else { continue };
         usage.files += 1;
         if !stat.metadata.is_dir() && links.find(&stat).is_none() {
-            // A volume with too many hard links to copy can still be backed up, so it must be measurable. Once the
-            // table is full, a file that is not in the table is counted once per hard link.
+            // Ignore the error if the link table is full. Such a volume cannot be copied, but it must still be measured
+            // for a backup. A file that did not fit in the table is counted once per hard link.
             let _ = links.insert(&stat, 0);
             let bytes = stat.metadata.size.min(stat.allocated);
             usage.bytes = usage.bytes.saturating_add(bytes);
@@ -66,7 +66,7 @@ fn empty(dir: &File, progress: &Progress) -> Result<()> {
             result => result.cannot("remove the file").map_err(|error| error.at(&walk.path(&name)))?,
         }
     }
-    // The walk omits files that are mount points.
+    // Check that nothing remains, because the walk omits files that are mount points.
     let mut is_empty = true;
     crate::walk::list(dir, progress, |_| is_empty = false)?;
     if is_empty { Ok(()) } else { Err(mount_point()) }
@@ -76,7 +76,7 @@ fn mount_point() -> SyncError {
     SyncError::permanent("the directory is in use or contains a mount point; unmount it and try again")
 }
 
-/// Opens a subdirectory in order to change it, unless it is a mount point.
+/// Opens a subdirectory for modification. Fails if it is a mount point.
 pub(crate) fn enter(dir: &File, name: &[u8]) -> Result<File> {
     let child = open_dir(dir, name).cannot("open the directory")?;
     if Stat::of(&child)?.is_mount_point(&Stat::of(dir)?) { Err(mount_point()) } else { Ok(child) }

@@ -1,4 +1,5 @@
-//! Walks a tree depth-first, with the names of each directory in byte order, in bounded memory.
+//! Walks a directory tree depth-first, using bounded memory. The entries of each directory are visited in the byte
+//! order of their names.
 
 use std::collections::BinaryHeap;
 use std::fs::File;
@@ -11,7 +12,7 @@ use crate::error::{Context as _, Result, SyncError};
 use crate::metadata::{Stat, open_dir};
 use crate::progress::Progress;
 
-/// The most levels of directories below the root. Each level keeps a file descriptor open.
+/// The maximum depth of directories below the root. Each level keeps a file descriptor open.
 pub(crate) const MAX_DEPTH: usize = 256;
 /// The maximum number of entries in a directory. If the names do not fit in memory, they are loaded in batches, and
 /// each batch requires listing the whole directory again. This limit bounds the number of listings.
@@ -28,12 +29,14 @@ pub(crate) enum Step {
     Entry(Box<[u8]>, Stat),
     /// The walk has entered a subdirectory, which [`Walk::dir`] now returns. There is no `Enter` step for the root.
     Enter(Box<[u8]>, Stat),
-    /// The end of a directory, with its status from before it was listed. Leaving the root is the last step.
+    /// The walk has left a directory. The `Stat` was read when the walk entered that directory. Leaving the root is the
+    /// last step.
     Leave(Box<[u8]>, Stat, File),
     /// An entry that was listed but has since been removed or replaced.
     Vanished(Box<[u8]>),
 }
 
+/// An open directory on the path from the root to the current entry.
 struct Level {
     dir: File,
     name: Box<[u8]>,
@@ -111,7 +114,7 @@ impl Level {
         })?;
         self.batch = names.into_vec();
         self.batch.sort_unstable_by(|a, b| b.cmp(a));
-        // A name can be listed twice if it is removed and created again meanwhile.
+        // A name can be listed twice if it is removed and created again during the listing.
         self.batch.dedup();
         self.batch.retain(|name| self.resume_at.as_ref() != Some(name));
         self.batch_memory = memory;

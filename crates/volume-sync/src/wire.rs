@@ -1,7 +1,7 @@
-//! Checksummed frames, and the encoding of the values in them.
+//! The wire format of the volume copy protocol: checksummed frames, and the encoding of the values in them.
 //!
 //! The two ends take turns. The receiver writes only to answer a request, and the sender reads the answer before it
-//! writes again, so neither can block the other, however little the stream buffers.
+//! writes again. The two ends therefore cannot deadlock, even on an unbuffered stream.
 //!
 //! A frame is its type (1 byte), its length (4), the complement of its length (4), a checksum (16) and its payload.
 //! This layout must stay the same in all protocol versions, so that a version mismatch can be reported.
@@ -22,9 +22,9 @@ pub(crate) const MESSAGES: u8 = 1;
 /// One request, which the receiver answers with a reply or a failure.
 pub(crate) const REQUEST: u8 = 2;
 pub(crate) const REPLY: u8 = 3;
-/// An error, which ends the pass.
+/// An error, which ends the transfer.
 const FAILURE: u8 = 4;
-/// Precedes a reply that takes long to prepare, so that the connection does not look idle.
+/// A keepalive, which the receiver sends while it prepares a slow reply.
 pub(crate) const BUSY: u8 = 5;
 
 pub(crate) fn hash(bytes: &[u8]) -> u128 {
@@ -102,7 +102,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Accepts only a name that refers to an entry directly inside a directory.
+/// Checks that `name` is a single path component other than `.` and `..`.
 pub(crate) fn valid_name(name: &[u8]) -> Result<&[u8]> {
     if matches!(name, b"" | b"." | b"..") || name.len() > 255 || name.iter().any(|byte| matches!(byte, b'/' | 0)) {
         return Err(SyncError::invalid("a file name that is not allowed"));
@@ -164,7 +164,7 @@ impl<'a> Wire<'a> {
         written.map_err(|error| self.lost(&error))
     }
 
-    /// Reads a frame into `payload` and returns its type. A failure that the peer reports becomes the error.
+    /// Reads a frame into `payload` and returns its type. If the peer sent a `FAILURE` frame, returns the peer's error.
     pub(crate) fn read(&mut self, payload: &mut Vec<u8>) -> Result<u8> {
         self.usable = false;
         self.progress.check()?;
@@ -192,7 +192,7 @@ impl<'a> Wire<'a> {
         Ok(frame_type)
     }
 
-    /// Tells the peer why the pass ends, if the stream still works. It must be this end's turn to write.
+    /// Sends `error` to the peer, if the stream still works. It must be this end's turn to write.
     pub(crate) fn report(&mut self, error: &SyncError) {
         if self.usable {
             let mut payload = vec![u8::from(error.is_retryable())];
@@ -202,7 +202,7 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Discards frames up to the next request, and answers that with the error.
+    /// Discards frames up to the next request, and replies to that request with `error`.
     pub(crate) fn report_at_next_request(&mut self, error: &SyncError) {
         let mut discarded = Vec::new();
         while self.usable && !self.owes_reply && self.read(&mut discarded).is_ok() {}

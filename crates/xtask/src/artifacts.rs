@@ -4,13 +4,15 @@
 //! each time and compiles each dependency once. As a result, the binaries under test include test-only features, such
 //! as tokio's `test-util`.
 //!
-//! Steps run the test executables directly, because a second `cargo` command would wait for the build directory's lock.
+//! The steps of `cargo xtask test` run the test executables directly, because a second `cargo` command would wait for
+//! the build directory's lock.
 
 use crate::{run, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The targets that the end-to-end steps need. They are built first, so that these steps overlap with the other builds.
+/// The targets that the end-to-end steps need. They are built first, so that these steps can run while the remaining
+/// targets compile.
 pub(crate) const END_TO_END: &[&str] = &["--bin=swarmlite", "--test=conformance", "--test=browser", "--test=chaos"];
 /// Every binary and every test.
 pub(crate) const ALL: &[&str] = &["--bins", "--tests"];
@@ -26,8 +28,8 @@ pub(crate) struct TestExecutable {
 // === impl TestExecutable ===
 
 impl TestExecutable {
-    /// Returns the executable's file name. It is unique, unlike the target name, which a package's library and binary
-    /// can share.
+    /// Returns the executable's file name. File names are unique, whereas a package's library and binary can have the
+    /// same target name.
     pub(crate) fn file_name(&self) -> String {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }

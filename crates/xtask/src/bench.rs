@@ -137,7 +137,7 @@ fn run_fleet_benchmark() -> Result<String, String> {
     run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
 }
 
-/// Migrates a Docker swarm on the machines of the package tests, and returns the output.
+/// Runs the package test that migrates a Docker swarm to Swarmlite, and returns the test's output.
 fn run_migration(binary: &Path) -> Result<String, String> {
     eprintln!("migrating a Docker swarm (this takes minutes) …");
     package::ensure_container_tools()?;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const DOCUMENTS: [&str; 2] = ["docs/internals/security.md", "docs/reference/compatibility.md"];
-/// The directory of the control loops' scenarios.
+/// The directory of the scenario files. A scenario is a test of the control loops, written as plain text.
 const SCENARIOS: &str = "crates/control/tests/scenarios";
 /// Packages outside `crates/` whose tests can be cited.
 const TOP_LEVEL_PACKAGES: [&str; 2] = ["fuzz", "simulation"];

@@ -103,8 +103,8 @@ impl<'a> Context<'a> {
         if commands.is_empty() {
             commands = find(self.resources.full_build()?);
         }
-        // Require exactly one match. A second target with this name would never run: this step runs only one, and the
-        // `unit` step skips both.
+        // Require exactly one match. The `unit` step skips every target with this name, and the calling step runs only
+        // one target. A second match would therefore never run.
         let [command] = <[Command; 1]>::try_from(commands).map_err(|found| {
             Outcome::failed(format!("expected one test target named `{target}`, found {}", found.len()))
         })?;

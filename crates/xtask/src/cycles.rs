@@ -1,4 +1,4 @@
-//! Checks that the files of a crate do not import each other in a cycle, so that a crate can be read from the bottom up.
+//! Checks that the files of a crate do not import each other in a cycle, so that they can be read in dependency order.
 //!
 //! - A module and its own descendants may use each other, because they form one component. The crate root is the
 //!   ancestor of every file.
@@ -13,7 +13,8 @@ use std::fs;
 use std::path::Path;
 
 /// The crates that may contain cycles. `docker-api` and `model` consist of data types that contain each other. In
-/// `cli`, the flag table refers to functions that use the table in turn, and several commands use each other.
+/// `cli`, the flag table refers to functions, and those functions use the table. Several of its commands also use each
+/// other.
 const EXEMPT: &[&str] = &["cli", "docker-api", "model"];
 
 /// The segments of a path, such as `["node", "join"]`. The crate root is the empty path.
@@ -42,7 +43,7 @@ pub(crate) fn violations() -> Vec<String> {
     found
 }
 
-/// Returns the cycles among files, each of which is given as its path below `src` and its text.
+/// Returns the cycles among `files`. Each item is (path relative to `src`, source text).
 fn find_cycles(files: &[(String, String)]) -> Vec<String> {
     let is_checked = |path: &str| path.ends_with(".rs") && !path.ends_with("tests.rs");
     let files = files.iter().filter(|(path, _)| is_checked(path));
@@ -97,7 +98,8 @@ impl Crate {
         graph
     }
 
-    /// Returns the outermost module that contains `file`, has code of its own, and is more than `depth` levels deep.
+    /// Returns the module that represents `file` in the graph: its outermost ancestor with `has_code`, or else `file`
+    /// itself. The first `depth` ancestors are skipped, because the importing and the imported file share them.
     fn component(&self, file: &[String], depth: usize) -> ModulePath {
         let mut enclosing = (depth + 1..file.len()).map(|length| &file[..length]);
         enclosing.find(|module| self.0.get(*module).is_some_and(|file| file.has_code)).unwrap_or(file).to_vec()
@@ -127,12 +129,12 @@ impl Crate {
     }
 }
 
-/// The paths in one file, without those in its comments and its test module.
+/// The Rust paths that one file mentions. Comments and the test module are ignored.
 #[derive(Default)]
 struct SourceFile {
     /// Every path with at least two segments. `use` groups are expanded.
     paths: Vec<Vec<String>>,
-    /// The path behind each name that a top-level `use` declaration introduces.
+    /// Maps each name imported by a top-level `use` declaration to its full path.
     imports: BTreeMap<String, Vec<String>>,
     /// Whether the file defines a function or a type, or imports or re-exports a name.
     has_code: bool,
@@ -191,7 +193,7 @@ impl SourceFile {
     }
 }
 
-/// Splits code into words, `::` and single characters. Skips comment lines and everything from the inline test module on.
+/// Splits code into words, `::` and single characters. Skips comment lines and stops at the inline test module.
 fn tokenize(text: &str) -> Vec<&str> {
     let is_inline = |start: &usize| text[*start..].lines().nth(1).is_some_and(|line| line.ends_with('{'));
     let end = text.match_indices("#[cfg(test)]\nmod ").map(|(start, _)| start).find(is_inline);

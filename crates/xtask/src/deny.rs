@@ -1,5 +1,5 @@
 //! Checks the sources, bans, licenses and security advisories of dependencies with cargo-deny. `deny.toml` holds the
-//! policy, and ADR 5 explains the approach.
+//! policy, and architecture decision record 5 explains the approach.
 
 use crate::run;
 use std::fs;

@@ -140,7 +140,7 @@ pub(crate) fn find_or_start() -> Result<Docker, String> {
     start(PRIVATE, None)
 }
 
-/// Starts the engine that is unpacked in `install_root`, or the installed one.
+/// Starts the engine that is unpacked in `install_root`. With `None`, starts the host's `dockerd`.
 fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, String> {
     let (socket, log_file) = (config.socket(), config.log_file());
     for directory in [config.run_dir, config.data_dir] {
@@ -224,7 +224,8 @@ fn stop(config: EngineConfig) -> Result<(), String> {
         std::thread::sleep(Duration::from_millis(50));
     }
     run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", tools::path()))?;
-    // Unless the parent mount is shared, dockerd bind-mounts its data directory, and it may leave that mount behind.
+    // dockerd bind-mounts its data directory onto itself if the parent mount lacks shared propagation. The bind mount
+    // can remain after dockerd exits.
     let _not_mounted = run::output(Command::new("umount").arg(format!("{}/docker", config.data_dir)));
     for directory in [config.run_dir, config.data_dir] {
         fs::remove_dir_all(directory).map_err(|error| format!("failed to remove {directory}: {error}"))?;

@@ -1,4 +1,5 @@
-//! Commands that run the binaries and tests of `swarmlite-tests` with a `swarmlite` binary and a Docker Engine.
+//! The `cargo xtask` commands that run the demo and the end-to-end tests from the `swarmlite-tests` package. They build
+//! the `swarmlite` binary and provide a Docker Engine where needed.
 
 use crate::{artifacts, docker, run, tools};
 use std::process::Command;
@@ -24,7 +25,7 @@ pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, rel
 pub(crate) fn demo(args: &[String]) -> Result<(), String> {
     println!("building (the first build takes several minutes) …");
     artifacts::build_binaries(&["swarmlite", "swarmlite-demo"])?;
-    // Not fatal: without these tools, the demo uses the embedded engine.
+    // Not fatal: without these tools, the demo uses the embedded engine, which only simulates containers.
     if let Err(reason) = tools::ensure(tools::NETWORK) {
         eprintln!("warning: {reason}");
     }

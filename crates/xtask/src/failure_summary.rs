@@ -1,4 +1,4 @@
-//! Extracts a short summary of the failures from a step's log.
+//! Extracts a short summary of the failures from the log of a `cargo xtask test` step.
 
 /// The maximum number of failures in the summary of one step. The log contains all of them.
 const MAX_FAILURES: usize = 10;
@@ -31,8 +31,8 @@ pub(crate) fn summarize(log: &str) -> Vec<String> {
     found
 }
 
-/// Returns whether a line starts a failure message of a test, the compiler, the simulator or the comparison with
-/// Docker.
+/// Returns whether a line starts a failure message. Recognizes the output of libtest, the compiler, the simulator and
+/// `cargo xtask compare`.
 fn starts_failure(line: &str) -> bool {
     let prefixes = ["Error: ", "error: ", "error[", "section ", "rule ", "killed: "];
     prefixes.iter().any(|prefix| line.starts_with(prefix)) && !line.starts_with("error: test failed")

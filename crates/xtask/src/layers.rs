@@ -42,7 +42,7 @@ const LAYERS: &[&str] = &[
 /// The crates that perform no I/O. They must not depend on [`IO_LIBRARIES`].
 const PURE_CRATES: &[&str] = &["model", "routes", "store", "control", "invariants"];
 const IO_LIBRARIES: &[&str] = &["hyper", "tonic", "axum", "bollard", "sled", "chitchat", "openraft", "libc", "rustix"];
-/// Libraries that only one crate may depend on, so that replacing them affects only that crate.
+/// Pairs of a library and the only crate that may depend on it. Replacing such a library affects only that crate.
 const CONFINED_LIBRARIES: &[(&str, &str)] = &[
     ("openraft", "raft"),
     ("sled", "raft"),

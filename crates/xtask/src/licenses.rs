@@ -22,7 +22,8 @@ const ALLOWED: &[&str] = &[
     "Zlib",
 ];
 
-/// Packages with stricter licenses that only tests use, unmodified. They are not part of any released binary.
+/// Packages that may have a stricter license. Only tests use these packages, without modifying them. They are not part
+/// of any released binary.
 const TEST_ONLY_EXCEPTIONS: &[(&str, &str)] = &[("webdriver v", "MPL-2.0")];
 
 pub(crate) fn command() -> Result<(), String> {

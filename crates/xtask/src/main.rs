@@ -5,7 +5,8 @@
 //! logic or have dependencies.
 
 #![forbid(unsafe_code)]
-// This tool is never simulated, so it may use time, files and sockets directly.
+// Unlike product code, this tool never runs in the deterministic simulator, so it may use the clock, files and sockets
+// directly.
 #![allow(clippy::disallowed_methods)]
 
 mod artifacts;

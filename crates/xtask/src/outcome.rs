@@ -1,4 +1,4 @@
-//! The result of a test step, and how it is read from a command's output.
+//! The result of a `cargo xtask test` step, and the parser that extracts test counts from a command's output.
 
 use crate::failure_summary::summarize;
 use crate::run;

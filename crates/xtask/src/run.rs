@@ -33,8 +33,8 @@ pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Returns a `cargo` command that runs in the repository root without standard input. It does not inherit the package
-/// variables, such as `CARGO_PKG_NAME`, that cargo set for xtask, because they would trigger a full rebuild.
+/// Returns a `cargo` command that runs in the repository root without standard input. Cargo sets variables such as
+/// `CARGO_PKG_NAME` when it runs xtask. They are removed here, because inheriting them would trigger a full rebuild.
 pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for (name, _) in std::env::vars_os() {

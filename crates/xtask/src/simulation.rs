@@ -1,4 +1,4 @@
-//! The steps that run the simulator and the fuzzer.
+//! The `cargo xtask test` steps that run the simulator and the fuzzer.
 
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
@@ -49,8 +49,8 @@ pub(crate) fn double_run(context: Context) -> StepResult {
     for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1")] {
         let trace = || {
             let simulator = context.binary_command(SIMULATOR)?;
-            // `run::logged` has a timeout, but mixes standard error into its log. Only standard output is compared, so
-            // use `timeout(1)` instead.
+            // Only standard output is compared, which rules out `run::logged` because it mixes in standard error.
+            // `run::output` has no time limit, so wrap the simulator in `timeout(1)`.
             let mut command = Command::new("timeout");
             command.arg(context.timeout.as_secs().to_string()).arg(simulator.get_program());
             run::output(command.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)
@@ -88,7 +88,8 @@ pub(crate) fn injected_bugs(context: Context) -> StepResult {
     let mut sum = Outcome::default();
     for bug in bug_names(&help) {
         let mut simulator = context.binary_command(SIMULATOR)?;
-        // The first seed catches most bugs, so a second job would mostly run a seed whose result is not needed.
+        // Run one seed at a time. The first seed detects most bugs, so running more in parallel would usually waste CPU
+        // time.
         simulator.args(["--inject-bug", bug, "--jobs", "1"]);
         sum = sum.and(context.logging_to(&format!("sim-bug-{bug}")).check(&mut simulator));
     }

@@ -1,7 +1,9 @@
-//! Checks that each requirement in `docs/internals/specification.md` has a test, a step or a "no test" marker.
+//! Checks that each requirement in `docs/internals/specification.md` is verified by a test, names a `cargo xtask test`
+//! step, or is marked "no test".
 //!
-//! A row starts with the requirement's ID. A tag in the line above a test, a simulation check or a scenario lists the
-//! requirements that it verifies: `// Promise: join-use, S17`.
+//! Each requirement is a table row that starts with an ID. A test lists the IDs that it verifies in a tag, which is a
+//! comment on the line above the test: `// Promise: join-use, S17`. Simulation checks and scenario files use the same
+//! tags.
 
 use crate::cited_tests::code_spans;
 use crate::run;
@@ -16,7 +18,7 @@ const SOURCES: [&str; 4] = ["crates", "fuzz", "simulation", "tests"];
 const EXTENSIONS: [&str; 2] = ["rs", "txt"];
 /// The text that precedes the requirement IDs in a tag.
 const TAG_PREFIX: &str = "// Promise: ";
-/// The file that defines the benchmark rows. Row 8 verifies the requirement `bench-8`.
+/// The file that defines the numbered benchmarks. Benchmark N verifies the requirement `bench-N`.
 const BENCH: &str = "tests/src/bin/bench/lines.rs";
 /// Marks a requirement, or a part of one, that has no test.
 const UNTESTED: &str = "**no test**";
@@ -99,7 +101,8 @@ fn parse_tags(file: &str, text: &str) -> Vec<Tag> {
     tags
 }
 
-/// Returns a tag for each line like `at_most(8, "schedule", …)`. Several lines may belong to the same row.
+/// Returns a tag for each line of [`BENCH`] that looks like `at_most(8, "schedule", …)`. The first argument is the
+/// benchmark's number, which several lines may share.
 fn benchmark_tags(text: &str) -> Vec<Tag> {
     let row = |line: &str| line.split_once('(')?.1.split_once(", \"")?.0.parse::<u8>().ok();
     let rows = text.lines().enumerate().filter_map(|(index, line)| Some((index, row(line)?)));

@@ -22,7 +22,7 @@ pub(crate) struct Step {
 pub(crate) enum Lane {
     /// For steps that depend on real time, such as a failover that must finish within seconds. They mostly wait.
     Foreground,
-    /// For steps that only compute. They run at the lowest priority, on the CPU time that the foreground leaves.
+    /// For steps that only compute. They run at the lowest priority, so that they do not slow down the foreground lane.
     Background,
 }
 
@@ -94,7 +94,7 @@ pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bug
 const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
 /// The chaos tests that run only with `--all`. All others run by default.
 const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
-/// The tests of the target `package` that have their own step.
+/// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
 const MIGRATE_TESTS: &[&str] = &["migrate::"];
 
 /// The test modules of `engine` and `agent` that use a real Docker Engine.
@@ -162,7 +162,7 @@ fn on_hosts(context: Context, target: &str) -> StepResult {
     Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args(target)), None, false)))
 }
 
-/// Returns the libtest arguments that select every test that `filters` do not select.
+/// Returns the libtest arguments that skip the tests matching `filters`.
 fn skip<'a>(filters: &[&'a str]) -> Vec<&'a str> {
     filters.iter().flat_map(|filter| ["--skip", filter]).collect()
 }
@@ -179,7 +179,7 @@ fn power_cut(context: Context) -> StepResult {
     Ok(context.tests(context.test_command("power_cut")?.arg("--nocapture").env("POWER_CUTS", "20")))
 }
 
-/// Uses a current release of the Docker Engine to repeat the tests that depend most on the engine's behavior.
+/// Reruns the most engine-dependent tests against a current Docker Engine release.
 fn newer_engine(context: Context) -> StepResult {
     let built = context.resources.full_build()?;
     let (mut fields, mut overlay) = (context.test_command("conformance")?, context.test_command("conformance")?);

@@ -1,4 +1,5 @@
-//! `cargo xtask test`: selects the steps, runs them in two lanes and prints a summary.
+//! `cargo xtask test`: selects the steps, runs them and prints a summary. The steps run in two concurrent queues,
+//! called lanes. The background lane has the lowest CPU priority.
 
 use crate::context::{Context, Resources};
 use crate::outcome::Outcome;

@@ -167,8 +167,8 @@ impl SourceFile<'_> {
     }
 }
 
-/// Reports files next to a `tests/main.rs` that are neither its modules nor separate test targets. Cargo silently
-/// ignores such files.
+/// Reports test files that Cargo silently ignores. Each file next to a `tests/main.rs` must be declared, either as a
+/// module in `main.rs` or as a test target in `Cargo.toml`.
 fn unreferenced_test_files(root: &Path, files: &[PathBuf]) -> Vec<String> {
     let mut found = Vec::new();
     for main in files.iter().filter(|path| path.ends_with("tests/main.rs")) {

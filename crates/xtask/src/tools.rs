@@ -8,11 +8,11 @@ use std::process::Command;
 /// A program, and the Debian package that contains it.
 pub(crate) type Tool = (&'static str, &'static str);
 
-/// The programs that nodes with their own network namespaces need.
+/// The programs needed to run each node in its own network namespace.
 pub(crate) const NETWORK: &[Tool] = &[("ip", "iproute2"), ("nft", "nftables"), ("iptables", "iptables")];
 /// The programs that the power cut test needs.
 pub(crate) const POWER_CUT: &[Tool] = &[("mkfs.ext4", "e2fsprogs"), ("kill", "procps")];
-/// The programs that the tests with a Docker Engine need, in addition to [`NETWORK`].
+/// The programs needed by the Docker-based tests, in addition to [`NETWORK`].
 const TESTS: &[Tool] = &[
     ("curl", "curl"),
     ("kill", "procps"),
@@ -51,8 +51,8 @@ pub(crate) fn ensure_dockerd() -> Result<(), String> {
     ensure(&[("dockerd", "docker.io")])
 }
 
-/// Installs the programs that the tests with a Docker Engine run. A failure is only a warning, because the tests that
-/// need the missing program report it.
+/// Installs the programs needed by the Docker-based tests. A failed installation only prints a warning, because each
+/// affected test reports the missing program itself.
 pub(crate) fn install_for_tests() {
     let results = [ensure(&[NETWORK, TESTS].concat()), ensure_busybox(), ensure_docker_cli()];
     results.into_iter().filter_map(Result::err).for_each(|reason| eprintln!("warning: {reason}"));
@@ -66,7 +66,7 @@ pub(crate) fn ensure_busybox() -> Result<(), String> {
     if busybox.is_none_or(is_dynamic) { install(&["busybox-static"]) } else { Ok(()) }
 }
 
-/// Installs the toolchain component that provides `cargo SUBCOMMAND`. The minimal rustup profile omits some.
+/// Installs the toolchain component that provides `cargo SUBCOMMAND`. The minimal rustup profile omits some components.
 pub(crate) fn ensure_component(subcommand: &str, component: &str) -> Result<(), String> {
     run::output(&mut run::cargo(&[subcommand, "--version"]))
         .or_else(|_| run::output(Command::new("rustup").args(["component", "add", component])))

@@ -1,4 +1,5 @@
-//! `cargo xtask upgrade`: builds an earlier release from the Git history, and upgrades a swarm from it to this release.
+//! `cargo xtask upgrade`: builds an earlier release from the Git history, starts a swarm on that release, and upgrades
+//! the swarm to the current code.
 
 use crate::{artifacts, docker, end_to_end, run};
 use std::path::PathBuf;
@@ -6,7 +7,8 @@ use std::process::{Command, Stdio};
 
 /// The commit of the first release, which has no swarm networks, routing mesh or HTTP routes.
 const FIRST_RELEASE: &str = "a7a6904";
-/// The commits of all releases. Every later commit must be able to read their data and run scripts written for them.
+/// The commits of all releases. Every later commit must stay compatible with the data of these releases and with users'
+/// scripts for them.
 const RELEASES: [&str; 2] = [FIRST_RELEASE, "377fb0c"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {

@@ -6,7 +6,7 @@ use stack::{FileSource, ProjectDirectory, Source, convert, load, to_yaml};
 
 pub(super) const TARGET: Target = Target {
     name: "compose",
-    about: "Compose files: stack::load, stack::stack, stack::to_yaml",
+    about: "Compose files: stack::load, stack::convert, stack::to_yaml",
     corpus: || {
         texts(&[
             include_str!("../../../crates/stack/tests/files/every-key.yml"),

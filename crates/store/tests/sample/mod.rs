@@ -1,4 +1,5 @@
-//! Sample objects of each kind. Together they set every field that existed in golden version 1.
+//! Sample objects for the store's tests. Version 1 of the golden files (`tests/golden`) records their encoding.
+//! Together, the objects set every field that existed in that version.
 
 pub(crate) mod stated;
 pub(crate) mod volumes;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use swarmlite_store::{Check, Kind, Object, Transaction};
 
 pub(crate) fn id<T: std::str::FromStr<Err = InvalidId>>(c: char) -> T {
-    c.to_string().repeat(25).parse().expect("25 equal digits are an id")
+    c.to_string().repeat(25).parse().expect("25 copies of the character form a valid ID")
 }
 
 fn map(key: &str) -> BTreeMap<String, String> {

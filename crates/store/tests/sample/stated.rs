@@ -1,5 +1,5 @@
-//! The additions of golden version 2: the version of an object's last user change, and generic resources requested by
-//! name.
+//! Sample objects for version 2 of the golden files, which record the store's encoding. Version 2 added
+//! `Meta::user_change_index` and requests for named generic resources, such as a specific GPU.
 
 use super::service;
 use model::*;

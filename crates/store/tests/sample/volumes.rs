@@ -1,5 +1,5 @@
-//! The additions of golden version 3: volume records, the swarm's initial behavior on node loss, and a node's engine
-//! ID.
+//! Sample objects for version 3 of the golden files, which record the store's encoding. Version 3 added volume records,
+//! `ClusterSpec::initial_on_node_loss` and a node's engine ID.
 
 use super::{cluster, id, node};
 use model::*;
@@ -33,7 +33,8 @@ pub(crate) fn transaction() -> Transaction {
     transaction
 }
 
-/// Returns an operation, and the objects with the fields for moves and backups. No golden file has them yet.
+/// Returns a cluster, a volume and a volume operation that set the fields used by volume moves and backups. No golden
+/// file contains these fields yet.
 pub(crate) fn objects_with_operation() -> Vec<Object> {
     let info = BackupInfo { id: "4f2a".into(), time: Timestamp(90), swarm: "swarm".into(), bytes: Some(7), files: 0 };
     let failure = Some((Timestamp(91), "the repository is full".to_owned()));

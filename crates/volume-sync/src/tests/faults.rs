@@ -1,4 +1,5 @@
-//! Changing sources, damaged streams and copies, invalid messages, and cancellation.
+//! Tests how a pass (one run of the volume copy protocol) handles faults: a source that changes, a corrupted stream, a
+//! modified copy, invalid messages and cancellation.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -109,7 +110,7 @@ fn a_damaged_stream_fails_both_ends() {
     f.sync(Pass::Final);
 }
 
-/// Sends messages with valid checksums, and returns the error that the receiver ends with.
+/// Sends messages with valid checksums, and returns the receiver's error.
 fn inject(f: &Fixture, version: u32, messages: &[u8]) -> SyncError {
     let sender = |mut stream: &UnixStream| {
         let (mut writer, progress, mut reply) = (stream, Progress::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! Tests the data and metadata that successful passes preserve and transfer.
+//! Tests that a pass (one run of the volume copy protocol) preserves data and metadata, and sends only the changes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -76,7 +76,8 @@ fn preserves_owners_devices_acls_and_capabilities() {
         fs::write(&program, content).unwrap();
         fs::set_permissions(&program, Permissions::from_mode(0o6555)).unwrap();
         lsetxattr(&program, "security.capability", &capability, XattrFlags::empty()).unwrap();
-        // The copy of this file must not keep the ACL that it inherits from the directory.
+        // Create a file outside `dir` and move it in, so that it has no ACL. Its copy is created inside `dir` and
+        // inherits the default ACL, which the receiver must remove.
         f.write(content, "");
         fs::rename(f.source.join(content), f.source.join("dir").join(content)).unwrap();
         f.sync(pass);
@@ -138,7 +139,8 @@ fn does_not_record_the_version_of_a_file_that_just_changed() {
     f.connect(sender, &mut |_, _| Ok(())).0.unwrap();
     let mut state = State::take(&f.state, &File::open(&f.target).unwrap(), &Progress::new(), &mut || Ok(())).unwrap();
     let found = IndexReader::new(state.old_length().unwrap()).find(&mut state, 1, Some(b"file"), |_| Ok(()));
-    // A rebuilt index would have no content digest.
+    // Version 0 means that no version was recorded. A rebuilt index also has version 0, but no content digest. The
+    // nonzero digest therefore proves that the pass wrote this record.
     assert!(matches!(found, Ok(Some(Record { source_version: 0, content: 1.., .. }))));
 }
 

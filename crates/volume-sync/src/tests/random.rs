@@ -1,4 +1,5 @@
-//! Changes a tree at random between and during passes, and interrupts the passes at random points.
+//! Randomized tests of the volume copy protocol. They run it repeatedly, change the source between and during these
+//! passes, and interrupt some passes. After the final pass, the copy must equal the source.
 
 use std::fs::{self, File, Permissions};
 use std::io;
