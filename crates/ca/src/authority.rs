@@ -144,7 +144,7 @@ impl LocalCa {
                 "its key is held by an external CA, so the managers cannot sign certificates themselves".into(),
             ));
         }
-        let key = KeyPair::from_pem(&root.key_pem).map_err(|_| InvalidRoot("the key cannot be read".into()))?;
+        let key = KeyPair::from_pem(&root.key_pem).map_err(|_| InvalidRoot("the key cannot be parsed".into()))?;
         let (_, parsed) =
             X509Certificate::from_der(&cert).map_err(|_| InvalidRoot("it is not a certificate".into()))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.der_bytes() {

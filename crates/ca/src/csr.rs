@@ -61,7 +61,7 @@ impl Csr {
             _ => return Err(invalid("its key is not an ECDSA P-256 key")),
         }
         csr.verify_signature().map_err(|_| invalid("its signature does not match its public key"))?;
-        let public_key = SubjectPublicKeyInfo::from_der(spki.raw).map_err(|_| invalid("its key cannot be read"))?;
+        let public_key = SubjectPublicKeyInfo::from_der(spki.raw).map_err(|_| invalid("its key cannot be parsed"))?;
         let public_key_der = spki.raw.to_vec();
         Ok(Csr { public_key, public_key_der, der })
     }

@@ -53,10 +53,10 @@ pub struct Identity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The certificate, key or root cannot be parsed, or they do not match.
-    #[error("the node's identity cannot be used: {0}")]
+    #[error("the node's TLS certificate or key cannot be used: {0}")]
     Invalid(String),
     /// Only some of the files exist.
-    #[error("the node's identity is incomplete: {missing} is missing; restore it, or leave the swarm and join again")]
+    #[error("the node's TLS file {missing} is missing; restore it, or leave the swarm and join again")]
     Incomplete {
         /// The missing file.
         missing: PathBuf,

@@ -134,7 +134,7 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     (params.not_before, params.not_after) = (at(valid.not_before.timestamp())?, at(valid.not_after.timestamp())?);
 
     let old_der = root_certificate(&old.cert_pem)?;
-    let old_key = KeyPair::from_pem(&old.key_pem).map_err(|_| InvalidRoot("the key cannot be read".into()))?;
+    let old_key = KeyPair::from_pem(&old.key_pem).map_err(|_| InvalidRoot("the key cannot be parsed".into()))?;
     let issuer = Issuer::from_ca_cert_der(&old_der, old_key).map_err(|e| InvalidRoot(e.to_string()))?;
     let key = SubjectPublicKeyInfo::from_der(new_cert.public_key().raw).map_err(IssueError::Signing)?;
     let crossed = params.signed_by(&key, &issuer).map_err(IssueError::Signing)?;
@@ -217,7 +217,7 @@ fn verify_test_certificate(
     // The IDs do not matter, because the certificate is discarded.
     let (cluster, node): (ClusterId, NodeId) = match ("0".repeat(25).parse(), "0".repeat(25).parse()) {
         (Ok(cluster), Ok(node)) => (cluster, node),
-        _ => return Err(RejectedRoot::Unusable("cannot create a test certificate".into())),
+        _ => return Err(RejectedRoot::Unusable("internal error: cannot create a test certificate".into())),
     };
     let csr = Csr::parse(&NodeKey::generate()?.csr_pem()?)?;
     let grant = CertificateGrant { node_id: node, role: Role::Manager, expiry: crate::NODE_CERT_EXPIRY_MIN };

@@ -52,18 +52,18 @@ pub enum TlsError {
 /// The error for a server certificate that has a valid chain but is not the expected one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum WrongServer {
-    #[error("the peer is not a manager")]
+    #[error("the remote node is not a manager")]
     NotManager,
-    #[error("the peer belongs to a different cluster, {0}")]
+    #[error("the remote node belongs to a different cluster, {0}")]
     Cluster(ClusterId),
-    #[error("the peer is node {0}, not the expected node")]
+    #[error("the address belongs to node {0}, not the expected node")]
     Node(NodeId),
     #[error(
-        "the peer's certificate is signed but has no valid attestation from the swarm (the swarm-grant-* DNS name, \
-         which proves that a manager requested the certificate)"
+        "the remote node's certificate is signed by the CA but lacks proof that a manager requested it (a valid \
+         swarm-grant-* subject alternative name)"
     )]
     NotGranted,
-    #[error("the peer's certificate is {0}")]
+    #[error("the remote node's certificate is {0}")]
     Invalid(#[from] crate::InvalidPeer),
 }
 

@@ -182,7 +182,7 @@ fn run(cli: Cli) -> ExitCode {
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            eprintln!("failed to start the async runtime: {e}");
+            eprintln!("failed to initialize swarmlite: {e}");
             return ExitCode::FAILURE;
         }
     };

@@ -58,7 +58,8 @@ fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Fai
         None => Ok(()),
         Some(d) if d.name.is_empty() => Err(Failure::invalid("secret driver must have a name")),
         Some(_) => Err(Failure::bad_request(
-            "Driver is not supported by this release of Swarmlite: the swarm stores secrets itself; remove the driver and provide the secret's data",
+            "Driver is not supported by this release of Swarmlite: the swarm stores secrets itself; create the secret \
+             without a driver and provide the secret's data",
         )),
     }
 }

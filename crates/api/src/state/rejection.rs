@@ -95,7 +95,9 @@ fn to_docker_error(reason: Rejection) -> Failure {
         }
         Rejection::OldManager(node) => Failure::rpc(
             Code::FailedPrecondition,
-            format_args!("manager {node} runs an older release that does not support networks; upgrade it first"),
+            format_args!(
+                "manager {node} runs an older release that does not support overlay networks; upgrade it first"
+            ),
         ),
         Rejection::HostIpUnsupported(node) => Failure::rpc(
             Code::FailedPrecondition,

@@ -141,7 +141,8 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     let mut file = BytesMut::new();
     while let Some(chunk) = response.next().await? {
         if file.len() + chunk.len() > BACKUP_BYTES_MAX {
-            return Err(CliError::text("the backup exceeds the maximum backup size: nothing was written"));
+            let max = BACKUP_BYTES_MAX >> 20;
+            return Err(CliError::text(format!("the backup exceeds the limit of {max} MiB: nothing was written")));
         }
         file.extend_from_slice(&chunk);
     }
@@ -240,7 +241,9 @@ async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
     let fail = |reason: String| CliError::text(format!("cannot read {}: {reason}", path.display()));
     match ctx.disk.read_prefix(path, BACKUP_BYTES_MAX as u64 + 1).await.map_err(|e| fail(e.to_string()))? {
         None => Err(fail("no such file or directory".into())),
-        Some(bytes) if bytes.len() > BACKUP_BYTES_MAX => Err(fail("the file exceeds the maximum backup size".into())),
+        Some(bytes) if bytes.len() > BACKUP_BYTES_MAX => {
+            Err(fail(format!("the file exceeds the maximum backup size of {} MiB", BACKUP_BYTES_MAX >> 20)))
+        }
         Some(bytes) => Ok(bytes),
     }
 }
@@ -251,7 +254,9 @@ async fn read_stdin() -> Result<Bytes, CliError> {
     let read = tokio::io::stdin().take(BACKUP_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).await;
     match read.map_err(|e| fail(&e.to_string()))? {
         0 => Err(fail("the input is empty; check the command that writes it")),
-        length if length > BACKUP_BYTES_MAX => Err(fail("the input exceeds the maximum backup size")),
+        length if length > BACKUP_BYTES_MAX => {
+            Err(fail(&format!("the input exceeds the maximum backup size of {} MiB", BACKUP_BYTES_MAX >> 20)))
+        }
         _ => Ok(bytes.into()),
     }
 }
@@ -268,7 +273,7 @@ fn describe(backup: &Backup) -> String {
     let managers: Vec<&str> = state.managers().map(|(_, m)| m.addr.as_str()).collect();
     let contents: Vec<String> = backup.contents().map(|(n, kind)| count(n, kind)).collect();
     format!(
-        "Backup of swarm {}, created {} by node {} (version {}) at log index {}: {}. Manager addresses: {}.",
+        "Backup of swarm {}, created {} by node {} (version {}) at Raft log index {}: {}. Manager addresses: {}.",
         head.cluster_id,
         at.map_or_else(|| "at an unknown time".to_owned(), |at| at.to_string()),
         head.node_id,

@@ -132,7 +132,7 @@ impl LogCollector {
         let buffer = buffer.into_inner();
         if buffer.is_truncated {
             self.shared.record_missing(
-                "the requested lines exceed the buffer size: use a smaller --tail, or request a single task".into(),
+                "too much log data for one request: use a smaller --tail, or request a single task".into(),
             );
         }
         for (task, line) in buffer.into_lines() {

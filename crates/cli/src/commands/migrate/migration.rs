@@ -72,7 +72,8 @@ impl Phase {
         let content = Host::Remote(manager).read(&format!("{DIRECTORY}/phase")).await?;
         let phase = (!content.is_empty()).then(|| serde_json::from_slice(&content)).transpose();
         phase.map_err(|_| {
-            manager.error(format!("cannot parse {DIRECTORY}/phase: use the release that started the migration"))
+            manager
+                .error(format!("cannot parse {DIRECTORY}/phase: use the Swarmlite release that started the migration"))
         })
     }
 }
@@ -192,7 +193,7 @@ impl Migration {
         let Ok(Some(cluster)) = host.request::<ClusterInfo>("/swarm").await? else { return Ok(()) };
         if cluster.id != saved.cluster.id {
             let advice = format!("run `docker swarm leave --force` on that node, and do not delete {DIRECTORY}");
-            return Err(self.manager().error(format!("the engine is now in a different Docker swarm: {advice}")));
+            return Err(self.manager().error(format!("Docker Engine is now in a different Docker swarm: {advice}")));
         }
         let nodes: Vec<Node> = host.get("/nodes").await?;
         let services: Vec<Service> = host.get("/services").await?;
@@ -223,7 +224,11 @@ impl Migration {
             let steps = nodes.into_iter().map(async |(member, machine)| {
                 let arguments = ["leave_docker", member.state_directory.as_str()];
                 let output = Host::Remote(machine).step("leave the Docker swarm", &arguments, b"").await?;
-                if output.is_empty() { Ok(()) } else { machine.report(ctx, "had to restart Docker Engine") }
+                if output.is_empty() {
+                    Ok(())
+                } else {
+                    machine.report(ctx, "had to restart Docker Engine to leave swarm mode")
+                }
             });
             run_all(limit, steps).await?;
         }

@@ -89,7 +89,9 @@ async fn discover(args: &MigrateArgs, manager: Machine, mut unlock_key: Option<K
     }
     let swarm = host.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
     if swarm.nodes.len() > MAX_NODES {
-        return Err(CliError::text(format!("the swarm has more than {MAX_NODES} nodes: use `migrate export`")));
+        return Err(CliError::text(format!(
+            "cannot migrate a Docker swarm of more than {MAX_NODES} nodes in place: use `swarmlite migrate export`"
+        )));
     }
     require_healthy(&swarm.nodes)?;
     let member = |node: &Node| {
@@ -164,7 +166,7 @@ async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
         nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()
     };
-    let changed = || CliError::text("the nodes of the Docker swarm have changed: run the command again");
+    let changed = || CliError::text("the Docker swarm's nodes changed during the migration: run the command again");
     if specs(&Host::Remote(migration.manager()).get::<Vec<Node>>("/nodes").await?)
         != specs(&migration.record.swarm.nodes)
     {

@@ -75,7 +75,10 @@ async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), Cli
         }
     }
     for node in nodes.iter().filter(|node| node.status.state == "ready" && !ids.values().any(|id| *id == node.id)) {
-        problems.push(format!("node {} joined after the migration: remove it first", node.description.hostname));
+        problems.push(format!(
+            "node {} joined after the migration: remove it from the Swarmlite swarm before you use --undo",
+            node.description.hostname
+        ));
     }
     if problems.is_empty() { Ok(()) } else { Err(CliError::text(problems.join("\n"))) }
 }
