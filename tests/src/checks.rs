@@ -1,4 +1,4 @@
-//! Checks that a test cluster has recovered after its faults have ended, and helpers that wait for running tasks.
+//! Verifies that a test cluster has recovered from injected faults. Also provides helpers that wait for running tasks.
 
 use crate::cluster::{READY_TIMEOUT, log_step};
 use crate::engine::Container;
@@ -11,9 +11,12 @@ use std::time::Duration;
 /// How long services may take to return to their desired replica count.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until the cluster has converged, and checks that nothing was lost or damaged. All nodes are ready, there is
-/// one leader, and all managers have the same state. No acknowledged write is lost, every service has its replicas,
-/// tasks and containers match, and unrelated containers are untouched.
+/// Waits until the cluster has converged, and checks that nothing was lost or damaged:
+///
+/// - All nodes are ready, and there is one leader.
+/// - All managers have the same state, which includes every acknowledged write.
+/// - Every service has its desired number of running tasks, each with one running container.
+/// - Unrelated containers are untouched.
 // Promise: raft-writes
 pub async fn verify_cluster(cluster: &Cluster, history: &History) -> Outcome<()> {
     cluster.wait_all_ready().await?;
@@ -154,7 +157,7 @@ pub async fn wait_running_tasks(
     .await
 }
 
-/// Waits until a service has exactly `replicas` active tasks, all running.
+/// Waits until a service has exactly `replicas` active tasks, all running. `via` is the index of the manager to poll.
 pub async fn wait_replicas(
     cluster: &Cluster,
     via: usize,

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// The timeout for one command, including waiting for progress.
+/// The timeout for one command. It allows for commands that wait until a service converges.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A command-line client.

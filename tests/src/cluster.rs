@@ -1,4 +1,4 @@
-//! A test cluster of real daemon processes.
+//! Starts a swarm of real daemon processes for end-to-end tests, and injects faults into it.
 
 use crate::engine::{Bystander, Engine};
 use crate::external_client::{self, ExternalClient};
@@ -31,7 +31,7 @@ pub struct ClusterOptions {
     pub network: NetworkKind,
     /// A node index and a size in bytes. That node's data directory is placed on a file system of this size.
     pub small_disk: Option<(usize, u64)>,
-    /// Whether the nodes use the embedded engine instead of Docker.
+    /// Whether the nodes use the embedded engine, which only simulates containers, instead of Docker.
     pub embedded: bool,
     /// The shared engine's address. Defaults to the result of [`Engine::find`].
     pub docker_host: Option<String>,
@@ -177,7 +177,8 @@ impl Cluster {
 
     fn engine_args(&self) -> Vec<String> {
         match &self.engine {
-            // Disable the network driver: an engine supports only one, and this engine is shared by several nodes.
+            // Disable Swarmlite's network driver. Several nodes share this engine, but the engine can use only one
+            // node's driver.
             Some(engine) => vec!["--network-socket=".into(), "--docker-host".into(), engine.host.clone()],
             None => vec!["--engine".to_string(), "embedded".into()],
         }
@@ -194,7 +195,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Creates a node with a host's address and its own directory, without starting it.
+    /// Creates a node without starting it. The node uses the address of `host` and a new directory called `name`.
     pub fn new_node(&self, host: usize, name: &str) -> Outcome<Node> {
         Node::new(host, host < self.options.managers, self.network.address(host), self.dir().join(name))
     }
@@ -246,7 +247,7 @@ impl Cluster {
         self.network.disconnect(index)
     }
 
-    /// Drops a node's inbound traffic, while it can still send.
+    /// Drops a node's inbound traffic. The node can still send.
     pub fn block_inbound(&self, index: usize) -> Outcome<()> {
         self.network.block_inbound(index)
     }
@@ -271,7 +272,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.id.clone()).collect()
     }
 
-    /// Waits until every node is ready and every manager reachable, as the first manager sees them.
+    /// Waits until the first manager reports every node as ready and every manager as reachable.
     pub async fn wait_all_ready(&self) -> Outcome<()> {
         wait::until("all nodes are ready", READY_TIMEOUT, || async {
             let listed = self.nodes[0].nodes().await?;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 /// The environment variable that selects the engine. `cargo xtask` sets it.
 pub const ENV_DOCKER_HOST: &str = "SWARMLITE_TEST_DOCKER_HOST";
-/// The sockets to try otherwise: the host's engine, then the one from `cargo xtask docker up`.
+/// The sockets to try if no environment variable selects an engine: the host's engine, then the engine that `cargo
+/// xtask docker up` starts.
 const DEFAULT_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
 /// The label that holds a container's node ID.
 pub const NODE_LABEL: &str = "com.docker.swarm.node.id";
@@ -90,7 +91,7 @@ impl Engine {
         Ok(all)
     }
 
-    /// Kills a node's running containers, like a host failure. Returns their number.
+    /// Kills a node's running containers to simulate a host failure. Returns the number of containers.
     pub async fn kill_containers_of(&self, node: &str) -> Outcome<usize> {
         let mut running = self.containers_of(&[node.to_string()]).await?;
         running.retain(|container| container.state == "running");

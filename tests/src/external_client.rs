@@ -32,12 +32,12 @@ pub struct RequestStats {
     pub responses: BTreeMap<String, usize>,
     /// The messages of the first failures.
     pub failures: Vec<String>,
-    /// For each failed request, the times at which it was sent and failed, relative to the client's start.
+    /// The start time and end time of each failed request, relative to the client's start.
     pub failed_at: Vec<(Duration, Duration)>,
     /// The number of failed requests.
     pub failed: usize,
-    /// The highest latency, and the time at which that request was sent. A lost SYN adds a second, TCP's initial
-    /// retransmission timeout.
+    /// The highest latency, and the time at which that request was sent. A lost SYN adds 1 s of latency, which is TCP's
+    /// initial retransmission timeout.
     pub slowest: (Duration, Duration),
 }
 
@@ -135,7 +135,7 @@ pub async fn fetch_with_host(
     path: &str,
 ) -> Outcome<String> {
     let (host, path) = (host.map(String::from), path.to_owned());
-    // Use a dedicated thread, because entering the namespace changes the calling thread for the rest of its life.
+    // Use a dedicated thread, because the thread stays in the namespace after the request.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let spawned = std::thread::Builder::new().name("fetch".into()).spawn(move || {
         let response = enter_namespace(&namespace).and_then(|()| http_get(address, host.as_deref(), &path));

@@ -18,7 +18,7 @@ pub struct Hey(Child);
 pub struct HeyReport {
     /// The number of responses with each status code.
     pub statuses: BTreeMap<u16, u64>,
-    /// The errors of the requests that got no response, or empty.
+    /// The error summary that `hey` printed. It is empty if every request got a response.
     pub errors: String,
 }
 

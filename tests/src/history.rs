@@ -1,4 +1,5 @@
-//! Generates a stream of writes and records which were acknowledged, to check afterward that none was lost.
+//! Detects lost writes. [`Writers`] continuously create, update and remove services, and record each outcome in a
+//! [`History`]. A test then checks that every acknowledged write took effect.
 
 use crate::cluster::service_spec;
 use crate::{ApiClient, ApiError, Outcome, image};
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 /// The delay between a writer's requests, which keeps the load moderate.
 const WRITE_INTERVAL: Duration = Duration::from_millis(15);
-/// The timeout for one request, so that a writer moves on to the next manager if this one is paused.
+/// The timeout for one request. It keeps a writer from waiting indefinitely for a paused manager.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The label that holds a register's value. A register is a service that one writer uses as a counter, to detect stale
 /// reads and lost updates.
@@ -142,7 +143,8 @@ impl Writer {
         self.log.services.insert(name, expected);
     }
 
-    /// Increments this writer's register, and checks that the read is not older than the last acknowledged write.
+    /// Increments this writer's register. First checks that the current value is between the last acknowledged value
+    /// and the highest attempted value.
     async fn increment_register(&mut self, api: &ApiClient) {
         let Some((name, acknowledged, attempted)) = self.log.register.clone() else {
             return self.create_register(api).await;

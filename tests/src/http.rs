@@ -1,4 +1,4 @@
-//! An HTTP client for an API on a Unix socket: a node's or the Docker Engine's.
+//! An HTTP client for the Unix socket API of a Swarmlite node or a Docker Engine.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::UnixStream;
 
-/// Longer than any timeout in the daemon, so that tests see the daemon's own error message.
+/// The default request timeout. It is longer than any timeout in the daemon, so that tests see the daemon's own error
+/// message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The timeout for a local web server.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// A web server that responds with `web 1`. Its registry is `localhost`, where nothing listens, so a pull fails
-/// immediately, even offline, and the local image is used.
+/// A web server that responds with `web 1`. No registry listens on `localhost`, so pulling this image fails
+/// immediately, even offline. The node then uses the locally imported image.
 pub const WEB_1: &str = "localhost/swarmlite-web:1";
 /// The same web server, responding with `web 2`.
 pub const WEB_2: &str = "localhost/swarmlite-web:2";
@@ -18,7 +18,7 @@ const WEB_SOURCE: &str = include_str!("../image/web.rs");
 /// The label with the hash of the source. An image is rebuilt if its hash is out of date.
 const SOURCE_HASH_LABEL: &str = "com.swarmlite.test.program";
 
-/// The layer of the web images. Every private engine imports it, so it is compiled once per process.
+/// The layer of the web images. It is built once per process, because a test may import it into several Docker Engines.
 static WEB_LAYER: LazyLock<Outcome<Vec<u8>>> = LazyLock::new(layer);
 
 /// Builds and imports the web images unless they are up to date.
@@ -48,7 +48,8 @@ pub async fn import_load(engine: &ApiClient, program: &Path) -> Outcome<()> {
     import(engine, LOAD, &["ENTRYPOINT [\"/load\"]".to_string()], tar(directory)?).await
 }
 
-/// Imports an image with a third-party program as `/program`, and the host's libraries that it needs.
+/// Imports an image that contains a third-party binary at `/program`. The binary's shared libraries are copied from the
+/// host.
 pub async fn import_program(engine: &ApiClient, image: &str, program: &Path) -> Outcome<()> {
     let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let listed = Command::new("ldd").arg(program).output().map_err(|error| format!("failed to run ldd: {error}"))?;

@@ -1,4 +1,4 @@
-//! A developer's machine outside the swarm, with its own Docker Engine and a project directory.
+//! Simulates a developer's machine outside the swarm, with its own Docker Engine and a project directory.
 
 use crate::cli::CommandOutput;
 use crate::private_engine::PrivateEngine;
@@ -18,12 +18,12 @@ use tokio::sync::watch;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A machine at the address of a cluster's external client. Its commands run in the project directory, and their
-/// arguments are separated by spaces.
+/// A host that is on the test cluster's network but is not a swarm node. Commands run in the project directory. The
+/// methods that run commands split `args` at whitespace.
 pub struct Laptop {
     /// The engine that builds the images.
     pub engine: PrivateEngine,
-    /// The network namespace in which commands run. Initially, it is the engine's.
+    /// The network namespace in which commands run. Defaults to the engine's namespace.
     pub namespace: PathBuf,
     dir: TempDir,
 }
@@ -39,7 +39,8 @@ pub fn busybox() -> Outcome<PathBuf> {
 // === impl Laptop ===
 
 impl Laptop {
-    /// Starts the engine with additional arguments for `dockerd`. The cluster must have private engines.
+    /// Starts the engine with additional arguments for `dockerd`. The cluster must have been started with the
+    /// `private_engines` option.
     pub async fn start(cluster: &Cluster, engine_args: &[String]) -> Outcome<Self> {
         let dir = tempfile::Builder::new().prefix("sl-").tempdir().map_err(|error| error.to_string())?;
         let host = cluster.nodes.len();
@@ -79,7 +80,8 @@ impl Laptop {
         self.run(&node::binary(), &format!("-H {} {args}", node.host()), code).await
     }
 
-    /// Runs a `swarmlite` command that must succeed. Also returns the bytes that it sent, including HTTP headers.
+    /// Runs a `swarmlite` command that must succeed. Also returns the number of bytes that the command sent to the
+    /// node, including HTTP headers.
     pub async fn count_sent(&self, node: &Node, args: &str) -> Outcome<(CommandOutput, u64)> {
         let sent = watch::channel(0).0;
         let output = self.run_through_relay(node, args, &sent).await?;
@@ -146,7 +148,7 @@ async fn relay(client: UnixStream, socket: PathBuf, sent: &watch::Sender<u64>) -
         while let length @ 1.. = from_client.read(&mut buffer).await? {
             to_node.write_all(&buffer[..length]).await?;
             sent.send_modify(|total| *total += length as u64);
-            // Give the caller a chance to kill the command at this count.
+            // Yield, so that `kill_after_sending` sees the new total before more data is forwarded.
             tokio::task::yield_now().await;
         }
         Ok::<(), io::Error>(())

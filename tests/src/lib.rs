@@ -4,7 +4,7 @@
 //! It provides clusters of `swarmlite daemon` processes ([`Cluster`]), fault injection (kill, pause, partition, full
 //! disk), a history of acknowledged writes ([`history`]), and the checks to run afterward ([`checks`]).
 //!
-//! This crate must never link the product. Like a user, it has access only to the binary and the API.
+//! This crate must never depend on Swarmlite's other crates. Like a user, it has access only to the binary and the API.
 
 #![forbid(unsafe_code)]
 // End-to-end tests use real processes, time and sockets.

@@ -1,5 +1,5 @@
-//! The network between the nodes of a test cluster: loopback addresses, or one network namespace per node with a link
-//! that can be disconnected.
+//! The network between the nodes of a test cluster. Each node gets either a loopback address or its own network
+//! namespace. With namespaces, tests can disconnect a node or limit its bandwidth.
 
 use crate::Outcome;
 use std::collections::BTreeSet;
@@ -42,7 +42,8 @@ impl Network {
 
     fn build(&self) -> Outcome<()> {
         let switch = self.switch();
-        // The bridge needs its own namespace. In the host's, Docker's firewall would drop the forwarded traffic.
+        // The bridge needs its own namespace. In the root network namespace, Docker's firewall would drop the forwarded
+        // traffic.
         ip(&["netns", "add", &switch])?;
         ip(&["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
         ip(&["-n", &switch, "link", "set", "br0", "up"])?;
@@ -84,7 +85,7 @@ impl Network {
         ip(&["-n", &self.switch(), "link", "set", &port(host), "down"])
     }
 
-    /// Drops a host's inbound traffic, while it can still send.
+    /// Drops a host's inbound traffic. The host can still send.
     pub fn block_inbound(&self, host: usize) -> Outcome<()> {
         self.require_namespaces()?;
         self.firewall(host, "-A")
@@ -160,7 +161,8 @@ impl Drop for Network {
     }
 }
 
-/// The network numbers that this process uses. Its clusters may start concurrently.
+/// The values of `Network::number` that this process has reserved. The set keeps concurrently starting clusters from
+/// choosing the same number.
 static NUMBERS_IN_USE: Mutex<BTreeSet<u8>> = Mutex::new(BTreeSet::new());
 
 /// Reserves the first number whose namespaces and loopback addresses are unused.

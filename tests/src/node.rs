@@ -23,7 +23,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may take to become an active member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// A short timeout for polling requests, where a late response is useless.
+/// A short timeout for polling requests, so that a stalled request is retried soon.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node of a test cluster.
@@ -192,7 +192,7 @@ impl Node {
         }
     }
 
-    /// Returns the daemon's process ID, unless it has been reaped.
+    /// Returns the daemon's process ID, or `None` if the daemon was never started or the test has stopped it.
     pub fn pid(&self) -> Option<u32> {
         let started = self.child.as_ref().map(Child::id)?;
         // `nsenter` stays outside the PID namespace and waits for its child, which is the daemon.

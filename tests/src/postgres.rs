@@ -1,5 +1,5 @@
-//! A real PostgreSQL for tests: an image that is built from Debian's packages, a service that runs it, and a client
-//! that commits numbered rows and records which were acknowledged.
+//! Runs a real PostgreSQL server as a swarm service, with an image built from Debian's packages. [`Database`] is the
+//! client. [`RowWriter`] commits numbered rows and tracks the acknowledgments, so that tests can detect lost commits.
 
 use crate::cluster::service_spec;
 use crate::external_client::enter_namespace;
@@ -23,7 +23,7 @@ pub const VOLUME: &str = "db-data";
 const PORT: u16 = 5432;
 /// How long the database may take to accept connections, including its initialization or crash recovery.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// The timeout for a connection attempt. A host without power does not respond.
+/// The timeout for a connection attempt. It is short because a powered-off host never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// After this time, the writer treats a commit as unacknowledged and reconnects.
@@ -148,7 +148,7 @@ impl Database {
         }
     }
 
-    /// Starts the writer. Use only one per database, because the numbers start at 1.
+    /// Starts a writer. Use only one writer per database, because every writer numbers its rows from 1.
     pub fn start_writer(&self) -> RowWriter {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let (database, log) = (self.clone(), Arc::downgrade(&acknowledged));
@@ -173,9 +173,9 @@ impl Database {
 // === impl RowWriter ===
 
 impl RowWriter {
-    /// Waits for a commit that was sent after this call, and returns all rows that have been acknowledged.
+    /// Waits until the writer sends a new commit and the database acknowledges it. Returns all acknowledged rows.
     pub async fn wait_for_commit(&self) -> Outcome<BTreeSet<u64>> {
-        // The next acknowledgment may belong to a commit that was sent earlier.
+        // Wait for two acknowledgments, because the first may be for a commit that is already in flight.
         let wanted = self.log().len() + 2;
         wait::until_sync("the database acknowledges a commit", START_TIMEOUT, || {
             let log = self.log();

@@ -1,5 +1,5 @@
-//! Private Docker Engines, each in its own namespaces so that it behaves like a separate host. Killing the first
-//! process of its PID namespace ends the engine and all its containers, like a power cut.
+//! Runs a Docker Engine in its own Linux namespaces, so that it behaves like a separate host. To simulate a power cut,
+//! a test kills the init process of the PID namespace. The kernel then kills the engine and all its containers.
 
 use crate::network::Network;
 use crate::{ApiClient, Outcome, image, wait};
@@ -10,14 +10,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The prefix of the cgroup for an engine's containers. Each engine has a separate one, which must be removed
-/// afterward.
+/// The prefix of the cgroup for an engine's containers. Each engine has its own cgroup, which is removed when the
+/// engine is dropped.
 const CGROUP_PREFIX: &str = "slt-engine";
-/// Each host mounts its own tmpfs on these directories. It then creates `INITIAL_DIRS` in them, because those exist on
-/// every Docker host.
+/// The directories on which each simulated host mounts an empty tmpfs.
 const PRIVATE_DIRS: &str = "/run /var/lib/docker";
+/// Directories that exist on every Docker host. The tmpfs mounts hide them, so they are created again.
 const INITIAL_DIRS: &str = "/run/docker /run/netns /run/lock /var/lib/docker/volumes";
-/// The default socket path, which containers that mount the engine's socket expect.
+/// Docker's default socket. The engine also listens here, because some containers bind-mount this path.
 const DEFAULT_SOCKET: &str = "unix:///run/docker.sock";
 
 /// An isolated Docker Engine. Dropping it kills the engine and its containers.
@@ -148,7 +148,8 @@ impl PrivateEngine {
         .await
     }
 
-    /// Returns the PID of `dockerd` in this process's namespace. It is a descendant of `unshare` and `docker-init`.
+    /// Returns the PID of `dockerd` as the test process sees it. The process chain is `unshare`, `docker-init`,
+    /// `dockerd`.
     pub fn dockerd_pid(&self) -> Outcome<u32> {
         let mut pid = self.child.as_ref().map(Child::id).ok_or("the engine is not running")?;
         for _ in 0..4 {

@@ -1,12 +1,12 @@
-//! Published releases of third-party tools that use the swarm's API. They are downloaded once into the target
-//! directory, and never installed on the host.
+//! Downloads and runs the third-party tools that tests need. Downloads are cached in Cargo's target directory. Nothing
+//! is installed on the host.
 
 use crate::Outcome;
 use crate::cluster::log_step;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The PyPI package that installs conda packages. Debian has no such program.
+/// The PyPI package that installs conda packages. Debian does not package a conda installer.
 const CONDA_INSTALLER: &str = "py-rattler==0.30.0";
 
 /// Downloads a package from PyPI. Returns the directory of its programs.
@@ -47,7 +47,7 @@ pub fn from_conda_forge(package: &str, version: &str) -> Outcome<PathBuf> {
     .map(|dir| dir.join("bin"))
 }
 
-/// Returns the cached directory for `name`, and calls `download` first if it does not exist.
+/// Returns the cached directory for `name`. On a cache miss, calls `download` to fill the directory.
 pub(crate) fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
     // The executable's path looks like `target/debug/deps/conformance-…` or `target/debug/swarmlite-ansible`.

@@ -1,4 +1,5 @@
-//! A real S3 server for backup tests: `rclone serve s3` on the external host of a cluster's network.
+//! A real S3 server for backup tests. It runs `rclone serve s3` on a host that is on the test network but outside the
+//! swarm.
 
 use crate::programs::{self, BackgroundProcess};
 use crate::{Cluster, Outcome, wait};
@@ -50,7 +51,7 @@ impl S3Server {
         Ok(Self { repository: format!("s3:http://{address}/{BUCKET}/swarm"), _process: process, dir })
     }
 
-    /// Returns a directory for the files of a test, which is deleted with the server.
+    /// Returns a directory for a test's own files. Dropping the server deletes the directory.
     pub fn scratch_dir(&self) -> &Path {
         self.dir.path()
     }

@@ -10,8 +10,13 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-/// An `sshd`, and the home directory of its client. The client's configuration has these hosts: `good`, `down` (a closed
-/// port), `stranger` (an unknown host key), `changed` (a different host key) and `refused` (an unauthorized key).
+/// An `sshd`, and the home directory of its client. The host name that the client uses selects the result:
+///
+/// - `good`: the login succeeds.
+/// - `down`: the port is closed.
+/// - `stranger`: the host is not in `known_hosts`.
+/// - `changed`: the host key differs from the key in `known_hosts`.
+/// - `refused`: the server rejects the client's key.
 pub struct SshServer {
     _sshd: BackgroundProcess,
     home: tempfile::TempDir,
@@ -50,7 +55,7 @@ impl SshServer {
     }
 }
 
-/// Returns a `PATH` that begins with `home`, which has `swarmlite` and a wrapper of `ssh`.
+/// Returns a `PATH` that begins with `home`. That directory contains `swarmlite` and an `ssh` wrapper script.
 fn search_path(home: &Path) -> String {
     format!("{}:{}", home.display(), std::env::var("PATH").unwrap_or_default())
 }
@@ -75,7 +80,8 @@ fn configure(home: &Path) -> io::Result<u16> {
     write("ssh", format!("#!/bin/sh\nexec /usr/bin/ssh -F {dir}/ssh_config \"$@\"\n"))?;
     fs::set_permissions(home.join("ssh"), fs::Permissions::from_mode(0o755))?;
     symlink(binary(), home.join("swarmlite"))?;
-    // Stands in for a login script that prints text. It is silent for `docker`, which fails on such text.
+    // Simulate a login script that prints a banner. Omit the banner for `docker` commands, because it would break the
+    // `docker` CLI.
     let script = format!(
         "case $SSH_ORIGINAL_COMMAND in docker*) ;; *) printf 'Welcome\\nno newline' ;; esac\n\
          PATH='{}'\neval \"exec $SSH_ORIGINAL_COMMAND\"\n",

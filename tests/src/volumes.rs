@@ -1,11 +1,11 @@
-//! Reads the state of a swarm's volumes, and starts and follows their operations.
+//! Test helpers that inspect a swarm's volumes, start volume operations such as moves, and wait for those operations.
 
 use crate::{ApiClient, Cluster, Outcome, wait};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long an operation may take to reach a state. A failing one is retried for about 90 seconds.
+/// How long an operation may take to reach a state. The swarm retries a failing operation for about 90 seconds.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A volume operation, and the manager through which it is observed.
@@ -19,8 +19,8 @@ pub async fn inspect(api: &ApiClient, volume: &str) -> Outcome<Value> {
     Ok(api.get(&format!("/swarmlite/volumes/{volume}")).await?)
 }
 
-/// Waits until a volume has a current copy and no unfinished operation, and returns the index of the copy's node. Fails
-/// if there are several current copies.
+/// Returns the index of the node that stores a volume's current (not stale) copy. First waits until such a copy exists
+/// and no operation is in progress. Fails if there are several current copies.
 pub async fn current_node(cluster: &Cluster, api: &ApiClient, volume: &str) -> Outcome<usize> {
     let record = wait::until(&format!("volume {volume} is idle"), OPERATION_TIMEOUT, || async {
         let record = inspect(api, volume).await?;
@@ -35,7 +35,7 @@ pub async fn current_node(cluster: &Cluster, api: &ApiClient, volume: &str) -> O
     node.filter(|_| record["Copies"][1].is_null()).ok_or_else(|| format!("expected exactly one current copy: {record}"))
 }
 
-/// Returns the directory with a volume's data on a node that has a private engine.
+/// Returns the directory with a volume's data on `node`. The node must have its own Docker Engine.
 pub async fn directory(cluster: &Cluster, node: usize, volume: &str) -> Outcome<PathBuf> {
     let found = cluster.private_engines[node].api().get(&format!("/volumes/{volume}")).await?;
     found["Mountpoint"].as_str().map(PathBuf::from).ok_or_else(|| format!("no mount point in {found}"))
@@ -71,7 +71,8 @@ impl Operation {
         if condition(&state) { Ok(state) } else { Err(format!("{expectation}: the operation finished as {state}")) }
     }
 
-    /// Waits until the outcome is decided, and checks it. The cleanup may still be running.
+    /// Waits until the operation reports an outcome, which must equal `outcome`. The operation's cleanup may still be
+    /// running.
     pub async fn expect_outcome(&self, outcome: &str) -> Outcome<Value> {
         let state = self.until("the operation has an outcome", |state| state["Outcome"] != "").await?;
         if state["Outcome"] == outcome { Ok(state) } else { Err(format!("expected the outcome {outcome}: {state}")) }

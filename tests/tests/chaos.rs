@@ -1,5 +1,5 @@
-//! Chaos tests: three managers and two workers as real processes with a real Docker Engine, and a fault during a stream
-//! of writes. Every test ends with [`checks::verify_cluster`].
+//! Chaos tests with real daemon processes. Most tests use [`run_chaos`] to start three managers and two workers on a
+//! real Docker Engine. They inject a fault while clients send API writes, and end with [`checks::verify_cluster`].
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 /// The number of concurrent writers.
 const WRITERS: usize = 4;
-/// The replicas of the service that must survive.
+/// The replica count of the `web` service, which must be fully running again after each fault.
 const REPLICAS: usize = 6;
 /// How long replicas may take to start on a host that also runs other tests.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -302,7 +302,8 @@ async fn engine_crash_replaces_its_containers() -> Outcome<()> {
     run_chaos(options, async |run| {
         log_step("kill the shared Docker Engine and its containers");
         engine.kill();
-        // The unrelated containers die with the engine too.
+        // The final check normally requires the unrelated "bystander" containers to survive. Skip that check, because
+        // they died with the engine.
         run.cluster.bystanders.clear();
         run.let_writers_run(Duration::from_secs(2)).await;
         engine.up(&network).await?;

@@ -1,4 +1,4 @@
-//! `cargo xtask demo`: starts a five-node swarm with a published web service, then fails the leader and a worker while
+//! `cargo xtask demo`: starts a five-node swarm with a published web service, then kills the leader and a worker while
 //! an external client keeps sending requests.
 //!
 //! The demo uses only the `swarmlite` binary and its API, as a user would.
@@ -59,7 +59,8 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Starts five hosts with a Docker Engine each or, if that is not possible, five processes with the embedded engine.
+/// Starts five hosts with a Docker Engine each. If that fails, starts five processes with the embedded engine, which
+/// only simulates containers.
 async fn start_cluster() -> Outcome<Cluster> {
     headline("Starting a swarm with three managers and two workers");
     let options = ClusterOptions { managers: 3, workers: 2, ..ClusterOptions::default() };

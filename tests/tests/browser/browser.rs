@@ -1,4 +1,4 @@
-//! Controls Debian's Chromium through WebDriver.
+//! Controls Debian's Chromium through WebDriver, for the dashboard tests.
 
 use fantoccini::elements::Element;
 use fantoccini::{Client, ClientBuilder, Locator};
@@ -95,8 +95,8 @@ impl Browser {
         clicked.await
     }
 
-    /// Waits for a field of the open dialog. The browser reports a closed dialog asynchronously, so the previous
-    /// dialog's fields may still exist while the next one's do not.
+    /// Waits for a field of the open dialog. The browser fires a dialog's `close` event asynchronously, so the page may
+    /// briefly still contain the previous dialog instead of the new dialog.
     async fn field(&self, name: &str) -> Outcome<Element> {
         let selector = format!("dialog[open] [name='{name}']");
         let condition = format!("a dialog has the field {name:?}");
@@ -119,7 +119,7 @@ impl Browser {
         value.ok_or_else(|| format!("{name} is not an input field"))
     }
 
-    /// Waits until the open dialog, or else the page, contains all of `texts`.
+    /// Waits until the open dialog contains all of `texts`. If no dialog is open, checks the page instead.
     pub(crate) async fn wait_for_text(&self, texts: &[&str]) -> Outcome<()> {
         let condition = format!("the page shows {texts:?}");
         let visible = wait::until(&condition, TIMEOUT, || async {
@@ -134,7 +134,7 @@ impl Browser {
         visible.await
     }
 
-    /// Checks that nothing on the page or in its dialog is cut off, or needs horizontal scrolling, on a phone.
+    /// Checks that the page and any open dialog fit the width of a phone, without clipping or horizontal scrolling.
     pub(crate) async fn assert_fits_phone(&self) -> Outcome<()> {
         let script = "const all = [...document.querySelectorAll('html, header, nav, .table, .panel, dialog[open]')];
             const wide = all.filter((box) => box.scrollWidth > box.clientWidth + 1);

@@ -1,4 +1,5 @@
-//! Tests of the requests that the dashboard sends for changes.
+//! Browser tests that change the swarm through the dashboard. They check the requests that a mock manager receives, and
+//! how the dashboard reports failures.
 
 use crate::manager::{MockManager, MockResponse, id};
 use serde_json::json;
@@ -37,7 +38,7 @@ async fn removing_a_down_node_does_not_force() -> Outcome<()> {
 fn respond_to_create(request: &str) -> Option<MockResponse> {
     let is_taken = request.contains("\"Name\":\"taken\"");
     let response = || {
-        if is_taken { MockResponse::json(409, &json!({"message": "somebody has this name"})) } else { plan_response() }
+        if is_taken { MockResponse::json(409, &json!({"message": "the name is in use"})) } else { plan_response() }
     };
     request.starts_with("POST /services/create?plan=1").then(response)
 }
@@ -52,7 +53,7 @@ async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
     browser.fill("name", "taken").await?;
     browser.fill("image", "my/web:1").await?;
     browser.click("Preview changes").await?;
-    browser.wait_for_text(&["somebody has this name"]).await?;
+    browser.wait_for_text(&["the name is in use"]).await?;
     browser.click("Back").await?;
     browser.fill("name", "web").await?;
     browser.click("Preview changes").await?;
@@ -147,10 +148,11 @@ async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
     browser.close().await
 }
 
-/// Images whose digest cannot be resolved, each with the expected message and the expected part of the request.
+/// Images whose digest cannot be resolved. Each entry is `[image, expected dialog text, expected text in the update
+/// request]`.
 const WITHOUT_DIGEST: [[&str; 3]; 3] = [
     ["my/private:1@sha256:aaaa", "The registry denied access", "\"Image\":\"my/private:1\""],
-    // The image is unchanged, so the update must force new tasks to pull it.
+    // The image reference does not change. Only `ForceUpdate` causes new tasks to start and pull the image again.
     ["my/private:1", "The registry denied access", "\"ForceUpdate\":1"],
     ["my/away:1@sha256:aaaa", "the service keeps its current version", "\"Image\":\"my/away:1@sha256:aaaa\""],
 ];

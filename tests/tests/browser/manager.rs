@@ -1,4 +1,4 @@
-//! A mock manager for the dashboard, which sends scripted responses and records the requests.
+//! A mock manager for the dashboard's browser tests. It sends scripted responses and records the requests.
 
 use crate::browser::{Browser, TIMEOUT};
 use async_trait::async_trait;
@@ -27,11 +27,13 @@ pub(crate) async fn serve(swarm: Arc<dyn DashboardBackend>) -> Outcome<String> {
     Ok(format!("http://{address}"))
 }
 
+/// Returns a 25-character object ID. `kind` is its first letter, such as `n` for a node.
 pub(crate) fn id(kind: char, number: usize) -> String {
     format!("{kind}{number:024}")
 }
 
-/// Returns a watch update with `fields` added to the fields that are always present.
+/// Builds one message of the `/swarmlite/watch` stream, which sends the swarm's state to the dashboard. The message
+/// contains the mandatory fields plus `fields`.
 pub(crate) fn watch_update(fields: Value) -> Value {
     let mut line = json!({"Now": 4_102_444_800_000_u64, "Leader": id('n', 0), "ManagersMayFail": 2});
     if let (Value::Object(line), Value::Object(fields)) = (&mut line, fields) {

@@ -19,7 +19,8 @@ fn manager() -> MockManager {
     MockManager::new(json!({"All": true, "Nodes": [node], "Services": [service]}), respond)
 }
 
-/// Returns the usage fields that appear in both a history point and the current statistics, with `key` set to `value`.
+/// Returns sample usage statistics with one extra field, `key`. A history point needs `Time`, and the current
+/// statistics need `ID`.
 fn load(key: &str, value: Value) -> Value {
     let mut load = json!({
         "Usage": {"NanoCPUs": 5e8, "MemoryBytes": 768 << 20}, "Reserved": {"NanoCPUs": 1e9, "MemoryBytes": 1 << 29},

@@ -5,7 +5,7 @@ use crate::manager::{MockManager, MockResponse, id};
 use serde_json::{Value, json};
 use swarmlite_tests::Outcome;
 
-/// Returns two events with the same timestamp, as if from one commit.
+/// Returns two events with the same timestamp, as if from one Raft commit.
 fn events() -> MockResponse {
     let event = |name: &str| {
         let actor = json!({"ID": name, "Attributes": {"name": name, "by": "ann"}});
@@ -22,8 +22,8 @@ async fn simultaneous_events_are_each_shown_once() -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), "events").await?;
     browser.wait_for_text(&["config one was created", "config two was created"]).await?;
-    // Every reconnect repeats the events with the latest timestamp. A new request proves that the page has processed
-    // the previous response.
+    // The page reconnects whenever the stream ends, and receives the same two events again. Wait for the third request,
+    // which proves that the page has processed the duplicates in the second response.
     for since in ["1&", "1700000000.", "1700000000."] {
         manager.wait_for_request(&format!("GET /events?since={since}")).await?;
     }
@@ -48,7 +48,7 @@ fn tty_log(lines: &[&str]) -> MockResponse {
 /// Returns the log lines on the page.
 async fn displayed_lines(browser: &Browser) -> Outcome<Value> {
     browser
-        .run_script("return [...document.querySelectorAll('.output .from + span')].map(said => said.textContent)")
+        .run_script("return [...document.querySelectorAll('.output .from + span')].map(span => span.textContent)")
         .await
 }
 
@@ -94,7 +94,8 @@ async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
-        // The initial tail contains only one task's lines, although another task logged something before them.
+        // The first response has the last 500 lines, all from task 1. The resumed stream adds an older and a newer line
+        // from task 2. The page must skip the older line.
         let mut lines = vec![(2, 1, "hello"); 499];
         lines.push((3, 1, "good day"));
         if request.contains("&since=") {

@@ -4,7 +4,8 @@ use crate::manager::{MockManager, MockResponse, id};
 use serde_json::json;
 use swarmlite_tests::Outcome;
 
-/// Returns a volume that is moving and whose backup failed, and one on a down node whose backup is overdue.
+/// Returns two volumes. `rows` is being moved and has a failed backup. `files` is on a down node and has an overdue
+/// backup.
 fn volumes(with_sizes: bool) -> MockResponse {
     let node = |number, state| json!({"ID": id('n', number), "Hostname": format!("h{number}"), "State": state});
     let copy = |name, node| json!({"Node": node, "Name": name, "Size": with_sizes.then_some(3 << 20)});

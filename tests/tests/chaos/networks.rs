@@ -14,9 +14,9 @@ const REPLICAS: u64 = 4;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 /// How long requests are sent before and after each operation.
 pub(super) const MARGIN: Duration = Duration::from_secs(1);
-/// After this long, no new request may be sent to a failed node.
+/// The time within which the routing mesh must stop forwarding requests to a failed node.
 const AVOIDED_AFTER: Duration = Duration::from_millis(2500);
-/// After this long, rules that a firewall removed must be restored.
+/// The time within which a node must restore its nftables rules after a firewall reload.
 const REPAIRED_AFTER: Duration = Duration::from_millis(1000);
 
 // Promise: network-planned, network-lost
@@ -65,7 +65,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     check_no_failures(client_run, "crash of every daemon in turn, including the leader").await?;
 
-    // A firewall reload removes all rules, and restoring ours takes a moment.
+    // A firewall reload removes all nftables rules. Requests may fail until Swarmlite restores its rules.
     let client_run = start_client(cluster, &[]).await?;
     let reloaded = client_run.elapsed();
     let flush = cluster.private_engines[3].command(Path::new("nft"))?.args(["flush", "ruleset"]).status();
@@ -95,7 +95,8 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     check_failures_within(client_run, "node failure", cut, AVOIDED_AFTER).await
 }
 
-/// Checks that a request failed only if it was in flight at `since`, or was sent less than `within` after it.
+/// Checks that every failed request overlaps the period from `since` to `since + within`. `since` is the time of the
+/// fault, measured from the client's start.
 async fn check_failures_within(client: ExternalClient, phase: &str, since: Duration, within: Duration) -> Outcome<()> {
     let stats = client.stop().await?;
     log_stats(phase, &stats);

@@ -13,17 +13,18 @@ use swarmlite_tests::{ApiClient, ApiError, Cluster, Outcome, wait};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// The number of attempts to update the swarm despite version conflicts.
+/// The maximum number of attempts for a swarm update that fails with a version conflict.
 const ATTEMPTS: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The path of a node's certificate, relative to its data directory.
 const CERTIFICATE: &str = "certificates/swarm-node.crt";
-/// The message that a manager logs when nothing on its disk needs an older data key.
+/// The message that a manager logs once it has re-encrypted all its stored data with a new data key.
 const REENCRYPTED_LOG: &str = "re-encrypted this node's disk with its new data key";
 /// The message that the leader logs when it changes a node's state.
 const STATE_CHANGE_LOG: &str = "node state changed";
 
-/// Performs all rotations, and checks that no container restarted and no node was suspected.
+/// Performs all rotations, and checks that no container restarted and no failure detector suspected a node of being
+/// down.
 pub(crate) async fn rotate_all(run: &mut ChaosRun) -> Outcome<()> {
     let cluster = &run.cluster;
     let before = running_containers(cluster).await?;
@@ -157,8 +158,8 @@ async fn renew_certificates(cluster: &Cluster) -> Outcome<()> {
     .await
 }
 
-/// Enables autolock and rotates the unlock key. Each makes every manager re-encrypt its log and files with new data
-/// keys.
+/// Enables autolock and rotates the unlock key. After each of these two steps, every manager must re-encrypt its Raft
+/// log and files with new data keys.
 async fn rotate_data_keys(cluster: &Cluster) -> Outcome<()> {
     let reencryptions =
         || cluster.managers().iter().map(|m| m.log().matches(REENCRYPTED_LOG).count()).collect::<Vec<_>>();

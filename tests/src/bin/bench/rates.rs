@@ -19,8 +19,8 @@ pub(crate) enum ManagerRole {
 /// A request: method, path, body.
 type RawRequest = (&'static str, String, String);
 
-/// Runs concurrent clients that each alternately create and remove a service with zero replicas. Returns acknowledged
-/// writes per second.
+/// Returns the acknowledged writes per second of concurrent clients. Each client repeatedly creates a service with zero
+/// replicas and removes it again.
 pub(crate) async fn writes<H: BenchCluster>(
     hosts: &H,
     role: ManagerRole,
@@ -73,7 +73,8 @@ async fn api_of<H: BenchCluster>(hosts: &H, role: ManagerRole) -> Outcome<ApiCli
     }))
 }
 
-/// Runs clients in a closed loop, each on its own connection. Returns successful requests per second.
+/// Runs concurrent clients and returns the successful requests per second. Each client has its own connection and sends
+/// one request at a time. `next` creates the request generator for a client index.
 async fn run_clients<N>(api: &ApiClient, clients: usize, time: Duration, next: impl Fn(usize) -> N) -> Outcome<f64>
 where
     N: FnMut() -> RawRequest + Send + 'static,

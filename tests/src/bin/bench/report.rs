@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use swarmlite_tests::Outcome;
 
-/// The benchmarks that the chart shows if they were measured.
+/// The IDs of the benchmarks in the chart. The chart omits benchmarks that were not measured.
 const CHARTED: &[&str] =
     &["killed", "silent", "worker", "create-3", "create-100", "writes-16", "reads-16", "memory", "cpu", "tcp-8"];
 /// The dimensions of the chart, in pixels.

@@ -66,8 +66,8 @@ async fn completed(api: &ApiClient) -> Outcome<bool> {
     }
 }
 
-/// Scales a service from 10 to 60 replicas. Returns the time until all run, and the time of 50 `docker run -d` on the
-/// same engines.
+/// Scales a service from 10 to 60 replicas. Returns the time until all replicas are running, and a baseline: the time
+/// to start 50 containers with `docker run -d` on the same Docker Engines.
 pub(crate) async fn scale_up<H: BenchCluster>(hosts: &H) -> Outcome<(Duration, Duration)> {
     hosts::create(hosts, SERVICE, FROM).await?;
     hosts::wait_running(hosts, SERVICE, FROM, |_| true).await?;

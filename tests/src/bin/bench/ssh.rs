@@ -1,4 +1,4 @@
-//! Benchmarks `service ls` over SSH, compared with one SSH login that runs `true` (row 21).
+//! Benchmarks `service ls` over SSH, compared with one SSH login that runs `true` (row 21 of the results table).
 
 use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
@@ -32,6 +32,7 @@ async fn compare(cluster: &Cluster, table: &mut ResultTable) -> Outcome<()> {
         let started = Instant::now();
         programs::run(&mut server.command(line)).map(|()| started.elapsed())
     };
+    // `good` is a host alias for the test's SSH server.
     let list = format!("swarmlite -H ssh://good{} service ls", cluster.nodes[0].socket().display());
     let (mut lists, mut logins) = (Vec::new(), Vec::new());
     // The commands alternate, so that a change in the host's load affects both.

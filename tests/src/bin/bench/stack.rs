@@ -1,5 +1,5 @@
-//! Benchmarks deploying a stack of 50 services to a manager and a worker with the unmodified `docker` CLI (row 16 of
-//! the results table).
+//! Benchmarks `docker stack deploy` (row 16 of the results table). The unmodified `docker` CLI deploys 50 services to a
+//! swarm of one manager and one worker.
 
 use crate::hosts::TIMEOUT;
 use crate::networks::{HostPair, docker};
@@ -16,7 +16,7 @@ pub(crate) const ROW: u8 = 16;
 const SERVICES: usize = 50;
 const STACK: &str = "bench";
 
-/// Measures Swarmlite and Docker Swarm in turns.
+/// Measures Swarmlite and Docker Swarm alternately.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     for product in plan.turns() {
         let rounds = plan.rounds_per_pass(product).creates;

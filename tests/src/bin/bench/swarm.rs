@@ -1,4 +1,5 @@
-//! Docker Swarm as a [`BenchCluster`], using swarm mode on private engines.
+//! Runs Docker Swarm as a [`BenchCluster`], so that the benchmarks can compare it with Swarmlite. Each node is a
+//! separate `dockerd` in its own network namespace.
 
 use crate::hosts::{BenchCluster, TIMEOUT};
 use crate::networks::HostPair;
@@ -9,7 +10,7 @@ use swarmlite_tests::{ApiClient, Outcome, wait};
 
 const PORT: u16 = 2377;
 
-/// Docker Engines in swarm mode. Dropping it stops them.
+/// A cluster of Docker Engines in swarm mode. Dropping the cluster stops the engines.
 pub(crate) struct DockerSwarm {
     engines: Vec<PrivateEngine>,
     ids: Vec<String>,

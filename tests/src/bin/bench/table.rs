@@ -1,4 +1,7 @@
 //! The results table: one line per benchmark, with each product's result and the target.
+//!
+//! A *row* is a numbered group of related benchmarks. A run can measure a row several times. Each repetition is a
+//! *pass*, and the table merges the samples of all passes.
 
 use crate::lines::{BENCHMARKS, Benchmark, Unit};
 use serde_json::{Value, json};
@@ -13,7 +16,7 @@ pub(crate) struct Measurement {
     pub(crate) value: f64,
     /// Additional text, such as the parts of a ratio.
     detail: String,
-    /// The results of all rounds, in ascending order.
+    /// The individual results, in ascending order.
     samples: Vec<f64>,
     statistic: Statistic,
 }
@@ -50,7 +53,8 @@ pub(crate) struct ResultTable {
     /// The host's load average when each row was measured.
     loads: BTreeMap<(Product, u8), f64>,
     initial_load: f64,
-    /// The rows that failed. They are listed separately, because a cell hides a failure if another pass succeeded.
+    /// One message for each failed attempt to measure a row. The cells do not show every failure, because one
+    /// successful pass is enough to fill a cell.
     failures: Vec<String>,
 }
 
@@ -231,7 +235,7 @@ impl ResultTable {
             text.push('\n');
         }
         text.push_str(&format!(
-            "\n× is how many times as good Swarmlite is as Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
+            "\n× is the factor by which Swarmlite outperforms Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
             cores(),
             self.initial_load,
             load_average()

@@ -1,7 +1,7 @@
-//! Benchmarks the cost of collecting the usage of 100 tasks on a worker (row 27).
+//! Benchmarks the cost of collecting resource usage statistics for 100 tasks on a worker (row 27 of the results table).
 //!
-//! Collection cannot be turned off, so the benchmark compares the daemon's resource usage with 100 idle tasks and with
-//! no tasks. The difference includes all other costs of those tasks, so it is an upper bound.
+//! Collection cannot be turned off, so the benchmark measures the daemon's CPU and memory usage first without tasks and
+//! then with 100 idle tasks. The difference is an upper bound, because it also includes the cost of managing the tasks.
 
 use crate::idle::{TICKS_PER_SECOND, cpu_ticks, memory};
 use crate::plan::Rounds;
@@ -14,7 +14,8 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 /// The row of this benchmark.
 pub(crate) const ROW: u8 = 27;
 const TASKS: u64 = 100;
-/// One sampling interval. After this long, the worker has learned from the manager how often to report its usage.
+/// The delay before each measurement: one sampling interval. Within this time, the worker receives its reporting
+/// interval from the manager.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Measures the row on a swarm of a manager and a worker.

@@ -1,5 +1,7 @@
 //! Benchmarks volume moves between two workers: the throughput compared with rsync (row 18), the downtime of a database
-//! (row 19), and the daemons' extra memory during those moves (row 20).
+//! (row 19), and the daemons' extra memory during those moves (row 20). The numbers refer to the results table.
+//!
+//! A move copies the volume in one or more passes while the task runs. It then stops the task and makes a final pass.
 
 use crate::idle::memory;
 use crate::plan::BenchPlan;
@@ -25,7 +27,7 @@ const ROWS: &[u8] = &[THROUGHPUT_ROW, DOWNTIME_ROW, MEMORY_ROW];
 
 /// The indexes of the nodes that the volumes move between. The node with index 0 is the manager.
 const WORKERS: [usize; 2] = [1, 2];
-/// The rows of the database's table. Each has its own page of 8 KiB, for a total of 2 GB.
+/// The number of 8 KiB pages in the PostgreSQL table, 2 GB in total. Each page holds one record.
 const DATABASE_PAGES: u64 = 250_000;
 /// The bandwidth limit during a move of the database. It slows down the first copy pass, so that the benchmark has time
 /// to change pages while that pass runs.
@@ -44,8 +46,8 @@ const FILE_SETS: [FileSet; 2] = [
     FileSet { name: "copy-small", files: 100_000, file_bytes: 1024 },
 ];
 
-/// Measures the selected rows on one cluster. If only the memory row is selected, the moves of the throughput row still
-/// run, so that there is a workload to measure.
+/// Measures the selected rows on one cluster. The memory row needs a workload, so selecting it alone also runs the
+/// throughput benchmark.
 pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     let rows = plan.selected(ROWS);
     if rows.is_empty() {
@@ -143,8 +145,8 @@ async fn measure_downtime(cluster: &Cluster, rounds: usize, table: &mut ResultTa
     let manager = &cluster.nodes[0];
     postgres::import_image(cluster).await?;
     let database = Database::deploy(cluster, &on_workers(postgres::spec())).await?;
-    // A table that is filled in the transaction that creates it needs no write-ahead log. The fill factor gives each
-    // row its own page, with room for an update.
+    // Create and fill the table in one transaction, so that PostgreSQL can skip the write-ahead log. The fill factor
+    // gives each row its own page, with room for an update.
     let load = format!(
         "CREATE TABLE pages (id int PRIMARY KEY, data text) WITH (fillfactor = 50, autovacuum_enabled = off); \
          ALTER TABLE pages ALTER data SET STORAGE PLAIN; \
@@ -191,6 +193,7 @@ async fn move_changing_database(cluster: &Cluster, database: &Database, round: u
     let (source, target) = source_and_target(cluster, postgres::VOLUME).await?;
     cluster.network().limit_bandwidth(source, DATABASE_MEGABITS_PER_SECOND)?;
     let operation = Operation::start_move(&cluster.nodes[0].api(), postgres::VOLUME, &cluster.nodes[target].id).await?;
+    // 5400 bytes are about two thirds of a page.
     let is_far_enough = |state: &Value| state["DoneBytes"].as_u64().is_some_and(|done| done > DATABASE_PAGES * 5400);
     operation.until("the first pass has copied two thirds", is_far_enough).await?;
     let ids = format!("ARRAY(SELECT generate_series({}, {DATABASE_PAGES}, 100))", round + 1);
@@ -227,7 +230,7 @@ async fn start_ssh_servers(cluster: &Cluster, dir: &Path) -> Outcome<Vec<Backgro
     Ok(servers)
 }
 
-/// Returns the time that `copy` takes until its data is on the disk that has `dir`.
+/// Runs `copy`, then flushes the file system that contains `dir`. Returns the total time of both steps.
 async fn time_with_flush(dir: &Path, copy: impl AsyncFnOnce() -> Outcome<()>) -> Outcome<Duration> {
     let flush = || programs::run(Command::new("sync").arg("--file-system").arg(dir));
     flush()?;
@@ -236,7 +239,7 @@ async fn time_with_flush(dir: &Path, copy: impl AsyncFnOnce() -> Outcome<()>) ->
     flush().map(|()| started.elapsed())
 }
 
-/// Returns the worker that has the volume, and the other one.
+/// Returns the indexes of both workers, starting with the worker that stores the volume.
 async fn source_and_target(cluster: &Cluster, volume: &str) -> Outcome<(usize, usize)> {
     let source = volumes::current_node(cluster, &cluster.nodes[0].api(), volume).await?;
     Ok((source, if source == WORKERS[0] { WORKERS[1] } else { WORKERS[0] }))

@@ -22,7 +22,7 @@ pub(crate) struct MaskedOutput {
     pub(crate) stderr: String,
 }
 
-/// One difference between the two sides.
+/// One difference between the outputs of Docker Swarm and Swarmlite.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Difference {
     /// The part that differs: `exit code`, `stdout`, `stderr`, or the path of a JSON value.
@@ -37,7 +37,8 @@ pub(crate) struct Difference {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) name: String,
-    /// Patterns for the section, the command and the part.
+    /// The locations where the rule applies. Each location has three patterns: for the section of the test script, for
+    /// the command, and for [`Difference::at`].
     pub(crate) locations: Vec<[String; 3]>,
     /// The pattern for Docker Swarm's value.
     docker: String,
@@ -75,7 +76,7 @@ pub(crate) fn json(text: &str) -> Option<Value> {
     if text.starts_with(['{', '[']) { serde_json::from_str(text).ok() } else { None }
 }
 
-/// Flattens JSON into values by path. Masks versions, process IDs and VXLAN IDs.
+/// Flattens JSON into a map from each leaf's path to its value. Masks versions, process IDs and VXLAN IDs.
 pub(crate) fn leaves(value: &Value) -> BTreeMap<String, String> {
     fn walk(path: String, value: &Value, found: &mut BTreeMap<String, String>) {
         match value {
@@ -92,7 +93,7 @@ pub(crate) fn leaves(value: &Value) -> BTreeMap<String, String> {
             }
             _ if path.ends_with("Version.Index") => drop(found.insert(path, "VERSION".into())),
             _ if path.ends_with("ContainerStatus.PID") => drop(found.insert(path, "PID".into())),
-            // VXLAN IDs are allocated sequentially, and Docker uses one per subnet.
+            // VXLAN IDs depend on earlier networks: they are sequential, and Docker allocates one ID per subnet.
             _ if path.ends_with("vxlanid_list") => drop(found.insert(path, "VXLAN".into())),
             value => drop(found.insert(path, value.to_string())),
         }
@@ -162,7 +163,7 @@ impl Difference {
 // === impl Rule ===
 
 impl Rule {
-    /// Returns whether this rule covers a difference of a command in a section.
+    /// Returns whether this rule covers `difference`, which `command` produced in `section` of the test script.
     pub(crate) fn explains(&self, section: &str, command: &str, difference: &Difference) -> bool {
         let [text, patterns] = [[&difference.docker, &difference.lite], [&self.docker, &self.lite]];
         self.locations.iter().any(|[in_section, in_command, at]| {

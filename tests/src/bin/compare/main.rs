@@ -1,8 +1,10 @@
 //! `cargo xtask compare`: sends the same commands to a real Docker Swarm and to Swarmlite, and compares their output.
+//! Each product is one *side* of the comparison.
 //!
-//! The commands are in `tests/compare/commands.txt`, and the known differences with their explanations are in
-//! `tests/compare/differences.txt`. An unexplained difference fails the run, and so does an unused explanation.
-//! `docs/reference/compatibility.md` lists the explanations, and `record.md` in this directory records the output.
+//! The commands are in `tests/compare/commands.txt`, grouped into named sections. Each rule in
+//! `tests/compare/differences.txt` explains a known difference. The run fails if a difference has no rule, or if a rule
+//! is unused. `docs/reference/compatibility.md` lists the explanations, and `record.md` in this directory records the
+//! output.
 //!
 //! - `--only NAME` runs the sections whose names match. `*` is a wildcard, and the option can be repeated.
 //! - `--commands PATH` reads the commands from another file.
@@ -34,12 +36,13 @@ const COMMANDS: &str = include_str!("../../../compare/commands.txt");
 const DIFFERENCES: &str = include_str!("../../../compare/differences.txt");
 /// How many sections run concurrently. Both sides share two CPUs.
 const CONCURRENCY: usize = 10;
-/// Reruns stop after this many have failed, because the comparison has failed anyway.
+/// The number of failed reruns after which [`rerun_docker`] stops. Further reruns could not make the comparison pass.
 const MAX_FAILED_RERUNS: usize = 3;
 /// The timeout for the whole comparison, which normally takes much less time.
 const TIMEOUT: Duration = Duration::from_secs(1200);
 
-/// The result of each step of a section on one side. A successful `until` step yields `None`.
+/// The result of each step of a section on one side. An `until` step only waits for a condition, and yields `None` on
+/// success.
 type StepResults = Vec<Outcome<Option<MaskedOutput>>>;
 
 /// The command-line options.

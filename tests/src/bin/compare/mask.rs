@@ -1,4 +1,5 @@
-//! Replaces values that differ between runs (IDs, times, addresses and versions) with placeholders.
+//! Replaces values that differ between runs (IDs, times, addresses and versions) with placeholders, so that the CLI
+//! output for Docker Swarm and Swarmlite can be compared.
 
 use std::net::Ipv4Addr;
 
@@ -10,8 +11,8 @@ const SHORT_ID_LEN: usize = 12;
 const POOL_MAC_PREFIX: &str = "02:42:0a:00:";
 const CONTAINER_ID_LEN: usize = 64;
 
-/// Masks one output. `known` maps values specific to the swarm that produced it, such as a hostname, to their
-/// placeholders.
+/// Masks the output of one command. `known` lists additional values to mask, such as the node's hostname, as `(value,
+/// placeholder)` pairs.
 pub(crate) fn mask(text: &str, known: &[(String, String)]) -> String {
     let mut text = text.replace('\t', "  ");
     for (word, placeholder) in known.iter().filter(|(word, _)| !word.is_empty()) {
@@ -61,8 +62,8 @@ fn is_hexadecimal(word: &str) -> bool {
     word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns whether the swarm allocated this address from its pool, so that it varies with the objects created before
-/// it. Excludes the ingress network's subnet and gateway, which are always the same.
+/// Returns whether `word` is an IP address from the swarm's address pool. These addresses depend on the order of
+/// allocation. Excludes the ingress network's subnet and gateway, which are always the same.
 fn is_from_pool(word: &str) -> bool {
     word.parse::<Ipv4Addr>().is_ok_and(|address| match address.octets() {
         [10, 0, 0, 0 | 1] => false,
@@ -109,7 +110,7 @@ fn masked_word(word: &str) -> String {
     if word.starts_with(POOL_MAC_PREFIX) {
         return "MAC".into();
     }
-    // An id may be part of a name, as in `web.1.ID`.
+    // An ID may be part of a name, as in `web.1.ID`.
     let part = |part: &str| match part.len() {
         ID_LEN if is_id(part) => "ID".to_string(),
         CONTAINER_ID_LEN if is_hexadecimal(part) => "CONTAINER".to_string(),

@@ -1,11 +1,13 @@
-//! Writes `record.md`, the human-readable record of both sides' output.
+//! Renders `record.md`, the report of `cargo xtask compare`. The report shows Docker Swarm's output for each command,
+//! and how Swarmlite's output differs.
 
 use crate::judge::{MaskedOutput, json, leaves};
 use crate::sides::Sides;
 use crate::{CommandResult, SectionResult};
 use std::fmt::Write;
 
-/// For longer JSON output, the record shows only the number of values.
+/// The maximum number of lines of JSON output that the record shows in full. For longer output, the record shows only
+/// the number of values.
 const JSON_LINES_MAX: usize = 12;
 
 /// Renders `record.md`.

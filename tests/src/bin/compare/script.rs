@@ -1,4 +1,4 @@
-//! Parses the command script: a text file of sections, each with a sequence of `docker` commands.
+//! Parses the script of `cargo xtask compare`: a text file of sections, each with a sequence of `docker` commands.
 //!
 //! ```text
 //! # a comment
@@ -8,10 +8,14 @@
 //! printf 'data' | docker secret create key -
 //! ```
 //!
-//! Sections run concurrently, so each uses its own object names. A section whose first line is `alone` changes the
-//! node, and runs after the others. `until TEXT:` repeats a command until it prints the text, and is not recorded. In
-//! the text, `*` matches anything, `|` is a line break, and ` or ` separates alternatives. The prefix `sorted` sorts a
-//! command's output, for cases where the order depends on IDs. A trailing backslash continues a line.
+//! Sections run concurrently, so each uses its own object names.
+//!
+//! - The line `alone` makes a section run separately, after the concurrent sections. Use it if the section modifies
+//!   the node.
+//! - The prefix `until TEXT:` repeats a command until it prints `TEXT`. The output is not recorded. In `TEXT`, `*`
+//!   matches anything, `|` is a line break, and the word `or` separates alternatives.
+//! - The prefix `sorted` sorts a command's output. Use it if the order depends on IDs.
+//! - A trailing backslash continues a line.
 
 use swarmlite_tests::Outcome;
 
@@ -25,7 +29,7 @@ pub(crate) struct Section {
     pub(crate) name: String,
     /// The behavior that the section demonstrates.
     pub(crate) about: String,
-    /// Whether it must not run concurrently with other sections.
+    /// Whether the section must run separately from all other sections.
     pub(crate) alone: bool,
     pub(crate) steps: Vec<ScriptStep>,
 }

@@ -1,5 +1,5 @@
-//! The two products under comparison: a real Docker Swarm and Swarmlite. Each has one node on its own isolated engine,
-//! with the same build, labels and resources.
+//! The two products under comparison: a real Docker Swarm and Swarmlite. Each product is a [`Side`]: a single-node
+//! swarm on a dedicated Docker Engine. Both engines have the same version, labels and resources.
 
 use crate::judge::MaskedOutput;
 use crate::mask::mask;
@@ -16,9 +16,10 @@ use tokio::time::Instant;
 
 /// The control port of Docker's swarm mode.
 const PORT: u16 = 2377;
-/// The timeout for `until`. On a host that also runs other tests, a container can take seconds to start.
+/// The timeout for an `until` step, which polls a command for an expected output. On a host that also runs other tests,
+/// a container can take seconds to start.
 const UNTIL_TIMEOUT: Duration = Duration::from_secs(40);
-/// The timeout for `until` after an earlier step of the section has failed, since later steps will probably fail too.
+/// Replaces [`UNTIL_TIMEOUT`] once a step has failed. It is short because the remaining steps will probably fail too.
 const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// The minimum and maximum delay between polls. Each poll starts a process, and many sections poll concurrently. The
 /// delay therefore grows when polls are slow, to leave CPU time for the engines.
@@ -26,8 +27,8 @@ const POLL_DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(250), Dura
 /// The delay after a poll, as a multiple of the poll's duration.
 const POLL_DELAY_FACTOR: u32 = 4;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The newest API version that Debian's `docker.io` supports. Both sides use it, because the CLI omits fields that an
-/// older server does not know.
+/// The newest API version that Debian's `docker.io` supports. Both sides must use the same version, because the version
+/// determines which fields the CLI sends.
 const API_VERSION: &str = "1.41";
 /// The placeholder for the node's hostname in commands and output.
 const HOST: &str = "HOST";
@@ -48,10 +49,10 @@ pub(crate) struct Sides {
     _dir: tempfile::TempDir,
 }
 
-/// One product, as the CLI addresses it.
+/// A client that runs `docker` commands against one product.
 #[derive(Debug, Clone)]
 pub(crate) struct Side {
-    /// The server's name and version, for the record.
+    /// The server's name and version, which the comparison report shows.
     pub(crate) version: String,
     host: String,
     cli: Cli,
@@ -89,7 +90,7 @@ async fn docker_swarm(engine: &PrivateEngine, address: &str) -> Outcome<Side> {
 }
 
 async fn swarmlite(engine: &PrivateEngine, address: &str, dir: &Path) -> Outcome<(Node, Side)> {
-    // Run in the engine's namespaces, so that its containers can mount the secret files.
+    // Run the daemon in the engine's namespaces, so that containers can mount the secret files that the daemon writes.
     let mut command = Command::new("nsenter");
     command.args(["-t", &engine.dockerd_pid()?.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(node::binary());
     let mut node = Node::new(0, true, address.to_string(), dir.join("lite"))?;

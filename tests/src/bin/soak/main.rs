@@ -1,5 +1,6 @@
-//! `cargo xtask soak`: five hosts, each with its own engine, repeat rounds of deployments, updates, faults and
-//! restarts. At the end, no component may hold more resources than at the start.
+//! `cargo xtask soak`: a long-running test for resource leaks. It runs rounds of deployments, updates, faults and
+//! restarts on five hosts, each with its own Docker Engine. The test fails if the final resource usage has grown beyond
+//! the baseline from the first rounds.
 //!
 //! [`workload`] defines a round, and [`usage`] measures the resources after it.
 
@@ -18,7 +19,8 @@ use usage::ResourceUsage;
 
 const USAGE: &str = "cargo xtask soak [--minutes N]   duration of the test (default: 120)";
 const DEFAULT_MINUTES: u64 = 120;
-/// After this many rounds, the task histories are full and every fault target has been hit.
+/// The number of rounds that establish the baseline. After these rounds, the task histories are full, and every node
+/// that the workload disrupts has had a fault.
 const WARM_UP_ROUNDS: usize = 4;
 /// How long the cleanup after a round may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -75,7 +77,7 @@ async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
         let growth = cleared.await.err();
         let now = ResourceUsage::measure(cluster).await?;
         println!("minute {}, round {number}: {}", started.elapsed().as_secs() / 60, now.memory());
-        // Only the first manager is never restarted.
+        // Track the first manager's memory, because the workload restarts all other managers.
         manager_memory.push((started.elapsed(), now.first_manager_kib(cluster)?));
         if let Some(growth) = &growth {
             println!("round {number}: {growth}");

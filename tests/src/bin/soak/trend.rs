@@ -9,8 +9,9 @@ const MAX_GROWTH_PERCENT: f64 = 5.0;
 /// Memory usage varies with log compaction, so each compared value is the median of this many rounds.
 const WINDOW_ROUNDS: usize = 5;
 
-/// Describes the memory growth from the middle of the test to its end. Fails if the growth is too high, unless the
-/// warm-up had not ended by the middle. `samples` has the elapsed time and the KiB in use after each round.
+/// Describes the memory growth from the middle of the test to its end. Fails if the growth exceeds
+/// [`MAX_GROWTH_PERCENT`]. That limit applies only if the first half lasted at least [`WARM_UP`]. `samples` has the
+/// elapsed time and the KiB in use after each round.
 pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
     let middle = samples.last().map_or(Duration::ZERO, |(end, _)| *end / 2);
     let (first, second) = samples.split_at(samples.partition_point(|(at, _)| *at <= middle));
@@ -29,7 +30,7 @@ pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
     }
 }
 
-/// Returns the median of the last rounds.
+/// Returns the median of the last [`WINDOW_ROUNDS`] samples, in MiB.
 fn final_mib(samples: &[(Duration, u64)]) -> Option<f64> {
     let mut kib: Vec<u64> = samples.iter().rev().take(WINDOW_ROUNDS).map(|(_, kib)| *kib).collect();
     kib.sort_unstable();

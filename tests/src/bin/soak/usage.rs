@@ -1,11 +1,13 @@
-//! Measures the resources held by the processes, kernels and engines of all hosts, and by the swarm's state.
+//! Measures resource usage, so that the soak test can detect leaks. The measurements cover the swarm's objects and, on
+//! each host, the Swarmlite processes, the kernel and Docker Engine.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use swarmlite_tests::{Cluster, Outcome};
 
-/// A script that prints one name and count per line, for a host's kernel objects and each Swarmlite process.
+/// A script that counts a host's kernel objects and the resources of each Swarmlite process. It prints `NAME COUNT`
+/// lines.
 const COUNT_SCRIPT: &str = r#"
 echo "rules $(nft list ruleset 2>/dev/null | wc -l)"
 echo "links $(ip -o link | wc -l)"
@@ -21,13 +23,13 @@ for process in /proc/[0-9]*; do
   echo "$name threads $(ls $process/task | wc -l)"
 done
 "#;
-/// Connections open and close, so this many extra descriptors are not a leak.
+/// The allowed increase in file descriptors. The count varies as connections open and close.
 const DESCRIPTOR_TOLERANCE: u64 = 24;
-/// The memory that an allocator retains varies, so this much growth is not a leak.
+/// The allowed increase in memory. The allocator retains a varying amount of freed memory.
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
-/// The cron job's tasks exist only some of the time, so this many extra tasks or containers are not a leak.
+/// The allowed increase in tasks or containers. The count varies because the workload includes a cron job.
 const TASK_TOLERANCE: u64 = 2;
-/// Threads of the blocking pool linger after their work is done, so this many extra threads are not a leak.
+/// The allowed increase in threads. Tokio's blocking pool keeps idle threads for a while.
 const THREAD_TOLERANCE: u64 = 16;
 
 /// Resource counts, keyed by owner and resource, such as `manager1 rules`.
@@ -60,7 +62,8 @@ impl ResourceUsage {
         Ok(Self(counts))
     }
 
-    /// Takes the maximum of each count, because a host that was just power-cycled holds less than usual.
+    /// Merges two measurements into a baseline by taking the maximum of each count. A single measurement could be too
+    /// low, because a host uses fewer resources right after a reboot.
     pub(crate) fn max_with(mut self, other: Self) -> Self {
         for (resource, count) in other.0 {
             let highest = self.0.entry(resource).or_default();

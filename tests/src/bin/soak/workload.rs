@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const STREAM_DURATION: Duration = Duration::from_secs(2);
 const PARTITION_DURATION: Duration = Duration::from_secs(4);
 /// The nodes that are restarted, partitioned and power-cycled in turn. The first manager and the first worker are
-/// spared, so that their memory usage reveals leaks.
+/// excluded: a memory leak shows only in a process that keeps running.
 const FAULT_TARGETS: [usize; 3] = [1, 2, 4];
 /// The node that leaves the swarm and rejoins it.
 const LEAVING_NODE: usize = 4;
@@ -49,7 +49,7 @@ pub(crate) async fn set_up(cluster: &Cluster) -> Outcome<()> {
     let swarm = api.get("/swarm").await?;
     let mut spec = swarm["Spec"].clone();
     spec["Orchestration"] = json!({ "TaskHistoryRetentionLimit": 1 });
-    // Snapshot often. Otherwise the log's growth before the first snapshot would look like a leak.
+    // Snapshot often. Otherwise the Raft log's growth before the first snapshot would look like a leak.
     spec["Raft"]["SnapshotInterval"] = 500.into();
     api.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
     let mut spec = service_spec("web", image::WEB_1, 1);
@@ -62,8 +62,8 @@ pub(crate) async fn set_up(cluster: &Cluster) -> Outcome<()> {
     wait_converged(cluster).await
 }
 
-/// Runs every operation once, and returns the errors. An external client checks that the planned operations cause no
-/// failed requests.
+/// Runs every operation once, and returns the errors. An external client sends web requests during all steps before the
+/// network partition. None of those requests may fail.
 pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<String> {
     let target = FAULT_TARGETS[number % FAULT_TARGETS.len()];
     let mut errors = Vec::new();

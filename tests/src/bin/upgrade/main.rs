@@ -1,5 +1,5 @@
 //! `cargo xtask upgrade`: upgrades a swarm from an earlier release node by node, while clients send API writes and web
-//! requests. Then restores a backup of the earlier release with this one.
+//! requests. The test then checks that the current build can restore a backup from the earlier release.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
@@ -21,7 +21,7 @@ use traffic::Traffic;
 const PORT: u16 = 8080;
 /// The port of a service that is published after the upgrade.
 const MESH_PORT: u16 = 8090;
-const SECRET: &str = "what the earlier release was told";
+const SECRET: &str = "stored by the earlier release";
 /// The timeout for the swarm to converge.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The interval of the cron job.
@@ -100,8 +100,9 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     let leader = cluster.leader().await?;
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
     order.sort_by_key(|node| (!cluster.nodes[*node].manager, *node == leader));
-    // A leader that runs the first release replaces a node's global-service tasks when that node's daemon restarts. The
-    // followers may therefore lose their tasks, so check only the leader and the nodes upgraded after it.
+    // In the first release, the leader replaces a node's global-service tasks when that node's daemon restarts. The
+    // followers restart before the leader is upgraded, so their tasks may be replaced. Check only the tasks on the
+    // leader and on the workers.
     let after_the_leader = &order[order.iter().position(|node| *node == leader).unwrap_or_default()..];
     let undisturbed: BTreeSet<String> = after_the_leader.iter().map(|node| cluster.nodes[*node].id.clone()).collect();
     let undisturbed = |mut tasks: RunningTasks| {

@@ -1,5 +1,5 @@
-//! The workload for an upgrade from a release that supports networks: a published port, a route, an encrypted network
-//! and a volume, all in use during the upgrade.
+//! Keeps a published port, an HTTP route, an encrypted network and a volume in use during the upgrade test. This
+//! workload runs only if the earlier release supports overlay networks.
 
 use crate::{TIMEOUT, wait_running};
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ const MESH_PORT: u16 = 8070;
 const HOST: &str = "shop.example.org";
 const SHOP_REPLICAS: usize = 3;
 
-/// Clients that send requests until [`Traffic::finish`], and the tasks that must survive.
+/// Clients that send requests until [`Traffic::finish`], and the tasks that must survive the upgrade.
 pub(crate) struct Traffic {
     mesh: ExternalClient,
     route: ExternalClient,
@@ -53,7 +53,7 @@ impl Traffic {
         })
     }
 
-    /// Checks that no request failed and no task restarted, and that the volume now pins its task.
+    /// Checks that no request failed and no task restarted, then runs [`check_volume`].
     pub(crate) async fn finish(self, cluster: &Cluster) -> Outcome<()> {
         for (name, client) in [("published port", self.mesh), ("route", self.route)] {
             let stats = client.stop().await?;
@@ -85,8 +85,9 @@ async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
     ])
 }
 
-/// Checks that the upgraded leader has learned the volume's node from the running task, so that with the `wait` policy
-/// a drain moves the volume along with the task.
+/// Sets the policy `volume-on-node-loss=wait`, which keeps a task with its volume. Then drains the node of the `db`
+/// task, and checks that `db` starts on another node. To move the volume too, the upgraded leader must have learned the
+/// volume's location from the running task.
 async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;
