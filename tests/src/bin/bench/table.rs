@@ -1,7 +1,7 @@
 //! The results table: one line per benchmark, with each product's result and the target.
 //!
-//! A *row* is a numbered group of related benchmarks. A run can measure a row several times. Each repetition is a
-//! *pass*, and the table merges the samples of all passes.
+//! A *row* is a numbered group of related benchmarks. A run can measure a row several times. Each repetition
+//! is a *pass*, and the table merges the samples of all passes.
 
 use crate::lines::{BENCHMARKS, Benchmark, Unit};
 use serde_json::{Value, json};
@@ -235,7 +235,8 @@ impl ResultTable {
             text.push('\n');
         }
         text.push_str(&format!(
-            "\n× is the factor by which Swarmlite outperforms Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
+            "\n× is the factor by which Swarmlite outperforms Docker Swarm in the same run. {} cores; \
+             load average {:.1} at the start, {:.1} at the end.\n",
             cores(),
             self.initial_load,
             load_average()
