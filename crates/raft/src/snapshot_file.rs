@@ -67,8 +67,8 @@ impl SnapshotFiles {
         Ok(files)
     }
 
-    /// Returns the newest snapshot, or an error if its file is damaged. It never falls back to an older one, which
-    /// lacks entries that have since been purged.
+    /// Returns the newest snapshot, or an error if its file is damaged. It never falls back to an older snapshot,
+    /// because the log entries that follow that snapshot may have been purged.
     pub(crate) async fn newest<RT: AsyncRuntime>(&self) -> io::Result<Option<Snapshot<RT>>> {
         let mut files = self.files().await?;
         let Some(path) = files.pop() else { return Ok(None) };
@@ -111,7 +111,8 @@ fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
     if let Some(last) = old.last() {
         let (number, last) = (old.len(), last.display());
         text.push_str(&format!(
-            ". The older snapshots ({number}, the latest is {last}) lack later changes: fall back to an older snapshot manually, and only if you have no backup (see \"Full or damaged disks\" in the manual)"
+            ". If you have no backup, you can go back to an older snapshot, but you lose all later changes \
+             (older snapshots: {number}, the latest is {last}; see \"Full or damaged disks\" in the manual)"
         ));
     }
     io::Error::new(io::ErrorKind::InvalidData, text)
@@ -215,7 +216,7 @@ mod tests {
         let path = |index| dir.path().join(file_name::<TokioRuntime>(&meta(index)));
         FileDisk.write_atomic(&path(3), Bytes::from("noise"), 0o600).await.unwrap();
         let error = files.newest::<TokioRuntime>().await.unwrap_err().to_string();
-        let old = format!("older snapshots (2, the latest is {})", path(2).display());
+        let old = format!("older snapshots: 2, the latest is {};", path(2).display());
         assert!(error.contains("is damaged: it is cut off") && error.contains(&old), "{error}");
     }
 

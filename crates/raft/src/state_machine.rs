@@ -1,4 +1,4 @@
-//! The state machine trait, and openraft's state machine implemented on it.
+//! The [`StateMachine`] trait, which applies committed Raft commands, and the adapter that connects it to openraft.
 
 use crate::error::ApplyError;
 use crate::panics::catch_panic;
@@ -134,7 +134,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
     async fn install_snapshot(&mut self, meta: &SnapshotMeta<RT>, snapshot: Bytes) -> Result<(), io::Error> {
         let (machine, files, file_meta) = (Arc::clone(&self.machine), self.files.clone(), meta.clone());
         let install = async move {
-            // Writes to disk first, because the applied state must not be newer than what a restart finds.
+            // Writes to disk first, because a restart must be able to recover every state that has been applied.
             files.write::<RT>(&file_meta, &snapshot, machine.old_snapshots_kept()).await?;
             io::Result::Ok(
                 catch_panic(|| machine.restore(&snapshot)).unwrap_or_else(|message| Err(panic_message(&message))),
@@ -168,7 +168,7 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for SnapshotBuilder<R
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<RT>, io::Error> {
         let encode = self.encode.get_mut().take();
-        let encode = encode.ok_or_else(|| io::Error::other("this snapshot has already been built"))?;
+        let encode = encode.ok_or_else(|| io::Error::other("internal error: tried to build a Raft snapshot twice"))?;
         let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
         let build = async move {
             // Nothing awaits the enclosing task, so an uncaught panic would silently prevent all future snapshots.

@@ -24,7 +24,7 @@ pub(crate) struct TypeConfig<RT>(PhantomData<fn() -> RT>);
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command(pub(crate) Bytes);
 
-/// The state machine's response to a command. Empty for entries without one.
+/// The state machine's response to a command. Empty for entries without a command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Response(pub(crate) Bytes);
 
@@ -63,7 +63,7 @@ impl<RT: AsyncRuntime> RaftTypeConfig for TypeConfig<RT> {
     type ErrorSource = openraft::AnyError;
 }
 
-// Implemented manually, because deriving would require the same traits of the runtime.
+// Implemented manually, because deriving these traits would require `RT` to implement them too.
 impl<RT> fmt::Debug for TypeConfig<RT> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TypeConfig")

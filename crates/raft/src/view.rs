@@ -31,8 +31,8 @@ pub enum Role {
 pub struct Follower {
     /// The last entry that the member is known to have.
     pub matched: Option<u64>,
-    /// The time from sending the last request that the member answered to creating this view. `None` if it has not
-    /// responded in this term.
+    /// The age of the last request that the member answered, counted from when the leader sent it. `None` if the member
+    /// has not responded in this term.
     pub silent_for: Option<Duration>,
     /// How long the member had been behind without progress when the view was created. `None` while it has the whole
     /// log.
@@ -51,8 +51,8 @@ const STALL_TIMEOUT_FACTOR: u32 = 5;
 pub struct RaftView {
     /// This member's Raft ID.
     pub raft_id: u64,
-    /// The current term. Leadership is limited to one term, so a control loop remembers the term in which it started
-    /// and stops when that changes.
+    /// The current term. Leadership lasts for one term only. A control loop that runs on the leader therefore stops
+    /// when the term changes.
     pub term: u64,
     /// This member's role.
     pub role: Role,
@@ -82,7 +82,7 @@ pub struct RaftView {
     pub broken: bool,
 }
 
-/// The inputs of a view, excluding those that change with time alone.
+/// The metrics that are compared to detect a change in a [`RaftView`]. Elapsed times are excluded.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ViewFingerprint {
     term: u64,
@@ -185,9 +185,9 @@ impl RaftView {
         self.voters.len() / 2 + 1
     }
 
-    /// Returns whether the leader can count on a member if another one fails: it responded within `limit`, and it has
-    /// the whole log or is making progress. A member that responds but makes no progress cannot help to commit
-    /// anything. Always true for the leader itself.
+    /// Returns whether member `id` is healthy enough to count toward a quorum. The member must have responded within
+    /// `limit`, and must either have the whole log or be catching up. A member that responds but makes no progress
+    /// cannot help to commit anything. Always true for the leader itself.
     pub fn keeps_up(&self, id: u64, limit: Duration) -> bool {
         let keeps_up = |f: &Follower| {
             f.silent_for.is_some_and(|silent| silent <= limit)

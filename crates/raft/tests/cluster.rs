@@ -1,4 +1,5 @@
-//! Members with real disks, connected over gRPC on loopback.
+//! Tests Raft elections, snapshots, membership changes and reads. The members use real disks, and connect over gRPC on
+//! loopback.
 #![allow(clippy::disallowed_methods)] // measures with the real clock
 
 use crate::support::{AtRest, Cluster, LIMIT, ListMachine, Node, PlainDialer};
@@ -79,7 +80,7 @@ async fn members_with_different_timeouts_interoperate() {
         }
         cluster.assert_consistent().await;
     }
-    // Failover now takes longer, because no member campaigns before the lease expires.
+    // Failover now takes longer, because no member campaigns before the leader's lease expires.
     let leader = cluster.leader().await;
     let last_heartbeat_before = Duration::from_millis(600);
     let min_failover = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
@@ -105,7 +106,7 @@ async fn dead_member_is_dialed_with_backoff() {
     let listener = loop {
         match tokio::net::TcpListener::bind(&member.addr).await {
             Ok(listener) => break listener,
-            Err(e) => assert!(started.elapsed() < LIMIT, "its port is not free: {e}"),
+            Err(e) => assert!(started.elapsed() < LIMIT, "the killed member's port is still in use: {e}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
@@ -168,7 +169,7 @@ async fn lagging_member_receives_a_snapshot() {
             break;
         }
     }
-    assert!(cluster.node(behind).state().restored > 0, "it was brought up to date without a snapshot");
+    assert!(cluster.node(behind).state().restored > 0, "the member caught up without a snapshot");
     let snapshots = std::fs::read_dir(cluster.dir.path().join(format!("node{behind}/snapshots"))).unwrap().count();
     assert_eq!(snapshots, 1, "only the newest snapshot is kept");
     // The member restarts from that snapshot.
@@ -322,7 +323,7 @@ async fn proposal_outcomes_are_reported_accurately() {
         );
         assert!(raft.read_index(limit).await.is_err());
     }
-    // The term has not ended, because the majority may return.
+    // The leader keeps its role and term, because the majority may return.
     let outcome = raft.propose_in_term(raft.leading_term().unwrap(), Bytes::from("nor that"), limit).await;
     assert!(matches!(outcome, Err(ProposeError::NotAccepting { .. })), "{outcome:?}");
     assert!(!raft.view().leads_with_quorum(limit));
@@ -332,8 +333,8 @@ async fn proposal_outcomes_are_reported_accurately() {
 }
 
 // Promise: raft-patience
-/// A read keeps waiting for slow members. Giving up and retrying would take longer, because each new request needs
-/// newer responses.
+/// A read keeps waiting for slow members. A retry would take longer, because it could not use responses to heartbeats
+/// that were sent before the retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_waits_for_a_slow_majority() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
@@ -357,8 +358,8 @@ async fn read_waits_for_a_slow_majority() {
     assert!(matches!(outcome, Ok(_) | Err(ReadError::NotLeader { .. })), "{outcome:?}");
 }
 
-/// A leader's decisions belong to its term. A member that regains leadership rejects its earlier decisions, because
-/// other leaders may have acted in between.
+/// A command that was prepared in one term is rejected in any other term, even if the same member leads again. Another
+/// leader may have changed the state in between.
 // Promise: S31
 #[tokio::test(flavor = "multi_thread")]
 async fn propose_in_term_rejects_other_terms() {
@@ -412,7 +413,7 @@ async fn wiped_member_rejects_calls_for_its_old_id() {
         assert!(started.elapsed() < LIMIT);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(replacement.raft.view().last_log, None, "it took entries that were for another member");
+    assert_eq!(replacement.raft.view().last_log, None, "the replacement accepted entries sent to the old ID");
     raft.remove_member(former, LIMIT).await.unwrap();
     raft.add_learner(77, replacement.member.clone(), LIMIT).await.unwrap();
     raft.promote_to_voter(77, LIMIT).await.unwrap();

@@ -1,4 +1,4 @@
-//! Members with encrypted disks: restarts, data key rotation and tampering.
+//! Tests Raft members with encrypted disks: restarts, data key rotation and tampering.
 #![allow(clippy::disallowed_methods)] // reads the files directly
 
 use crate::support::{AtRest, Cluster, LIMIT, ListMachine, PlainDialer, Stores};
@@ -82,7 +82,8 @@ async fn attack_20_tampered_snapshot_is_rejected() {
         let message = member(&dir, &stores).await.unwrap_err();
         assert!(message.contains("it failed authentication") && message.contains("join again"), "{message}");
     }
-    // A valid snapshot under another name would place the state at the wrong log position.
+    // A valid snapshot must be rejected after a rename, because the new name would place the state at the wrong log
+    // position.
     std::fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1))).unwrap();
     std::fs::write(snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1)), &good).unwrap();
     let message = member(&dir, &stores).await.unwrap_err();
@@ -107,9 +108,9 @@ async fn key_rotation_during_writes_loses_nothing() {
         }
     };
     writer(0, 30).await;
-    let (keys, log, disk) = stores.encrypted.as_ref().expect("it is sealed");
+    let (keys, log, disk) = stores.encrypted.as_ref().expect("the stores are encrypted");
     let new = keys.rotate(Duration::from_secs(9)).await.unwrap();
-    let old_through = log.last_entry_with_old_key().expect("entries of before");
+    let old_through = log.last_entry_with_old_key().expect("earlier entries use the old key");
     let retired = async {
         disk.reencrypt(&[dir.path().join("raft")], &[]).await.unwrap();
         log.reencrypt_records().await.unwrap();
@@ -129,7 +130,7 @@ async fn key_rotation_during_writes_loses_nothing() {
     drop((raft, writer, stores));
 
     let stores = Stores::open(dir.path(), AtRest::Encrypted).await;
-    assert!(!stores.encrypted.as_ref().expect("it is sealed").0.keyring().has_older());
+    assert!(!stores.encrypted.as_ref().expect("the stores are encrypted").0.keyring().has_older());
     let list = Arc::new(ListMachine::default());
     let parts = RaftParts {
         raft_id: 1,
@@ -151,7 +152,7 @@ async fn key_rotation_during_writes_loses_nothing() {
 /// Rotates a member's data key and retires the old one.
 async fn rotate_key(cluster: &Cluster, at: usize) {
     let node = cluster.node(at);
-    let (keys, log, disk) = node.encrypted.as_ref().expect("it is sealed");
+    let (keys, log, disk) = node.encrypted.as_ref().expect("the stores are encrypted");
     let new = keys.rotate(Duration::from_secs(9)).await.unwrap();
     disk.reencrypt(&[cluster.dir.path().join(format!("node{at}/raft"))], &[]).await.unwrap();
     log.reencrypt_records().await.unwrap();

@@ -1,4 +1,5 @@
-//! Reading a stopped member's disk, and forcing a new group from it.
+//! Tests disaster recovery: reading a stopped Raft member's disk, and creating a new single-member group from its
+//! state.
 
 use crate::support::{Cluster, LIMIT, ListMachine, PlainDialer};
 use async_trait::async_trait;
@@ -224,7 +225,7 @@ async fn crash_leaves_the_old_or_the_new_group() {
         let (at, replayed) = force_new_group(&again, 7).await.unwrap();
         assert_single_member_group(7, Arc::new(log), dir.path(), at, &replayed).await;
     }
-    assert_eq!(interrupted, 2, "the vote and the snapshot");
+    assert_eq!(interrupted, 2, "only a failed vote write or snapshot write aborts the recovery");
 }
 
 // Promise: force-new-order

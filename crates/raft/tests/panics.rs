@@ -1,4 +1,4 @@
-//! A member that panics stops and reports it, instead of remaining an unresponsive leader.
+//! Tests that a panic stops the Raft member and is reported. The member must not remain as an unresponsive leader.
 
 use crate::support::{LIMIT, ListMachine, PlainDialer};
 use async_trait::async_trait;
@@ -95,7 +95,7 @@ async fn assert_stopped(raft: &Raft, expected: &str) {
     let tasks = seams::Tasks::new();
     let mut views = raft.watch(&tasks);
     let watched = tokio::time::timeout(LIMIT, views.wait_for(|v| v.broken)).await;
-    let watched = watched.expect("the watched view says so").expect("the watch lives").clone();
+    let watched = watched.expect("the view reports the failure").expect("the channel is open").clone();
     for view in [raft.view(), watched] {
         assert_eq!((view.role, view.broken, view.leader), (Role::Stopped, true, None));
         let reason = view.stopped.unwrap();

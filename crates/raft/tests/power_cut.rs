@@ -1,9 +1,9 @@
-//! Power-cut tests. A child process writes to the log on its own ext4 image and records acknowledgments elsewhere. The
-//! test suspends it and copies the image, which loses whatever the kernel has not written yet, as a power cut would.
-//! The copy must contain everything that was acknowledged.
+//! Power-cut tests. A child process writes to a Raft log on a dedicated ext4 image, and records each acknowledged write
+//! in a notes file on another disk. The test suspends the child and copies the image. As after a power cut, the copy
+//! lacks any data that the kernel has not written yet. The copy must contain everything that was acknowledged.
 //!
-//! Requires root and loop devices. `POWER_CUTS` sets the number of cuts for the mixed workload (default 3). From 10
-//! upward, the other workloads also get more.
+//! Requires root and loop devices. `POWER_CUTS` sets the number of cuts for the mixed workload (default 3). The
+//! compaction, truncation and reopening tests run `1 + POWER_CUTS / 10` times.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // the test needs real files and processes
 
 use bytes::Bytes;
@@ -20,8 +20,8 @@ const WORK: &str = "POWER_CUT_WORK";
 const NOTES: &str = "POWER_CUT_NOTES";
 /// The timeout for anything that should happen quickly.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Once the writer has reached the event under test, the test cuts the power repeatedly. These are the times, in
-/// milliseconds, for which the writer runs before each cut. The first cuts are close together.
+/// Once the writer has reached the operation under test (such as a purge), the test cuts the power repeatedly. These
+/// are the times, in milliseconds, for which the writer runs before each cut. The first cuts are close together.
 const STEPS_MS: [u64; 12] = [0, 2, 3, 5, 5, 10, 15, 20, 40, 60, 90, 150];
 
 /// The writer's workload.
@@ -57,7 +57,7 @@ fn run(program: &str, args: &[&str]) {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary paths are text")
+    path.to_str().expect("temporary paths are UTF-8")
 }
 
 /// Polls until `poll` returns a value.
@@ -155,7 +155,7 @@ fn content(work: Workload, index: u64) -> Bytes {
 
 /// Records an acknowledgment on another disk.
 fn note(line: &str) {
-    let path = std::env::var_os(NOTES).expect("the parent says where");
+    let path = std::env::var_os(NOTES).expect("the parent sets POWER_CUT_NOTES");
     let mut notes = std::fs::OpenOptions::new().append(true).create(true).open(path).expect("notes");
     notes.write_all(format!("{line}\n").as_bytes()).expect("notes");
 }
@@ -166,7 +166,7 @@ fn note(line: &str) {
 fn writer() {
     let Some(dir) = std::env::var_os(WRITER).map(PathBuf::from) else { return };
     let name = std::env::var(WORK).unwrap();
-    let work = ALL.into_iter().find(|w| format!("{w:?}") == name).expect("a kind of work");
+    let work = ALL.into_iter().find(|w| format!("{w:?}") == name).expect("a known workload");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     match work {
         Workload::Mixed => runtime.block_on(write(&dir)),
@@ -312,7 +312,7 @@ impl Writer {
         Acked::read(&self.dir.join("notes"))
     }
 
-    /// Waits until the writer reaches the event under test.
+    /// Waits until the writer reaches the operation under test.
     fn wait_for_event(&self) {
         let notes = self.dir.join("notes");
         wait("the writer", || std::fs::read_to_string(&notes).ok()?.lines().any(|l| l == "now").then_some(()));
@@ -324,7 +324,7 @@ impl Writer {
 
     /// Checks that every thread is stopped, so that nothing changes while the disk is copied.
     fn is_stopped(&self) -> Option<()> {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("the writer lives");
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("the writer is running");
         let mut states = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
         states.all(|stat| stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('T'))).then_some(())
     }
@@ -356,7 +356,7 @@ async fn check(cut: Cut, work: Workload) {
         // the purge record on disk, rather than against the last acknowledged purge.
         let purged: u64 = purged.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
         assert!(purged >= acked.purged, "purged up to {} was acknowledged, {purged} is there", acked.purged);
-        let (first, last) = log.bounds().await.unwrap().expect("it has entries");
+        let (first, last) = log.bounds().await.unwrap().expect("the log has entries");
         assert!(last >= acked.entry, "acknowledged up to {}, the log ends at {last}", acked.entry);
         assert!(first <= purged + 1, "purged up to {purged}, begins at {first}");
         let entries = log.read(first..last + 1, usize::MAX).await.unwrap();
@@ -392,7 +392,7 @@ async fn acknowledged_writes_survive_power_cuts() {
     }
 }
 
-/// Cuts the power repeatedly after one event.
+/// Cuts the power repeatedly during and after the operation that `work` tests.
 async fn cut_after(work: Workload) {
     // If `POWER_CUTS` is 10 or more, repeat with new writers, because the location of sled's segments varies from run
     // to run.
@@ -449,5 +449,5 @@ async fn plain_sled_loses_data_in_a_power_cut() {
     let path = disk.0.join("sled");
     let found = std::panic::catch_unwind(|| sled::open(path).map_or(0, |db| db.len())).unwrap_or(0);
     println!("sled alone: {} flushed, {found} found", acked.entry);
-    assert!((found as u64) < acked.entry, "this cut lost nothing, so the other test proves nothing");
+    assert!((found as u64) < acked.entry, "plain sled lost no data: the simulated power cut is ineffective");
 }

@@ -1,4 +1,4 @@
-//! Members connected by slow links, with real gRPC and virtual time.
+//! Tests Raft replication over slow network links. The members use real gRPC on a simulated network with virtual time.
 #![allow(clippy::disallowed_methods)] // the simulated network spawns its own tasks
 
 use crate::support::ListMachine;
@@ -53,7 +53,8 @@ struct Group {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Release {
     Current,
-    /// The previous release, whose members send no receipts and accept only whole messages.
+    /// The previous release, whose members do not accept a message in chunks and send no receipts (acknowledgments of
+    /// the data received so far).
     Previous,
 }
 
@@ -207,7 +208,7 @@ impl Group {
     /// Runs `work` and asserts that the leader keeps its quorum throughout.
     async fn with_stable_leader<T>(&self, work: impl Future<Output = T>) -> T {
         let leader = self.raft(1);
-        let term = leader.leading_term().expect("the first one leads");
+        let term = leader.leading_term().expect("member 1 is the leader");
         let watch = async {
             loop {
                 sleep(Duration::from_millis(50)).await;
@@ -219,7 +220,7 @@ impl Group {
         tokio::select! {
             biased;
             done = work => done,
-            () = watch => unreachable!("it has no end"),
+            () = watch => unreachable!("the loop never ends"),
         }
     }
 }
@@ -290,8 +291,8 @@ async fn writes_complete_after_a_link_recovers() {
 #[tokio::test(start_paused = true)]
 async fn snapshot_transfer_has_no_overall_timeout() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 2, ..RaftConfig::default() };
-    // The previous release needs a faster link. It sends no receipts, so a full HTTP/2 window is in flight, and a ping
-    // that queues behind that data must still arrive in time.
+    // The previous release needs a faster link. Without receipts, the leader fills the whole HTTP/2 window. Keep-alive
+    // pings queue behind that data, and would time out on a slower link.
     for (release, link) in [(Release::Current, MBIT / 2), (Release::Previous, MBIT)] {
         let group = Group::new(&config, release).await;
         group.net.cut_off(2);
@@ -359,7 +360,8 @@ async fn late_heartbeat_response_confirms_no_later_read() {
             group.net.link(follower, 1).bits_per_second.send_replace(inward);
         }
     };
-    // The responses to several heartbeats are held back, and arrive once the followers are unreachable.
+    // Hold back the responses to several heartbeats, then cut off the followers. Deliver the responses after a read has
+    // started. They must not confirm that read.
     set_rates(FAST, 0);
     sleep(Duration::from_millis(700)).await;
     set_rates(0, 0);

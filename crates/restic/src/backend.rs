@@ -17,8 +17,8 @@ const SSH_OPTIONS: &str = "-F /dev/null -o BatchMode=yes -o StrictHostKeyCheckin
 
 /// A file that exists only in memory, until it is dropped.
 pub(crate) struct MemoryFile {
-    /// The path at which other processes of the same user can open the file. They cannot inherit the descriptor
-    /// instead, because ssh closes inherited descriptors.
+    /// The path at which other processes of the same user can open the file. A path is needed because ssh closes the
+    /// descriptors that it inherits.
     pub(crate) path: String,
     file: std::fs::File,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Backend {
     pub(crate) options: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
     files: Vec<MemoryFile>,
-    /// The messages of ssh. restic 0.14 can lose the error output of an ssh that exits quickly.
+    /// The log file of ssh. It is needed because restic 0.14 can lose ssh's error output if ssh exits quickly.
     ssh_log: Option<MemoryFile>,
 }
 
@@ -118,7 +118,7 @@ fn required<'a>(name: &str, value: Option<&'a String>) -> Result<&'a str, Error>
 }
 
 /// Returns ssh's arguments for `[USER@]HOST:PATH` or `//[USER@]HOST[:PORT]/PATH`. Returns `None` if the address is
-/// malformed, or has a character that restic or ssh could interpret.
+/// malformed, or has a character that restic or ssh could treat as special.
 fn ssh_destination(address: &str) -> Option<String> {
     let (authority, path) = match address.strip_prefix("//") {
         Some(url) => url.split_once('/')?,

@@ -1,4 +1,4 @@
-//! The work on a volume's directory that restic does not do. All functions block.
+//! Scans a volume before a backup, and reads and restores the metadata of its root directory. All functions block.
 
 use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::{Errno, Result};
@@ -94,10 +94,10 @@ pub(crate) fn sync(path: &Path) -> Result<()> {
 
 /// Measures a volume, and makes restic read the files that were modified at or after the Unix time `since`.
 ///
-/// restic skips a file whose times are the same as in the parent snapshot. A write through `mmap` updates the times
-/// only if the page was clean, so a file that was written after the parent backup called [`sync`] may have changed
-/// again without new times. The scan sets the access time of such a file. That updates the file's change time, which
-/// restic compares.
+/// restic skips a file whose times are the same as in the previous backup. A write through `mmap` updates the times
+/// only if the page was clean. The previous backup made all pages clean by calling [`sync`] at about `since`. A file
+/// that was modified later can have dirty pages, and further writes to those pages leave its times unchanged. The scan
+/// therefore sets the access time of such a file. This also updates the change time, so restic reads the file again.
 ///
 /// The scan never follows a symbolic link. It is canceled when the last strong reference to `caller` is dropped.
 pub(crate) fn prepare(path: &Path, since: Option<i64>, caller: &Weak<()>) -> Result<Scan> {

@@ -162,8 +162,8 @@ impl Error {
             ),
             Cause::Unreachable => format!("{at} is unreachable ({detail}); check the location, server and network"),
             Cause::NoRepository if repository.location.starts_with('/') => format!(
-                "{at} does not exist; a directory must be shared storage that is mounted at the same path on every \
-                 node, and the first backup creates the repository in it"
+                "{at} does not exist; the first backup creates it; if it already had backups, check that the \
+                 directory is shared storage that is mounted at the same path on every node"
             ),
             Cause::NoRepository => format!(
                 "{at} does not exist; the first backup creates it; if it already had backups, check the location"

@@ -1,8 +1,8 @@
 //! Backups and restores with the host's `restic` program, version 0.14 or later.
 //!
-//! **Owns** the layout of the snapshots, restic's command lines and environment, and the translation of its errors.
-//! A volume's content is at the root of its snapshot, the host name is the swarm's ID, and the tags are `swarmlite` and
-//! either `volume=NAME` or `swarm-state`.
+//! **Owns** the layout of the snapshots, restic's command lines and environment, and the translation of its errors. A
+//! volume's content is at the root of its snapshot. The snapshot's host name is the swarm's ID. Its tags are
+//! `swarmlite` and either `volume=NAME` or `swarm-state`.
 //!
 //! **Must never** put a credential on a command line or a disk, or list an incomplete snapshot as restorable.
 
@@ -81,7 +81,7 @@ pub struct BackupOptions {
 impl Restic {
     /// Returns a runner that keeps restic's cache and temporary files in `cache_dir`, which it creates on first use.
     pub fn new(cache_dir: PathBuf) -> Restic {
-        // restic runs in other working directories.
+        // Make the path absolute, because restic runs in a different working directory.
         Restic { cache_dir: std::path::absolute(&cache_dir).unwrap_or(cache_dir) }
     }
 
@@ -152,8 +152,8 @@ impl Restic {
         })
     }
 
-    /// Deletes the preliminary backups of `subject` from `swarm`, and those that `retention` does not keep. Then
-    /// deletes the data that no backup uses, including partial uploads.
+    /// Applies `retention` to the backups of `subject` that `swarm` took. Preliminary backups are always deleted.
+    /// Afterward, this deletes the data that no backup uses, including partial uploads.
     pub async fn expire(
         &self,
         repository: &BackupRepository,
@@ -173,7 +173,7 @@ impl Restic {
 // === impl Subject ===
 
 impl Subject {
-    /// Returns the option that sets the subject's tags, or selects the snapshots that have both of them.
+    /// Returns the `--tag` option for this subject. `restic backup` sets these tags, and other commands filter by them.
     fn tag_option(&self) -> String {
         match self {
             Subject::Volume(name) => format!("--tag=swarmlite,volume={}", snapshot::escape(name.as_str().as_bytes())),
@@ -240,9 +240,9 @@ async fn backup(
         }
     }
     match session.run(&["tag", "--remove", PRELIMINARY, "--", &id], Settings::default()).await {
-        // `restic tag` needs an exclusive lock, so any other lock blocks it, even that of a reader or of a dead node.
-        // Do not wait, because the service's tasks may be stopped for this backup. Instead, save a placeholder snapshot
-        // that confirms that the backup is complete. `expire` removes the `PRELIMINARY` tag later.
+        // `restic tag` needs an exclusive lock, so even a reader's lock or a stale lock blocks it. Do not wait, because
+        // the service's tasks may be stopped for this backup. Instead, save a placeholder snapshot whose `CONFIRMS` tag
+        // marks the backup as complete. `expire` removes the `PRELIMINARY` tag later.
         Err(error) if error.cause == Cause::Locked => {
             let tags = [format!("{CONFIRMS}{id}"), PRELIMINARY.to_owned(), EMPTY.to_owned()];
             save_file(session, options, &tags, EMPTY_FILE, b"This snapshot confirms another one.\n").await?
@@ -373,13 +373,13 @@ async fn expire(
         // Verify the result, because `restic tag` and `restic forget` can fail for a snapshot and still exit with 0.
         all = own_snapshots().await?;
         if all.iter().any(is_pending) {
-            let detail = "failed to delete a preliminary snapshot, so old backups were not removed; check that the \
+            let detail = "failed to clean up temporary snapshots, so old backups were not removed; check that the \
                           repository allows deleting files";
             return Err(Error::new(Cause::Other, detail));
         }
     }
 
-    // Every policy keeps the latest snapshot.
+    // Skip `forget` if there is only one snapshot, because every policy keeps the latest.
     if retention != BackupRetention::default() && all.len() > 1 {
         let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
         let periods = [
@@ -396,9 +396,9 @@ async fn expire(
         args.extend(keep.iter().map(String::as_str));
         run_with_lock(session, &args, settings).await?;
     }
-    // Prune even if nothing was forgotten, because an upload or an earlier prune may have been interrupted.
+    // Prune even if no snapshot was deleted, because an upload or an earlier prune may have been interrupted.
     match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {
-        // Retry without repacking, which needs free space because it writes new files before it deletes the old ones.
+        // Repacking needs free space, because it writes new files before it deletes the old ones. Retry without it.
         Err(error) if error.cause == Cause::RepositoryFull => {
             run_with_lock(session, &["prune", "--max-repack-size=0"], settings).await.map(drop)
         }

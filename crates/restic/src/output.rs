@@ -57,7 +57,7 @@ impl Output {
         let text = message["message"].as_str().or(message["error"]["message"].as_str()).unwrap_or(line);
         let item = message["item"].as_str().unwrap_or_default();
         let error = match message["during"].as_str() {
-            // The scan only estimates the total size.
+            // Ignore errors from restic's scan, which only estimates the total size.
             Some("scan") => return,
             Some("archival") if self.has_vanished(&message["error"], item) => {
                 self.has_vanished_files = true;
@@ -73,7 +73,7 @@ impl Output {
                     None => Error::new(Cause::Unreadable, text),
                 },
             },
-            // The message is about a file in the target of a restore, so it does not describe the repository.
+            // This error is about a local file that is being restored, not about the repository.
             during if during == Some("restore") || text.starts_with("ignoring error for ") => {
                 let is_full = Cause::of_line(text, cache_dir) == Cause::RepositoryFull;
                 Error::new(if is_full { Cause::LocalDiskFull } else { Cause::Other }, text)

@@ -22,7 +22,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// messages and timers of an idle command stay below these thresholds.
 const ACTIVE_BYTES_MIN: u64 = 4096;
 const ACTIVE_TICKS_MIN: u64 = 3;
-/// The maximum length of a line of standard output. A list of snapshots is one line, with about 1 KiB for each.
+/// The maximum length of a line of standard output. A list of snapshots is one line, with about 1 KiB per snapshot.
 const STDOUT_LINE_BYTES_MAX: usize = 64 << 20;
 /// The length at which a line of error output is split.
 const STDERR_LINE_BYTES_MAX: usize = 64 << 10;
@@ -150,7 +150,7 @@ impl<'a> Session<'a> {
                 }
             }
             if let Some(progress) = settings.progress {
-                // Older versions report no progress during a restore.
+                // Older restic versions report no progress during a restore. Use the bytes written instead.
                 let written = if args.first() == Some(&"restore") { activity.written_bytes } else { 0 };
                 progress.fetch_max(output.done_bytes.unwrap_or(written), Ordering::Relaxed);
             }

@@ -1,4 +1,4 @@
-//! restic's snapshots, and the tags in which Swarmlite stores what restic does not.
+//! Parses restic's snapshot list, and defines the snapshot tags in which Swarmlite stores its own metadata.
 
 use crate::directory::Root;
 use crate::error::{Cause, Error};
@@ -74,7 +74,7 @@ impl Snapshot {
         self.values(prefix).next()?.parse().ok()
     }
 
-    /// Returns the snapshot's description, with the size in the tag that starts with `size_prefix`.
+    /// Returns the snapshot's description. The size is read from the tag that starts with `size_prefix`.
     pub(crate) fn info(&self, size_prefix: &str) -> BackupInfo {
         let (bytes, files) = (self.number(size_prefix), self.number(FILES).unwrap_or(0));
         BackupInfo { id: self.id.clone(), time: self.time(), swarm: self.hostname.clone(), bytes, files }
@@ -122,7 +122,8 @@ pub(crate) fn root_tags(root: &Root) -> Vec<String> {
     std::iter::once(format!("{ROOT}{uid}:{gid}:{mode:o}:{seconds}:{nanoseconds}")).chain(xattrs).collect()
 }
 
-/// Percent-encodes all bytes except those that Docker allows in a volume name. restic splits a tag at a comma.
+/// Percent-encodes all bytes except those that Docker allows in a volume name. Without this, restic would split a tag
+/// that contains a comma.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::new();
     for &byte in bytes {

@@ -147,7 +147,7 @@ async fn restore_returns_the_content_and_the_root_directory() {
 #[ignore = "requires restic"]
 async fn empty_volume_is_restored_and_wrong_settings_are_explained() {
     let mut f = Fixture::new();
-    assert_fails(f.backup(BackupOptions { create_repository: false, ..options(1) }).await, "must be shared storage");
+    assert_fails(f.backup(BackupOptions { create_repository: false, ..options(1) }).await, "is shared storage");
     fs::set_permissions(f.path("data"), fs::Permissions::from_mode(0o710)).unwrap();
     let restored = f.restore(&f.backup(options(1)).await.unwrap()).await.unwrap();
     assert_eq!(fs::read_dir(&restored).unwrap().count(), 0);
@@ -166,7 +166,8 @@ async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
     let foreign = f.backup(BackupOptions { swarm: swarm("b"), ..options(1) }).await.unwrap();
     f.backup(options(2)).await.unwrap();
 
-    // Only the recently modified file can have changes that its times do not show.
+    // A backup updates the change time of recently modified files, so that restic reads them again. It must leave the
+    // old file alone.
     let changed = |name| f.path(name).metadata().map(|file| (file.ctime(), file.ctime_nsec())).unwrap();
     f.sh("touch -d tomorrow data/new");
     let preliminary = f.backup(BackupOptions { pass: BackupPass::Preliminary, ..options(3) }).await.unwrap();
@@ -221,7 +222,7 @@ async fn full_repository_is_reported_and_pruned() {
     assert!(result.as_ref().is_err_and(|failure| failure.repository_full), "{result:?}");
     assert_fails(result, "repository is full");
 
-    // A pack without an index entry is what a partial upload leaves behind.
+    // Simulate a partial upload with a data file (pack) that restic's index does not list.
     let pack = f.path("repository/data/00").join("0".repeat(64));
     fs::write(&pack, [0; 4096]).unwrap();
     f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();

@@ -52,8 +52,8 @@ impl Compression {
             && (self.included_types.is_empty() || self.included_types.contains(&media_type))
     }
 
-    /// Sets an option. Unknown options and values are ignored, because earlier releases serve routes that have them.
-    /// Ignoring them is safe, because no compression option restricts access.
+    /// Sets an option. Unknown options and values are ignored, so that routes that worked in earlier releases keep
+    /// working. Ignoring them is safe, because no compression option restricts access.
     pub(crate) fn set(&mut self, option: &str, value: &str) {
         match option {
             "minresponsebodybytes" => {

@@ -17,8 +17,8 @@ enum Node {
     Map(Vec<(String, Node)>),
 }
 
-/// Parses YAML or TOML into lowercase dotted keys. A list of scalars becomes one comma-separated value, the items of
-/// other lists get keys such as `domains[0].main`, and an empty node gets an empty value.
+/// Parses YAML or TOML into lowercase dotted keys. A list of scalars becomes one comma-separated value. The items of
+/// other lists get keys such as `domains[0].main`. An empty node gets an empty value.
 pub fn flatten_config(text: &str) -> Result<Labels, String> {
     if text.len() > MAX_BYTES {
         return Err(too_large());
@@ -102,7 +102,7 @@ fn parse_yaml(text: &str) -> Result<Node, String> {
                 (anchor, Node::Scalar(if is_null { String::new() } else { text.into_owned() }))
             }
             Event::Alias(anchor) => {
-                let node = anchors.get(&anchor).ok_or_else(|| invalid(line, "an alias refers to its own parent"))?;
+                let node = anchors.get(&anchor).ok_or_else(|| invalid(line, "an alias is recursive"))?;
                 let bytes = size(node, MAX_DEPTH - open.len());
                 budget = bytes.and_then(|bytes| budget.checked_sub(bytes)).ok_or_else(too_large)?;
                 (0, node.clone())

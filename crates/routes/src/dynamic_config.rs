@@ -1,4 +1,4 @@
-//! Traefik's dynamic configuration file, which defines the middlewares and TLS options that routers call `NAME@file`.
+//! Parses Traefik's dynamic configuration file. Routers refer to its middlewares and TLS options as `NAME@file`.
 
 use crate::document::flatten_config;
 use crate::parsed::Labels;
@@ -43,9 +43,9 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
             [protocol @ ("http" | "tcp" | "udp"), "routers", name, ..] => {
                 routers.insert(FileRouter { protocol, name });
             }
-            // These sections are safe to ignore. Services are unused, because a router that names a service of this
-            // file rejects all requests. Transports and certificates are unused, because the proxy never verifies the
-            // certificates of tasks and gets its own certificates from secrets.
+            // These sections are safe to ignore. If a router names one of the file's services, the proxy rejects its
+            // requests. The proxy needs no transports, because it never verifies the certificates of tasks. Its own
+            // certificates come from secrets.
             ["http" | "tcp" | "udp", "services" | "serverstransports", ..] | ["tls", "stores", ..] => {}
             ["tls", section, ..] if section.starts_with("certificates") => {}
             ["http" | "tcp" | "udp" | "tls"] | [_, "middlewares" | "routers" | "options"] if value.is_empty() => {}
@@ -58,16 +58,16 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
     Ok(labels)
 }
 
-/// Returns the highest priority of the file's fallback routers. In Traefik, a fallback router might block the requests
-/// of a route with the same or a lower priority. The proxy ignores fallback routers, so such a route must be closed
-/// (reject all requests) instead.
+/// Returns the highest priority of the file's fallback routers. In Traefik, a fallback router can hide any route of the
+/// same or a lower priority. Swarmlite's proxy ignores fallback routers, which could expose such a route. To prevent
+/// this, the caller makes the route reject all requests.
 pub(crate) fn fallback_priority(file: &Labels) -> Option<i64> {
     file.get(FALLBACK_KEY)?.parse().ok()
 }
 
 /// Checks that the proxy can ignore the file's routers without making a backend unreachable or exposing one. Three
-/// kinds of router are safe to ignore: those for Traefik's own pages, redirects to those pages, and fallback routers.
-/// Returns the highest priority of the fallback routers.
+/// kinds of router are safe to ignore: routers for Traefik's built-in pages (such as its dashboard), redirects to those
+/// pages, and fallback routers. Returns the highest priority of the fallback routers.
 fn check_routers(flat: &Labels, routers: &BTreeSet<FileRouter<'_>>) -> Result<Option<i64>, String> {
     let (pages, others): (Vec<_>, Vec<_>) = routers.iter().partition(|router| router.is_traefik_page(flat));
     let page_rules: BTreeSet<&str> = pages.iter().map(|router| router.option(flat, "rule")).collect();

@@ -1,4 +1,5 @@
-//! Labels must never admit a request that Traefik blocks.
+//! Tests that the proxy never admits a request that Traefik would block with the same labels. A router with an invalid
+//! or unsupported label is closed: it still matches requests, but rejects them.
 
 use crate::tests::{labels, parse_labels};
 use crate::{
@@ -98,7 +99,7 @@ fn stricter_router_wins_equal_priority() {
 fn inactive_router_blocks_but_never_serves() {
     let guard = http(&["routers.guard.rule=Host(`a.org`) && Path(`/x`)", "routers.old.rule=Host(`a.org`)"]);
     let guard = inactive_labels(&guard);
-    assert!(guard.keys().all(|label| !label.starts_with("traefik.")), "an older proxy would serve them");
+    assert!(guard.keys().all(|label| !label.starts_with("traefik.")), "older proxies would use these labels");
     let table = table(&[guard.clone(), http(&[SITE])]);
     assert_eq!([winner(&table, "a.org", "/"), winner(&table, "a.org", "/x")], ["site", "guard"]);
     assert!(table.find(true, &get("a.org", "/x")).unwrap().1.is_blocked());

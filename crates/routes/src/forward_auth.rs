@@ -3,8 +3,8 @@
 use crate::values::{is_forwardable_header, parse_bool, split_list};
 use crate::{Labels, Protocol};
 
-/// The prefix of the internal labels that tell the proxies which service a `forwardauth` host resolves to. The manager
-/// sets one label per host, with the host after the prefix. The value is a service name, or empty if the host does not
+/// The prefix of the internal labels `swarmlite.route.authenticator.HOST`. The manager sets one for each host in a
+/// `forwardauth` address. The value is the name of the service that the host resolves to, or empty if the host does not
 /// resolve.
 pub const AUTHENTICATOR_PREFIX: &str = "swarmlite.route.authenticator.";
 

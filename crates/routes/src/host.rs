@@ -9,7 +9,8 @@ const MAX_NAME_BYTES: usize = 253;
 /// The maximum length of a DNS label.
 const MAX_LABEL_BYTES: usize = 63;
 
-/// A lowercase host name without a trailing dot. `*.example.org` matches names with exactly one more label.
+/// A lowercase host name without a trailing dot. `*.example.org` matches `a.example.org`, but neither `example.org` nor
+/// `a.b.example.org`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Host(String);

@@ -33,7 +33,7 @@ struct SwarmContext {
     tcp: TcpMiddlewares,
     /// The default middlewares.
     defaults: MiddlewareChain,
-    /// The errors in the default middlewares, which close every HTTP route.
+    /// The errors in the default middlewares, which make every HTTP route reject all requests.
     default_errors: Vec<LabelProblem>,
 }
 
@@ -42,7 +42,8 @@ pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<P
     read_with_users(services, None)
 }
 
-/// Like [`read`], with the data of the secrets for `basicauth.usersfile` by secret ID.
+/// Like [`read`], but also loads the users of `basicauth.usersfile` options. `data` maps each secret's ID to its
+/// content.
 pub fn read_with_users<'a>(
     services: impl IntoIterator<Item = &'a Labels> + Clone,
     data: Option<&BTreeMap<&str, &str>>,
@@ -108,7 +109,8 @@ fn has_suffix(label: &str, suffix: &str) -> bool {
     label.as_bytes().rchunks(suffix.len()).next().is_some_and(|end| end.eq_ignore_ascii_case(suffix.as_bytes()))
 }
 
-/// Returns the labels through which `errors` middlewares find a service that has no active routers.
+/// Returns the `traefik.http.services.*` labels with `BACKEND_PREFIX` added. They let a service without active routers
+/// provide error pages.
 pub fn backend_labels(labels: &Labels) -> Labels {
     let own = labels.iter().filter(|(label, _)| label.to_ascii_lowercase().starts_with("traefik.http.services."));
     own.map(|(label, value)| (format!("{BACKEND_PREFIX}{label}"), value.clone())).collect()
@@ -127,8 +129,8 @@ pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
 }
 
 /// Returns the Traefik labels with `INACTIVE_PREFIX` added, for a service whose tasks the proxy cannot reach. The
-/// service's routers then serve nothing, but still block the requests that they match, because one of those routers may
-/// protect a path of another service.
+/// service's routers then serve nothing, but still block the requests that they match. Without this, requests for a
+/// protected path could fall through to another service's route.
 pub fn inactive_labels(labels: &Labels) -> Labels {
     let all = traefik_labels(labels, true);
     let has_rule = all.keys().any(|label| label.to_ascii_lowercase().ends_with(".rule"));
@@ -186,8 +188,9 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
             && !route.is_https_redirect()
         {
             let text = format!(
-                "a fallback router (one without a backend) in the config of `swarm update --route-traefik-config` \
-                 might take precedence over this router: remove the fallback, or use a priority above {priority}"
+                "the config set with `swarm update --route-traefik-config` has a fallback router (one without a \
+                 backend) that might block this route's requests: remove the fallback router from the config, or set \
+                 this label to a priority above {priority}"
             );
             route.is_open = false;
             parsed.add_error(&format!("traefik.http.routers.{}.priority", route.name), text, &route.name);
@@ -202,7 +205,8 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
     parsed
 }
 
-/// Gives the default TLS options to the routes from index `first` on, whose labels cannot name any options.
+/// Gives the default TLS options to the routes from index `first` on. This is for `swarmlite.route` and Traefik 1
+/// labels, which cannot select TLS options.
 fn apply_default_tls(parsed: &mut ParsedLabels, first: usize, swarm: &SwarmContext) {
     for mut route in parsed.routes.split_off(first) {
         match swarm.settings.tls.default_options() {
@@ -221,7 +225,7 @@ fn apply_default_tls(parsed: &mut ParsedLabels, first: usize, swarm: &SwarmConte
 fn apply_default_middlewares(chain: &mut MiddlewareChain, swarm: &SwarmContext) -> Vec<LabelProblem> {
     let (defaults, mut errors) = (&swarm.defaults, swarm.default_errors.clone());
     if defaults.cors().zip(chain.cors()).is_some_and(|(default, own)| default != own) {
-        let text = "a default middleware and the router both have CORS options: remove them from one";
+        let text = "the swarm's default middlewares and the router's own set different CORS options: keep only one set";
         errors.push((MIDDLEWARES_LABEL.to_owned(), text.to_owned()));
     }
     // A leading redirect stays first, so that a client is not asked for a password before it has TLS.

@@ -129,7 +129,7 @@ pub enum Protocol {
 /// The processing that a route applies to requests and responses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MiddlewareChain {
-    /// Set if the route is meant to redirect clients without TLS once the host has a certificate.
+    /// The redirect from HTTP to HTTPS, if any. It applies once the host has a certificate.
     pub to_https: Option<Redirect>,
     /// The actions of the middlewares, in declared order.
     pub steps: Vec<MiddlewareStep>,
@@ -177,7 +177,7 @@ impl MiddlewareChain {
             .filter_map(|step| if let MiddlewareStep::ErrorPages(pages) = step { Some(&pages.backend) } else { None })
     }
 
-    /// Returns true if a middleware redirects every client without TLS.
+    /// Returns true if a middleware redirects all plain HTTP requests to HTTPS.
     pub fn requires_https(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::RedirectToHttps(_)))
     }
@@ -228,8 +228,8 @@ impl Route {
             && self.middlewares.authenticators().next().is_none()
     }
 
-    /// Returns true if the route is closed and its rule is unsupported or names no host, so it may match another
-    /// service's requests.
+    /// Returns true for a closed route that may match another service's requests. This is the case if its rule has an
+    /// unsupported matcher or is not limited to named hosts.
     pub fn is_indeterminate(&self) -> bool {
         !self.is_open && (self.rule.unsupported_matcher().is_some() || !self.rule.names_hosts())
     }

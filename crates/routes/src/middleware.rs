@@ -69,7 +69,7 @@ pub(crate) struct MiddlewareScope<'a> {
 pub(crate) struct Middleware {
     /// The kind, such as `basicauth` or `headers`.
     kind: String,
-    /// The middleware's step, for kinds that a single option defines, such as `basicauth.users`.
+    /// The action to apply to a request, if a single option (such as `basicauth.users`) fully defines it.
     step: Option<MiddlewareStep>,
     to_https: Option<Redirect>,
     auth: Option<ForwardAuth>,
@@ -176,7 +176,7 @@ impl<'a> MiddlewareScope<'a> {
             (Some(_), _) => define,
             (None, Some(_)) => format!("labels define `{short}`, so remove `@{provider}` from the name"),
             (None, None) if provider == "file" => {
-                "define it in the config of `swarm update --route-traefik-config`".to_owned()
+                "define it in the config set with `swarm update --route-traefik-config`".to_owned()
             }
             (None, None) => format!("{define}, and remove `@{provider}` from the name"),
         };
@@ -212,7 +212,7 @@ impl<'a> MiddlewareScope<'a> {
             return fail(format!("middleware `{name}` has no users: set `basicauth.users`"));
         }
         if matches!(middleware.kind.as_str(), "ipallowlist" | "ipwhitelist") && middleware.step.is_none() {
-            return fail(format!("middleware `{name}` has no networks: set `{}.sourcerange`", middleware.kind));
+            return fail(format!("middleware `{name}` has no allowed IP ranges: set `{}.sourcerange`", middleware.kind));
         }
         if middleware.auth.as_ref().is_some_and(|auth| auth.service.host.is_empty()) {
             return fail(format!("middleware `{name}` has no auth service: set `forwardauth.address`"));

@@ -1,4 +1,5 @@
-//! The result of parsing a service's labels: routes and errors.
+//! The result of parsing a service's labels: routes and errors. An error closes its route: the route still matches
+//! requests, but rejects them.
 
 use crate::{Route, TcpRoute, TlsOptions};
 use std::collections::BTreeMap;

@@ -55,8 +55,8 @@ impl Pattern {
         Pattern::new(Subject::Path, &format!("^{}$", expand(text, "[^/]+")?))
     }
 
-    /// Compiles the values of a header or query matcher, whose name is in lowercase. All patterns must match. Returns
-    /// `None` if the values are invalid.
+    /// Compiles the values of a header or query matcher. `matcher` is its lowercase name. A request must match all of
+    /// the returned patterns. Returns `None` if the values are invalid.
     pub(crate) fn fields(matcher: &str, values: &[String]) -> Option<Vec<Pattern>> {
         let exactly = |text: &str| format!("^{}$", regex::escape(text));
         let header = |name: &str, regex: &str| Pattern::new(Subject::Header(name.to_ascii_lowercase()), regex);

@@ -5,7 +5,8 @@ use regex::{Regex, RegexBuilder};
 /// The memory limit for a compiled regular expression.
 const MAX_REGEX_BYTES: usize = 1 << 20;
 
-/// A regular expression and its replacement. The syntax is Traefik's, as far as Go and Rust agree.
+/// A regular expression and its replacement. It uses the `regex` crate, whose syntax is close to the Go syntax that
+/// Traefik uses.
 #[derive(Debug, Clone)]
 pub struct Rewrite {
     regex: Regex,

@@ -144,8 +144,8 @@ impl Rule {
         }
     }
 
-    /// Returns true if the rule matches only hosts that it names. Otherwise, it could capture the requests of every
-    /// service.
+    /// Returns true if the rule matches only hosts that it names. A rule without this restriction could capture the
+    /// requests of every service.
     pub fn names_hosts(&self) -> bool {
         match self {
             Rule::Host(_) => true,
@@ -251,8 +251,8 @@ impl Rule {
     }
 
     /// Builds a fallback rule for a text that [`Rule::parse`] rejects. It matches at least the requests that Traefik
-    /// would match. If Traefik rejects the text too, the rule covers the host names found in the text; returns `None`
-    /// if there are none.
+    /// would match. If Traefik rejects the text too, the rule covers the host names found in the text. If that text has
+    /// no host names, the result is `None`.
     pub(crate) fn conservative(text: &str) -> Option<Rule> {
         let unsupported_rule = Rule::Unsupported(text.to_owned());
         let has_only_hosts =
@@ -282,7 +282,8 @@ fn hosts_in(text: &str) -> Vec<Rule> {
     words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host).collect()
 }
 
-/// Builds the rule for a matcher with invalid or unsupported values. A route with such a rule is closed.
+/// Builds the rule for a matcher with invalid or unsupported values. A route with such a rule rejects every request
+/// that it might match.
 fn unsupported(name: &str, values: &[String]) -> Rule {
     Rule::Unsupported(format!("{name}({})", values.join(", ")))
 }
@@ -294,8 +295,8 @@ fn any_pattern(name: &str, values: &[String], compile: fn(&str) -> Option<Patter
     patterns.map_or_else(|| unsupported(name, values), |patterns| Rule::Any(patterns).simplified())
 }
 
-/// Builds the rule for an unsupported host matcher. A route with such a rule is closed, but it rejects only the
-/// requests for the hosts in `values`.
+/// Builds the rule for an unsupported host matcher. A route with such a rule rejects only the requests for the hosts in
+/// `values`.
 fn unsupported_hosts(name: &str, values: &[String]) -> Rule {
     let hosts = |value: &String| match value.parse() {
         Ok(host) => vec![Rule::Host(host)],

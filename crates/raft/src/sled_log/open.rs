@@ -1,4 +1,7 @@
-//! Opens and verifies the log, so that any damage is detected before the member votes.
+//! Opens and verifies the Raft log, so that any damage is detected before this Raft member votes.
+//!
+//! The log is a sled database. A separate file, `FENCE`, records how many votes were written and which index the log
+//! had reached (the floor). A log that falls short of either number has lost data.
 
 use super::db::Db;
 use super::fence::{Fence, FenceFile};
@@ -18,8 +21,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How many times to retry a locked log. A member that was just stopped in this process releases the lock shortly
-/// afterward.
+/// How many times to retry opening the log while it is locked. A member that was just stopped in this process releases
+/// the lock shortly afterward.
 const LOCK_RETRIES: u32 = 40;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -29,16 +32,17 @@ struct LogPaths {
     sled: PathBuf,
 }
 
-/// The first and last entry.
+/// The indexes of the first and last entry, or `None` if the log is empty.
 type Bounds = Option<(u64, u64)>;
 
 /// Verifies that entries are consecutive and complete, with valid checksums.
 #[derive(Default)]
 struct EntryVerifier {
-    /// The index that must come next. `None` accepts any first index, which applies if nothing was purged.
+    /// The index that must come next. If the log was never purged, this starts as `None`, which accepts any first
+    /// index.
     next: Option<u64>,
     bounds: Bounds,
-    /// An incomplete entry. No other entry may follow it.
+    /// The index of an incomplete entry. No other entry may follow it.
     cut_off: Option<u64>,
 }
 
@@ -124,7 +128,7 @@ impl LogPaths {
         for key in [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged] {
             let Some(row) = db.record(key).map_err(|e| self.open_error(e))? else { continue };
             let record = rows::parse_record(&row);
-            records.insert(key, record.ok_or_else(|| self.damaged(format!("its record {key:?} is damaged")))?);
+            records.insert(key, record.ok_or_else(|| self.damaged(format!("its metadata record `{key:?}` is corrupt")))?);
         }
         Ok(records)
     }
@@ -155,7 +159,7 @@ impl LogPaths {
     fn check_fence(&self, fence: Fence, votes: u64, bounds: Bounds, purged: Option<u64>) -> Result<(), OpenLogError> {
         let last = bounds.map(|(_, last)| last).max(purged).unwrap_or_default();
         if votes == 0 && bounds.is_none() && purged.is_none() {
-            return Err(self.damaged("it is empty, but its FENCE file shows that it held data"));
+            return Err(self.damaged("it is empty, although data had been written to it"));
         }
         if votes < fence.votes {
             return Err(self.damaged(format!(
@@ -165,7 +169,7 @@ impl LogPaths {
         }
         if last < fence.floor {
             return Err(self.damaged(format!(
-                "it ends at entry {last}, but its FENCE file shows that it had reached {}",
+                "it ends at entry {last}, although entries up to {} had been written to it",
                 fence.floor
             )));
         }

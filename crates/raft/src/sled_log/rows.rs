@@ -1,8 +1,9 @@
-//! The layout of an entry in sled. The entry is prefixed with its length and checksum, and split into rows of less than
-//! 6.5 KiB that are keyed by (index, piece).
+//! The layout of a Raft log entry in the sled database. The entry is prefixed with its length and checksum, and split
+//! into pieces. Each piece is one row (key-value pair) of less than 6.5 KiB. The key is the log index and the piece
+//! number.
 //!
-//! sled stores up to 17 rows on a page and merges that page with a neighboring page that has at most 3 rows. A page
-//! that exceeds 128 KiB goes to a "blob" file, which sled never syncs. No row may therefore exceed 128 KiB / 20.
+//! sled stores up to 17 rows on a page. A merge with a neighboring page can add 3 more, for a total of 20. A page that
+//! exceeds 128 KiB goes to a "blob" file, which sled never syncs. No row may therefore exceed 128 KiB / 20.
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,7 +13,7 @@ pub(super) const PIECE_BYTES: usize = 6400;
 /// entry is detected too.
 const HEADER_BYTES: usize = 8;
 
-/// The record header: number (u64) and CRC32C (u32), little endian.
+/// The header of a metadata record: number (u64) and CRC32C (u32), little endian.
 const RECORD_HEADER_BYTES: usize = 12;
 /// sled's overhead per row and per page.
 const OVERHEAD_BYTES: usize = 64;
@@ -46,7 +47,8 @@ fn checksum(index: u64, entry: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&index.to_be_bytes()), entry)
 }
 
-/// Encodes a record as a row.
+/// Encodes a metadata record, such as the vote, as one row. `number` is the count of votes written for a vote record,
+/// and the last purged index for a purge record.
 pub(super) fn record(number: u64, value: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(RECORD_HEADER_BYTES + value.len());
     row.extend_from_slice(&number.to_le_bytes());

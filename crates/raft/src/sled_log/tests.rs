@@ -1,3 +1,8 @@
+//! Tests of `SledLog`: reads, writes, reopening and the detection of damage.
+//!
+//! The fence is a file that is used to detect data loss. It records how many votes were written and which index the log
+//! had reached (the floor).
+
 use super::fence::FenceFile;
 use super::*;
 use std::path::PathBuf;
@@ -66,7 +71,7 @@ async fn pending_entries_are_readable() {
     let log = SledLog::open(dir.path()).await.unwrap();
     let entry = |index: u64| Bytes::from(index.to_string().repeat(500));
     for first in (1..400).step_by(3) {
-        // Does not wait for the sync.
+        // Append without waiting for the sync, so that the reads below include pending entries.
         log.append(first, (first..first + 3).map(entry).collect(), Box::new(|r| r.unwrap())).await.unwrap();
         let from = (first / 2).max(1);
         let read = log.read(from..u64::MAX, usize::MAX).await.unwrap();
@@ -161,7 +166,7 @@ async fn open_rejects_a_lost_vote_or_tail() {
         (fence::Fence { votes: 3, floor: 0 }, "2 of the 3 leader election records"),
         (
             fence::Fence { votes: 2, floor: 1200 },
-            "ends at entry 1100, but its FENCE file shows that it had reached 1200",
+            "ends at entry 1100, although entries up to 1200 had been written to it",
         ),
     ] {
         FenceFile::new(dir.path()).write(written).unwrap();
@@ -194,7 +199,7 @@ async fn open_rejects_damage_but_drops_a_torn_tail() {
     }
     let last_piece = rows::rows(3, &[3; 30_000]).len() as u32 - 1;
     tamper(dir.path(), |log| drop(log.remove(rows::key(3, last_piece)).unwrap())).await;
-    assert!(damage(dir.path()).await.contains("entry 3 is cut off"), "the fence knows that it was acknowledged");
+    assert!(damage(dir.path()).await.contains("entry 3 is cut off"), "the fence shows that entry 3 was synced");
     FenceFile::new(dir.path()).write(fence::Fence { votes: 0, floor: 2 }).unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();

@@ -1,4 +1,5 @@
-//! Writes to sled while limiting the amount of unsynced data. The parent module explains why.
+//! Writes the Raft log to the sled database, and syncs before unsynced data can fill one of sled's 512 KiB segments.
+//! With more unsynced data, a power cut can also destroy older data. The parent module has the details.
 
 use super::db::{Db, RowInfo};
 use super::rows;
@@ -10,8 +11,8 @@ use std::sync::Arc;
 
 /// The maximum estimated bytes that sled may write to its log between two syncs.
 const MAX_UNSYNCED_BYTES: usize = 256 << 10;
-/// The estimated number of bytes that sled writes to its log for each byte of a row. The byte is written once with the
-/// row, again with its page after every tenth change, and again when the page is moved.
+/// The estimated number of bytes that sled writes to its log for each byte of a row. After writing the row itself, sled
+/// rewrites the row's whole page on every tenth change and whenever it moves the page.
 const COST_PER_BYTE: usize = 4;
 /// The estimated fixed cost of a row.
 const COST_PER_ROW: usize = 256;
@@ -62,7 +63,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a record, prefixed with its number.
+    /// Writes a metadata record, such as the vote. `number` is stored in the record's header.
     pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {

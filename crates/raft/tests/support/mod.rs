@@ -1,4 +1,4 @@
-//! Test members, each with its own disk, port and runtime, so that it can be killed like a process.
+//! A Raft cluster for tests. Each member has its own disk, port and runtime, so that it can be killed like a process.
 #![allow(dead_code, unreachable_pub, clippy::disallowed_methods, clippy::disallowed_types)] // the test uses real sockets and files
 
 use bytes::Bytes;
@@ -168,7 +168,7 @@ impl Node {
             let port = listener.as_fd().try_clone_to_owned().unwrap();
             let server = Server::builder().add_service(raft.service());
             let incoming = TcpListenerStream::new(listener).map(|stream| {
-                // Like the production listener. Otherwise every response waits 40 ms for a delayed ACK.
+                // Set `TCP_NODELAY`, as in production. Without it, every response waits 40 ms for a delayed ACK.
                 stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
             });
             tokio::spawn(server.serve_with_incoming(incoming));
@@ -232,7 +232,7 @@ impl Cluster {
     }
 
     pub fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
+        self.nodes[at].as_ref().expect("the member is running")
     }
 
     pub fn alive(&self) -> impl Iterator<Item = &Node> {
@@ -240,7 +240,7 @@ impl Cluster {
     }
 
     pub fn kill(&mut self, at: usize) -> (u64, Member) {
-        let node = self.nodes[at].take().expect("it runs");
+        let node = self.nodes[at].take().expect("the member is running");
         let member_info = (node.id, node.member.clone());
         node.kill();
         member_info
