@@ -212,7 +212,10 @@ impl<'a> MiddlewareScope<'a> {
             return fail(format!("middleware `{name}` has no users: set `basicauth.users`"));
         }
         if matches!(middleware.kind.as_str(), "ipallowlist" | "ipwhitelist") && middleware.step.is_none() {
-            return fail(format!("middleware `{name}` has no allowed IP ranges: set `{}.sourcerange`", middleware.kind));
+            return fail(format!(
+                "middleware `{name}` has no allowed IP ranges: set `{}.sourcerange`",
+                middleware.kind
+            ));
         }
         if middleware.auth.as_ref().is_some_and(|auth| auth.service.host.is_empty()) {
             return fail(format!("middleware `{name}` has no auth service: set `forwardauth.address`"));

@@ -128,7 +128,8 @@ impl LogPaths {
         for key in [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged] {
             let Some(row) = db.record(key).map_err(|e| self.open_error(e))? else { continue };
             let record = rows::parse_record(&row);
-            records.insert(key, record.ok_or_else(|| self.damaged(format!("its metadata record `{key:?}` is corrupt")))?);
+            records
+                .insert(key, record.ok_or_else(|| self.damaged(format!("its metadata record `{key:?}` is corrupt")))?);
         }
         Ok(records)
     }
