@@ -54,6 +54,8 @@ enum ExpectedState {
 /// The combined logs of all writers.
 pub struct History {
     logs: Vec<WriterLog>,
+    /// When the writers stopped sending new requests.
+    stopped_at: Instant,
 }
 
 /// Starts writers that send their requests to the managers in turn.
@@ -84,11 +86,12 @@ impl Writers {
     /// Waits for the requests in flight, and returns the history.
     pub async fn stop(self) -> Outcome<History> {
         self.stop.store(true, Ordering::Relaxed);
+        let stopped_at = Instant::now();
         let mut logs = Vec::new();
         for handle in self.handles {
             logs.push(handle.await.map_err(|error| format!("a writer failed: {error}"))?);
         }
-        Ok(History { logs })
+        Ok(History { logs, stopped_at })
     }
 }
 
@@ -206,11 +209,14 @@ impl History {
         self.logs.iter().map(|log| log.unknown).sum()
     }
 
-    /// Returns the longest gap between acknowledgments after `since`.
+    /// Returns the longest period without an acknowledgment, from `since` until the writers stopped.
     pub fn longest_pause(&self, since: Instant) -> Duration {
         let mut acks: Vec<Instant> =
             self.logs.iter().flat_map(|log| log.acks.iter().copied()).filter(|ack| *ack >= since).collect();
         acks.push(since);
+        if acks.iter().all(|ack| *ack < self.stopped_at) {
+            acks.push(self.stopped_at);
+        }
         acks.sort_unstable();
         acks.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
     }
@@ -262,4 +268,19 @@ impl History {
 
 fn register_value(service: &Value) -> u64 {
     service["Spec"]["Labels"][REGISTER_LABEL].as_str().and_then(|value| value.parse().ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longest_pause_includes_an_outage_that_never_ends() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for (acks, expected) in [(vec![], 10), (vec![at(1)], 9), (vec![at(1), at(12)], 11)] {
+            let history = History { logs: vec![WriterLog { acks, ..WriterLog::default() }], stopped_at: at(10) };
+            assert_eq!(history.longest_pause(start).as_secs(), expected);
+        }
+    }
 }
