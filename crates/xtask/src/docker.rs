@@ -57,6 +57,10 @@ impl EngineConfig {
         format!("{}/docker.sock", self.run_dir)
     }
 
+    fn data_root(&self) -> String {
+        format!("{}/docker", self.data_dir)
+    }
+
     fn pid_file(&self) -> String {
         format!("{}/docker.pid", self.run_dir)
     }
@@ -156,7 +160,7 @@ fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, St
     dockerd
         .args([
             "--data-root",
-            &format!("{}/docker", config.data_dir),
+            &config.data_root(),
             "--exec-root",
             &format!("{}/exec", config.run_dir),
         ])
@@ -226,7 +230,7 @@ fn stop(config: EngineConfig) -> Result<(), String> {
     run::output(Command::new("ip").args(["link", "del", config.bridge]).env("PATH", tools::path()))?;
     // dockerd bind-mounts its data directory onto itself if the parent mount lacks shared propagation. The bind mount
     // can remain after dockerd exits.
-    let _not_mounted = run::output(Command::new("umount").arg(format!("{}/docker", config.data_dir)));
+    let _not_mounted = run::output(Command::new("umount").arg(config.data_root()));
     for directory in [config.run_dir, config.data_dir] {
         fs::remove_dir_all(directory).map_err(|error| format!("failed to remove {directory}: {error}"))?;
     }

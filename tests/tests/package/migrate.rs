@@ -358,7 +358,7 @@ async fn swarm_of_a_newer_engine() -> Outcome<()> {
     scenario(Some(&std::env::var(ENV_NEWER_ENGINE).map_err(unset)?)).await
 }
 
-/// The benchmark suite (row 24 of its results) also runs this test, and reads the migration downtime from the output.
+/// Only the benchmark suite runs this test. It reads the migration downtime from the output.
 #[tokio::test]
 #[ignore = "requires root"]
 async fn first_attempt_migrates_untouched_swarm() -> Outcome<()> {
