@@ -436,7 +436,7 @@ async fn start_data_path(
     if args.retire {
         return match node::retire_data_path(&dir).await? {
             true => Ok(DataPathExit::Done),
-            false => Err("cannot stop swarm networking: a daemon or containers still use it; stop them first".into()),
+            false => Err("cannot stop swarm networking: stop the Swarmlite daemon and attached containers".into()),
         };
     }
     let is_supervised = std::env::var_os("INVOCATION_ID").is_some();
@@ -520,7 +520,7 @@ fn notify_systemd(state: sd_notify::NotifyState<'_>) {
     // Without systemd, notifying is a no-op and succeeds. Under systemd, a lost notification makes `systemctl start`
     // hang, so log the failure.
     if let Err(error) = result {
-        tracing::warn!(%error, "failed to notify systemd");
+        tracing::warn!(%error, "failed to report startup or shutdown to systemd; `systemctl start` may hang");
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("dev up", "Try Swarmlite without Docker, with simulated containers", "--engine embedded"),
     example("dev kill", "Test failover by simulating a power failure of the leader", "leader --containers"),
     example("migrate", "Check a Docker swarm without changing it", "--plan root@manager1"),
-    example("migrate", "Convert all nodes of that swarm", "root@manager1"),
+    example("migrate", "Convert all nodes of a Docker swarm to Swarmlite", "root@manager1"),
     example("migrate", "Return to Docker Swarm", "--undo root@manager1"),
     example("migrate import", "Preview an import in which node db2 replaces db1", "--plan --node db1=db2 swarm.export"),
     example("init", "Create a swarm whose other nodes reach this manager at 10.0.0.1", "--advertise-addr 10.0.0.1"),

@@ -138,7 +138,7 @@ async fn check<'a>(
         return Err(wrong_destination(node, machine.error(format!("the SSH host is not swarm node {}", node.id))));
     }
     if facts.daemon_pid.is_none() {
-        return Err(machine.error("its daemon does not run as swarmlite.service: upgrade this node manually"));
+        return Err(machine.error("the daemon does not run as swarmlite.service: upgrade that node manually"));
     }
     if facts.runs(software) {
         return Ok(None);
@@ -164,11 +164,11 @@ async fn upgrade(ctx: &Context, node: &Node, job: &Job<'_>) -> Result<(), CliErr
         machine.swarmlite("unlock the manager", &["swarm", "unlock"], &key.unlock_key.0).await?;
     }
     machine.report(ctx, "waiting until the node is healthy")?;
-    let unhealthy = |reason: &str| machine.error(format!("{reason}: see `journalctl -u swarmlite` on it"));
+    let unhealthy = |reason: &str| machine.error(format!("{reason}: see `journalctl -u swarmlite` on that node"));
     let heartbeat = swarm.spec.dispatcher.heartbeat_period.to_std().filter(|period| !period.is_zero());
     let stable_for = heartbeat.unwrap_or(DEFAULT_HEARTBEAT).saturating_mul(STABLE_HEARTBEATS);
     let waited = wait_until_stable(ctx, &node.id, stable_for).await;
-    waited.map_err(|reason| unhealthy(&format!("not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
+    waited.map_err(|reason| unhealthy(&format!("the node is not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
     let now = machine.inspect(ctx).await?;
     if now.daemon_pid != restarted.daemon_pid || now.membership().is_none() {
         return Err(unhealthy("after the upgrade, the node's daemon stopped, restarted again or left the swarm"));

@@ -61,7 +61,10 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
         ctx.note("To renew these certificates, set an ACME server: swarmlite swarm update --acme-server letsencrypt");
     }
     if has_wildcard && is_off("swarmlite.acme.dns-provider") {
-        ctx.note("To renew wildcard certificates, set --acme-dns-provider and --acme-dns-secret with `swarm update`");
+        ctx.note(
+            "To renew wildcard certificates, set --acme-dns-provider and --acme-dns-secret with \
+             `swarmlite swarm update`",
+        );
     }
     if invalid > 0 {
         let invalid = count(invalid, "invalid certificate");

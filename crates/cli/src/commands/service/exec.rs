@@ -235,7 +235,7 @@ async fn exit_code(ctx: &Context, path: &str) -> Result<i64, CliError> {
         }
         tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
-    Err(CliError::text("the output ended, but the command is still running, so its exit code is unknown"))
+    Err(CliError::text("the exec stream closed while the command was still running; the exit code is unknown"))
 }
 
 #[cfg(test)]

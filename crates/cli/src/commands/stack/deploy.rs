@@ -422,7 +422,7 @@ impl<'a> Deployment<'a> {
             let Some(id) = self.ids.get(name) else { return Ok(()) };
             let settled = match service.depends_on.keys().find(|before| failed.contains(*before)) {
                 Some(before) => Err(CliError::text(format!(
-                    "service {name} was not checked because its dependency {before} did not converge"
+                    "skipped waiting for service {name} because its dependency {before} did not converge"
                 ))),
                 None => self.wait_for_service(name, id).await,
             };

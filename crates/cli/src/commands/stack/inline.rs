@@ -55,7 +55,7 @@ pub(crate) fn deploy_inline(name: &str, request: StackDeployRequest, connect: Ap
         Ok(Ok(()) | Err(CliError::Silent(EXIT_CHANGES))) => String::new(),
         Ok(Err(CliError::Silent(_))) => format!("failed to deploy stack {name}: see the notes in the output"),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("stack {name} timed out after {TIMEOUT:?} and may be partly deployed: deploy it again"),
+        Err(_) => format!("deployment of stack {name} timed out after {TIMEOUT:?} and may be incomplete: try again"),
     };
     tasks.stop();
     StackDeployResponse { error, ..ctx.captured.unwrap_or_default().into_inner() }

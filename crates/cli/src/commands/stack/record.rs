@@ -46,7 +46,8 @@ impl DeploymentRecord {
         read.map(Some).map_err(|error| {
             let name = DeploymentRecord::name(stack);
             CliError::text(format!(
-                "config {name} is not a valid deployment record: {error}; remove the config and deploy again"
+                "cannot read the rollback history of stack {stack} from config {name}: {error}; \
+                 discard the history with `swarmlite config rm {name}`, and deploy again"
             ))
         })
     }
@@ -67,7 +68,8 @@ impl DeploymentRecord {
             ctx.note(format_args!("Note: this deployment cannot be recorded for `stack rollback`: {why}"));
         };
         if name.len() > MAX_NAME_LEN {
-            warn("the stack name is too long");
+            let max = MAX_NAME_LEN - DeploymentRecord::name("").len();
+            warn(&format!("the stack name is too long (maximum {max} characters)"));
             return Ok(());
         }
         if name.ends_with(['-', '_', '.']) {

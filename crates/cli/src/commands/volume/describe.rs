@@ -50,7 +50,7 @@ pub(super) fn phase(operation: &VolumeOperation) -> String {
         ("stopping", _) => "Stopping the tasks".to_owned(),
         ("finalizing", "move") => "Copying and verifying the last changes".to_owned(),
         ("finalizing", _) => "Uploading the last changes".to_owned(),
-        ("activating", _) => format!("Activating the copy on node {target}"),
+        ("activating", _) => format!("Switching to the new copy on node {target}"),
         ("removing", _) => "Deleting the data".to_owned(),
         (phase, _) => capitalized(&phase.replace('-', " ")),
     }

@@ -122,7 +122,8 @@ async fn follow(
             return Ok(());
         }
         if !operation.outcome.is_empty() && decided_at.get_or_insert_with(Instant::now).elapsed() > CLEANUP_TIMEOUT {
-            ctx.note("The cleanup continues in the background.");
+            let name = describe::operation_name(operation);
+            ctx.note(format_args!("Cleanup after the {name} continues in the background."));
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -81,14 +81,14 @@ async fn report_dropped_records(
             // Do not suggest a command that deletes the data. The user might run it on a new node that has the same
             // host name and holds the current copy.
             ctx.line(format_args!(
-                "Removed the record of volume {name} on node {}, node ID {}. No data was deleted on that node.",
+                "The swarm no longer tracks volume {name} on node {}, node ID {}. No data was deleted on that node.",
                 node_with_state(node),
                 node.id
             ))?;
         }
     }
     if before.copies.is_empty() && before.stale_copies.is_empty() {
-        ctx.line(format_args!("Removed the record of volume {}, which had no copies.", before.name))?;
+        ctx.line(format_args!("Removed volume {}, which had no known data on any node.", before.name))?;
     }
     Ok(())
 }

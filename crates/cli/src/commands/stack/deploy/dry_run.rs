@@ -44,7 +44,7 @@ impl Deployment<'_> {
                 spec.labels.remove(DEPENDS_ON_LABEL);
             }
             if let Some(first) = service.depends_on.keys().find(|name| changed.contains(*name)) {
-                merged.notes.push(format!("{} waits for its dependency {first}", spec.name));
+                merged.notes.push(format!("service {} waits for its dependency {first}", spec.name));
             }
             warning.iter().for_each(|warning| self.ctx.note(warning));
             let conflicting = holders.in_conflict_with(&spec);
