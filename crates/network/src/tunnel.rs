@@ -240,7 +240,7 @@ impl EncryptedTunnel {
                     return tracing::debug!(
                         network = %self.network,
                         %error,
-                        "failed to read from an encrypted tunnel's TAP device; the tunnel has stopped sending"
+                        "failed to read from an encrypted network's TAP device; this node no longer sends on it"
                     );
                 }
             }
@@ -292,7 +292,7 @@ impl EncryptedTunnel {
         match decryptor.decrypt(header, datagram, is_sender_valid) {
             Ok(segment) => reassembler.add(&segment, header.sequence_positions(), |frame| self.tap.write(frame)),
             Err(reason) => {
-                tracing::trace!(network = %self.network, %from, bad = ?reason, "dropped an encrypted datagram")
+                tracing::trace!(network = %self.network, %from, bad = ?reason, "dropped an encrypted overlay packet")
             }
         }
     }

@@ -139,9 +139,9 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
             }
             continue;
         };
-        tracing::info!(?step, "changing the Raft group");
+        tracing::info!(?step, "changing the managers' Raft membership");
         if let Err(reason) = apply_step(leader, store, term, &step).await {
-            tracing::warn!(?step, reason, "failed to change the Raft group; retrying");
+            tracing::warn!(?step, reason, "failed to change the managers' Raft membership; retrying");
             if let MembershipChange::Promote { raft_id } = step {
                 deferred.insert(raft_id);
             }

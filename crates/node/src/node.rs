@@ -46,7 +46,7 @@ pub enum OpenError {
     Keys(#[from] KeyStoreError),
     /// The data keys are missing.
     #[error(
-        "this node is in a swarm, but its data keys are missing ({0}), and the data directory cannot be read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" in the manual). A data directory from a release without encryption at rest can no longer be used either"
+        "this node is in a swarm, but its data encryption keys are missing ({0}), and the data directory cannot be read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" in the manual). A data directory from a release without encryption at rest can no longer be used either"
     )]
     NoKeys(PathBuf),
     /// A pending `--force-new-cluster` could not be completed.

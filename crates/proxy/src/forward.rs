@@ -103,7 +103,7 @@ impl ForwardError {
     pub(crate) fn into_response(self) -> Response<Body> {
         match self {
             ForwardError::ConnectionLost { service, error } => {
-                tracing::info!(service, %error, "backend closed the connection without a response");
+                tracing::info!(service, %error, "the service's task closed the connection without a response");
                 text_response(StatusCode::BAD_GATEWAY, "the service's task closed the connection without a response")
             }
             ForwardError::Refused { service, error } => {

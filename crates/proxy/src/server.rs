@@ -233,7 +233,7 @@ impl Proxy {
             let Some(slot) = self.slots.try_acquire(remote.ip()) else {
                 tracing::warn!(
                     %remote,
-                    "the proxy reached its total or per-client connection limit; closing the new connection"
+                    "the HTTP proxy reached its total or per-client connection limit; closing the new connection"
                 );
                 continue;
             };

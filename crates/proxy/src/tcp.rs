@@ -88,7 +88,7 @@ async fn send_preamble(task: &mut impl Stream, header: Vec<u8>, is_postgres: boo
     if is_postgres {
         task.write_all(&POSTGRES_SSL_REQUEST).await?;
         if task.read_u8().await? != POSTGRES_SSL_ACCEPTED {
-            return Err(io::Error::other("the PostgreSQL server does not accept TLS"));
+            return Err(io::Error::other("the PostgreSQL server in the service's task does not accept TLS"));
         }
     }
     task.write_all(&replay).await

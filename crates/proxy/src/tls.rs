@@ -77,7 +77,7 @@ impl PendingHandshake {
                 }
             }
         }
-        Err(io::Error::new(io::ErrorKind::InvalidData, "the ClientHello exceeds the size limit"))
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the TLS ClientHello exceeds the size limit"))
     }
 
     /// Completes the handshake. The caller sets the timeout.
@@ -107,7 +107,7 @@ impl TlsConfigs {
             custom.clear();
         }
         let config = customize(&default, options)
-            .inspect_err(|error| tracing::warn!(%error, "invalid TLS options; rejecting connections that need them"));
+            .inspect_err(|error| tracing::warn!(%error, "a route has invalid TLS options; rejecting its clients"));
         custom.entry(options.clone()).or_insert(config.ok().map(Arc::new)).clone()
     }
 }

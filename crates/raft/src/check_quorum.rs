@@ -84,7 +84,7 @@ impl CheckQuorum {
         let after_grace = leases.checked_sub(GRACE_LEASES.into());
         let pauses = after_grace.is_some_and(|n| n % u128::from(PAUSE_LEASES + PROBE_LEASES) < PAUSE_LEASES.into());
         if pauses && leadership.candidates.is_none() {
-            tracing::warn!(term, "no majority of the managers responds; pausing heartbeats to allow an election");
+            tracing::warn!(term, "the leader lost quorum; pausing Raft heartbeats to allow an election");
         }
         leadership.candidates = pauses.then(|| leadership.candidates.take().unwrap_or_default());
         pauses

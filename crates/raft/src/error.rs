@@ -8,7 +8,7 @@ use std::time::Duration;
 /// the Raft member stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot apply the committed entry {index}: {reason}; this manager is stopping so that its state does not diverge from the other managers; upgrade Swarmlite on this node"
+    "cannot apply Raft log entry {index}: {reason}; this manager is stopping so that its state does not diverge from the other managers; upgrade Swarmlite on this node"
 )]
 pub struct ApplyError {
     /// The entry's log index.
@@ -174,7 +174,7 @@ pub enum MembershipError {
     LastVoter,
     /// The learner has not caught up with the log.
     #[error(
-        "manager {id} has not caught up with the log: {behind} entries behind after {waited:?}; check its network connection and try again"
+        "manager {id} has not caught up with the Raft log: {behind} entries behind after {waited:?}; check its network connection and try again"
     )]
     NotCaughtUp {
         /// The learner's Raft ID.

@@ -54,7 +54,7 @@ pub struct LogPosition {
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     /// There is neither a log nor a snapshot.
-    #[error("the disk holds no Raft group: this node has never been a manager, or its Raft directory is gone")]
+    #[error("no Raft log or snapshot found: this node has never been a manager, or its Raft directory is gone")]
     Empty,
     /// The log or the snapshot cannot be read.
     #[error("cannot read the Raft state from the disk: {0}")]
@@ -208,7 +208,7 @@ impl OfflineStorage {
         let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
         self.files.write::<RT>(&meta, state, keep_old).await.map_err(OfflineError::Write)?;
         if let Err(error) = log.purge(log_id).await {
-            tracing::warn!(%error, "failed to purge the log of the previous Raft group; the next start will remove it");
+            tracing::warn!(%error, "failed to delete the previous cluster's Raft log; the next start will remove it");
         }
         Ok(())
     }

@@ -59,7 +59,7 @@ impl TunnelSocket {
         }
         for datagram in datagrams.chunks(datagram_size) {
             if let Err(error) = self.send_blocking(|| self.socket.send_to(datagram, to)) {
-                tracing::trace!(%to, %error, "failed to send an encrypted datagram");
+                tracing::trace!(%to, %error, "failed to send an encrypted overlay packet");
             }
         }
     }
@@ -102,7 +102,7 @@ impl TunnelSocket {
     /// Waits up to a second for a datagram.
     pub(super) fn wait(&self) {
         if let Err(error) = wait_ready(&self.socket, PollFlags::IN) {
-            tracing::debug!(%error, "failed to poll for encrypted datagrams");
+            tracing::debug!(%error, "failed to wait for encrypted overlay packets");
         }
     }
 }

@@ -36,7 +36,7 @@ impl Tap {
     /// Passes a frame to the kernel. A rejected frame is dropped.
     pub(super) fn write(&self, frame: &[u8]) {
         if let Err(error) = rustix::io::write(&self.0, frame) {
-            tracing::trace!(%error, "failed to write a frame to an encrypted tunnel's TAP device");
+            tracing::trace!(%error, "failed to deliver a packet received on an encrypted overlay network");
         }
     }
 }

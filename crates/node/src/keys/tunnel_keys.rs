@@ -15,7 +15,7 @@ pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetwo
         match keys.map(|keys| gossip.set_metadata(metadata_key::TUNNEL_KEYS, &keys)) {
             None => gossip.remove_metadata(metadata_key::TUNNEL_KEYS),
             Some(Ok(())) => {}
-            Some(Err(error)) => tracing::warn!(%error, "failed to publish this node's key IDs for encrypted networks"),
+            Some(Err(error)) => tracing::warn!(%error, "failed to announce which overlay network keys this node has"),
         }
         if desired.changed().await.is_err() {
             return;

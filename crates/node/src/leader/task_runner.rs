@@ -142,7 +142,7 @@ impl<'a> TaskRunner<'a> {
                 }
                 Err(error) => {
                     self.failures += 1;
-                    tracing::debug!(duty = task.name, %error, "a background job failed to save a change; retrying");
+                    tracing::debug!(duty = task.name, %error, "the leader failed to update the swarm state; retrying");
                     RETRY_BACKOFF.delay(self.failures)
                 }
             },

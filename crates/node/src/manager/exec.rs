@@ -106,7 +106,7 @@ async fn next_message(output: &mut Output) -> Result<Body, ExecError> {
         Some(Ok(AgentMessage { body: Some(body) })) => Ok(body),
         Some(Ok(AgentMessage { body: None })) => Err(invalid_response()),
         Some(Err(status)) => Err(ExecError { status: 503, message: rpc::describe(&status) }),
-        None => Err(ExecError { status: 503, message: "the connection to the node was lost".into() }),
+        None => Err(ExecError { status: 503, message: "the connection to the task's node was lost".into() }),
     }
 }
 

@@ -111,7 +111,7 @@ impl UsageService {
 
     async fn enqueue(&self, received: Received) -> Result<(), Status> {
         if received.report.len() > MAX_REPORT_BYTES {
-            return Err(Status::out_of_range(format!("the usage report is larger than {MAX_REPORT_BYTES} bytes")));
+            return Err(Status::out_of_range(format!("the resource usage report exceeds {MAX_REPORT_BYTES} bytes")));
         }
         self.queue.send(received).await.map_err(|_| Status::unavailable("the manager is stopping"))
     }
@@ -218,7 +218,7 @@ impl Recorder {
                 match self.copy_history(channel).await {
                     Ok(()) => _ = copied.insert(node),
                     Err(error) => {
-                        tracing::debug!(%node, "failed to copy the usage history from another manager: {error}")
+                        tracing::debug!(%node, "failed to copy resource usage history from another manager: {error}")
                     }
                 }
             }
@@ -246,7 +246,7 @@ impl Recorder {
         let Some(node) = snapshot.node(&received.node) else { return };
         let mut report: UsageReport = match persisted::decode(&received.report) {
             Ok(report) => report,
-            Err(error) => return tracing::debug!(node = %node.id, "ignoring an invalid usage report: {error}"),
+            Err(error) => return tracing::debug!(node = %node.id, "ignoring an invalid resource usage report: {error}"),
         };
         // Traffic reports can trigger the scaling or rollback of any service, so they are accepted only from nodes that
         // serve routes.
@@ -295,7 +295,7 @@ async fn forward(batch: watch::Sender<Batch>, peers: Peers, tasks: Tasks) {
             let request = request.clone();
             tasks.spawn("usage batch", async move {
                 if let Ok(Err(status)) = timeout(FORWARD_TIMEOUT, rpc::usage_client(channel).forward(request)).await {
-                    tracing::debug!(%node, "failed to forward usage reports: {status}");
+                    tracing::debug!(%node, "failed to forward resource usage reports to another manager: {status}");
                 }
             });
         }

@@ -32,7 +32,7 @@ impl Member {
             let wait = match self.check_data_keys().await {
                 Ok(next) => next,
                 Err(reason) => {
-                    tracing::warn!(reason, "failed to complete the rotation of this node's data key; retrying");
+                    tracing::warn!(reason, "failed to finish rotating this node's data encryption key; retrying");
                     RETRY_DELAY
                 }
             };
@@ -53,11 +53,11 @@ impl Member {
         // Only managers use autolock, so a worker with locked keys was demoted.
         if !is_manager && !self.keys.matches_lock(None).await {
             self.keys.unlock_worker(now, &self.tasks).await.map_err(|e| e.to_string())?;
-            tracing::info!("this node is no longer a manager, so its data keys no longer need an unlock key");
+            tracing::info!("this node is no longer a manager, so it no longer needs the unlock key to start");
         }
         if now.saturating_sub(store.current_since().await) >= self.data_key_max_age {
             let key = store.rotate(now).await.map_err(|e| e.to_string())?;
-            tracing::info!(%key, "rotated this node's data key because it reached its maximum age");
+            tracing::info!(%key, "rotated this node's data encryption key because it reached its maximum age");
         }
         let manager = self.manager();
         let retired = self.keys.retire_older(is_manager, manager.as_ref().map(|m| &m.raft), &self.tasks).await;
@@ -120,7 +120,7 @@ impl Member {
         let now = self.context.env.clock.unix_now();
         if self.keys.set_lock(desired.as_ref(), now).await.map_err(|e| e.to_string())? {
             let generation = desired.map(|k| k.generation);
-            tracing::info!(?generation, "applied the swarm's autolock setting to this manager's data keys");
+            tracing::info!(?generation, "applied the swarm's autolock setting to this manager");
         }
         Ok(())
     }

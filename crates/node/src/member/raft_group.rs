@@ -89,7 +89,7 @@ impl Member {
         match response.into_inner().outcome {
             Some(Outcome::Joined(_)) => Ok(()),
             Some(Outcome::NotLeader(n)) => Err(JoinFailure {
-                reason: format!("it is not the leader; the leader is `{}`", n.leader_addr),
+                reason: format!("the contacted manager is not the leader; the leader is `{}`", n.leader_addr),
                 leader_addr: Some(n.leader_addr).filter(|addr| !addr.is_empty()),
             }),
             Some(Outcome::Refused(reason)) => Err(reason.into()),

@@ -33,7 +33,7 @@ fn end(operation: &VolumeOperation, is_restored: bool, now: Timestamp) -> Option
         && operation.phase != OperationPhase::Queued;
     let reason = match is_restored {
         true => "the swarm was restored from a backup that was taken during this operation; check the volume's data",
-        false => "the swarm was re-created with --force-new-cluster during this operation; start it again",
+        false => "the swarm was re-created with --force-new-cluster during this operation; retry the operation",
     };
     Some(VolumeOperation {
         phase: if has_staging && !is_restored { OperationPhase::CleaningUp } else { OperationPhase::Finished },

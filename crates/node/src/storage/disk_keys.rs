@@ -43,7 +43,7 @@ pub enum FoundKeys {
 #[derive(Debug, thiserror::Error)]
 pub enum RetireError {
     /// A file could not be re-encrypted.
-    #[error("failed to re-encrypt a file with the new data key: {0}")]
+    #[error("failed to re-encrypt a file with the new data encryption key: {0}")]
     Disk(#[from] std::io::Error),
     /// The log still has entries encrypted with an older key.
     #[error("the Raft log could not be compacted: {0}")]
@@ -195,7 +195,7 @@ impl DiskKeys {
             return Err(RetireError::RoleChanging);
         }
         self.store.retire_older(keep).await?;
-        tracing::info!(key = %keep, files, "re-encrypted this node's disk with its new data key");
+        tracing::info!(key = %keep, files, "re-encrypted this node's swarm data with its new data encryption key");
         Ok(())
     }
 }

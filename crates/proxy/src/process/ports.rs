@@ -91,7 +91,7 @@ pub async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Result<()>
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {
-            return Err(io::Error::other("too many listening sockets to pass to the new proxy process"));
+            return Err(io::Error::other("too many listening sockets to pass to the new HTTP proxy process"));
         }
         // File descriptors must accompany at least one byte of data.
         rustix::net::sendmsg(stream, &[IoSlice::new(&[1])], &mut control, SendFlags::empty()).map_err(io::Error::from)

@@ -128,7 +128,7 @@ impl ProxyProcess {
             () = stop => false,
             end = exit.wait_for(Option::is_some) => end.is_ok_and(|end| *end == Some(ProxyExit::TakenOver)),
         };
-        tracing::info!(is_taken_over, "the proxy is stopping");
+        tracing::info!(is_taken_over, "the HTTP proxy is stopping");
         // The control socket's file stays until the next proxy replaces it.
         entry_points.stop();
         daemons.shutdown(CONTROL_TIMEOUT).await;

@@ -53,5 +53,5 @@ impl HeartbeatStream {
 }
 
 fn closed() -> RpcError {
-    network_error(&io::Error::other("the peer closed the heartbeat stream"))
+    network_error(&io::Error::other("the other manager closed the Raft heartbeat stream"))
 }

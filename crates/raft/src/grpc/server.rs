@@ -76,7 +76,7 @@ impl RaftService {
         let (mut header, mut total) = (None, 0);
         while let Some(chunk) = timeout(idle_timeout, chunks.message())
             .await
-            .map_err(|_| Status::deadline_exceeded(format!("no snapshot chunk received for {idle_timeout:?}")))??
+            .map_err(|_| Status::deadline_exceeded(format!("no Raft snapshot data received for {idle_timeout:?}")))??
         {
             if header.is_none() {
                 header = Some(chunk.header);
@@ -89,14 +89,14 @@ impl RaftService {
             }
             if chunk.offset != state.len() as u64 || chunk.offset + chunk.data.len() as u64 > total {
                 return Err(Status::invalid_argument(format!(
-                    "unexpected snapshot chunk at offset {} after {} of {total} bytes",
+                    "unexpected Raft snapshot chunk at offset {} after {} of {total} bytes",
                     chunk.offset,
                     state.len()
                 )));
             }
             if crc32c::crc32c(&chunk.data) != chunk.crc32c {
                 return Err(Status::data_loss(format!(
-                    "checksum mismatch in the snapshot chunk at offset {}",
+                    "checksum mismatch in the received Raft snapshot at offset {}",
                     chunk.offset
                 )));
             }
@@ -107,7 +107,7 @@ impl RaftService {
             Some(header) if state.len() as u64 == total => {
                 Ok(PeerCall::Snapshot { header: header.into(), state: Bytes::from(state) })
             }
-            _ => Err(Status::invalid_argument(format!("the snapshot ended after {} of {total} bytes", state.len()))),
+            _ => Err(Status::invalid_argument(format!("got only {} of {total} Raft snapshot bytes", state.len()))),
         }
     }
 }
@@ -204,7 +204,7 @@ async fn next_append(
         if body.len() + chunk.body.len() > crate::MESSAGE_BYTES_MAX {
             tracing::error!(
                 max = crate::MESSAGE_BYTES_MAX,
-                "an AppendEntries request is too large: the leader may be running a different release"
+                "a Raft replication request is too large: the leader may be running a different release"
             );
             return None;
         }
@@ -219,7 +219,7 @@ async fn next_append(
     match decode("an append", &body) {
         Ok(append) => Some((append, (from, progress))),
         Err(e) => {
-            tracing::error!(error = %e, "failed to decode AppendEntries: the leader may run a different release");
+            tracing::error!(error = %e, "invalid Raft replication request: the leader may run a different release");
             None
         }
     }

@@ -121,12 +121,12 @@ impl State {
         let begin = match self.bounds {
             Some((_, last)) if first > last + 1 => {
                 return Err(io::Error::other(format!(
-                    "appending entry {first} would leave a hole in the Raft log, which ends at entry {last}"
+                    "internal error: entry {first} would leave a hole in the Raft log, which ends at entry {last}"
                 )));
             }
             Some((_, last)) if first <= last => {
                 return Err(io::Error::other(format!(
-                    "cannot append entry {first}: the Raft log already has entries up to {last}"
+                    "internal error: cannot append entry {first}: the Raft log already has entries up to {last}"
                 )));
             }
             Some((begin, _)) => begin,

@@ -262,7 +262,7 @@ impl ProxySupervisor {
             tokio::select! {
                 biased;
                 // The proxy sends nothing more, so a completed read means that it has exited.
-                _ = stream.read_u8() => return Err(io::Error::other("the proxy has exited")),
+                _ = stream.read_u8() => return Err(io::Error::other("the HTTP proxy has exited")),
                 Ok(()) = self.routing.changed() => {}
                 Ok(()) = self.desired.changed() => {}
                 Ok(()) = self.payloads.changed() => {}
