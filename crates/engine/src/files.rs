@@ -89,7 +89,11 @@ impl FileSetId {
 
 pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
     let ok = (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
-    if ok { Ok(()) } else { Err(EngineError::Rejected(format!("invalid directory name {name:?} for container files"))) }
+    if ok {
+        Ok(())
+    } else {
+        Err(EngineError::Rejected(format!("internal error: invalid directory name {name:?} for secrets and configs")))
+    }
 }
 
 // === impl FileLocation ===

@@ -207,7 +207,7 @@ async fn staging_directory(
 
 fn staged_data_is_gone(staging: &VolumeName) -> VolumeFailure {
     VolumeFailure::permanent(format!(
-        "the staging volume {staging} was removed or no longer holds the staged data; start the operation again"
+        "the temporary volume {staging} was removed or no longer holds the copied data; start the move or restore again"
     ))
 }
 

@@ -298,7 +298,7 @@ impl Runner {
                 RunEnd::Failed(reason) => reason,
             };
             let _ = handle.shutdown().await;
-            tracing::error!(why = reason, "gossip failed and is restarting");
+            tracing::error!(why = reason, "gossip (node failure detection) failed on this node; restarting gossip");
             self.shared.counters.add(|c| c.restarts += 1);
             handle = loop {
                 tokio::select! {
@@ -308,7 +308,7 @@ impl Runner {
                 }
                 match self.spawn().await {
                     Ok(handle) => break handle,
-                    Err(error) => tracing::error!(%error, "failed to restart gossip; retrying"),
+                    Err(error) => tracing::error!(%error, "cannot restart gossip (node failure detection); retrying"),
                 }
             };
         }
@@ -340,7 +340,7 @@ impl Runner {
                 }
                 changed = live.changed() => {
                     if changed.is_err() {
-                        return RunEnd::Failed("it stopped reporting live nodes".to_owned());
+                        return RunEnd::Failed("the list of reachable nodes stopped updating".to_owned());
                     }
                     self.publish(&live.borrow_and_update().clone());
                 }
@@ -429,7 +429,7 @@ async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option
         })
         .await;
     (entries > entries_max || bytes > STATE_BYTES_MAX)
-        .then(|| format!("the metadata from all nodes exceeds the size limit ({entries} entries, {bytes} bytes)"))
+        .then(|| format!("the nodes' gossip metadata is too large: it has {entries} entries and {bytes} bytes"))
 }
 
 /// Updates chitchat's copy of this node's metadata from `before` to `now`.

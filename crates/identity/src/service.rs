@@ -291,7 +291,9 @@ pub(crate) async fn renew(
     // A demoted manager stops acting as a manager when it receives a worker certificate. Do not issue that certificate
     // until the node has left the Raft group.
     if node.spec.role == Role::Worker && node.manager.is_some() {
-        return Err(Status::failed_precondition("the demoted node has not left the Raft group yet, try again"));
+        return Err(Status::failed_precondition(
+            "cannot issue a worker certificate until the demoted node has left the managers' Raft group, try again",
+        ));
     }
     let csr = Csr::parse(csr_pem).map_err(|e| Status::invalid_argument(e.to_string()))?;
     let cluster = state.cluster().ok_or_else(being_prepared)?;

@@ -9,7 +9,7 @@ pub enum ImageError {
     #[error("invalid image: {0}")]
     Invalid(String),
     /// This manager does not have the image or chunk.
-    #[error("the manager does not have the image data {0}")]
+    #[error("the manager does not have part {0} of the pushed image")]
     Missing(Digest),
     /// This manager's disk failed or is nearly full.
     #[error("{0}")]

@@ -75,7 +75,7 @@ impl Downloader {
 async fn verified_chunk(peer: &dyn ImagePeer, digest: &Digest) -> Result<Bytes, ImageError> {
     let data = peer.chunk(digest).await?;
     if digest_of(&data) != *digest {
-        return Err(ImageError::Peer(format!("a manager sent corrupt data for {digest}")));
+        return Err(ImageError::Peer(format!("a manager sent corrupt data for part {digest} of the image")));
     }
     Ok(data)
 }

@@ -39,7 +39,7 @@ impl Findings {
                 network.name
             ));
         }
-        findings.differences.push("node IDs, join tokens, the root CA and the addresses of tasks are new".into());
+        findings.differences.push("node IDs, join tokens, the root CA and the IPs of tasks will change".into());
         findings.differences.push("the logs of existing containers are not carried over".into());
         if swarm.cluster.spec.encryption_config.auto_lock_managers {
             findings.differences.push("the managers get a new unlock key".into());

@@ -106,7 +106,7 @@ fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
 /// Builds an error body. Network drivers report errors in `Err`, and IPAM drivers in `Error`.
 fn error_body(path: &str, error: &dyn std::fmt::Display) -> serde_json::Value {
     let text = error.to_string();
-    tracing::warn!(method = path, error = text, "network driver rejected a request from the engine");
+    tracing::warn!(method = path, error = text, "Swarmlite's network driver rejected a Docker Engine request");
     json!({ "Err": text, "Error": text })
 }
 

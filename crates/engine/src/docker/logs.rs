@@ -118,7 +118,7 @@ impl LogDecoder {
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
         if kind > 3 || length > MAX_RECORD_BYTES {
             self.buffer.clear();
-            let message = "invalid log frame from the Docker Engine";
+            let message = "failed to read container logs: the Docker Engine sent malformed data";
             return Some(Err(EngineError::Failed(message.into())));
         }
         if self.buffer.len() < 8 + length {
@@ -260,7 +260,7 @@ mod tests {
             [Ok((false, "Error grabbing logs: of an application\n".into())), Err(error)]
         );
         let invalid = read(false, &frame(9, "x"));
-        assert!(invalid[0].as_ref().is_err_and(|e| e.starts_with("invalid log frame")), "{invalid:?}");
+        assert!(invalid[0].as_ref().is_err_and(|e| e.ends_with("sent malformed data")), "{invalid:?}");
     }
 
     #[test]

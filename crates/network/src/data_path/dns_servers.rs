@@ -92,7 +92,7 @@ impl NetworkDnsServers {
         if let Some(running) = self.running.remove(&network)
             && !running.tasks.shutdown(SHUTDOWN_TIMEOUT).await
         {
-            tracing::warn!(%network, "a DNS server did not stop before the timeout");
+            tracing::warn!(%network, "timed out stopping an overlay network's embedded DNS server");
         }
     }
 }

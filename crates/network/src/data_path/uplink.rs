@@ -38,7 +38,7 @@ impl DataPath {
         let _guard = self.state_lock.lock().await;
         let state = DriverState { own_address: Some(address), ..DriverState::clone(&self.state.borrow()) };
         if let Err(error) = self.persist(state, false).await {
-            tracing::warn!(%error, "failed to save the data path address; retrying at the next check");
+            tracing::warn!(%error, "failed to save this node's data path address to disk; retrying later");
         }
     }
 

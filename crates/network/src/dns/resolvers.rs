@@ -93,7 +93,7 @@ impl Resolvers {
                 }
             }
             Err(error) => {
-                tracing::warn!(file = %self.file.display(), %error, "failed to read the node's resolver configuration")
+                tracing::warn!(file = %self.file.display(), %error, "failed to read the host's list of DNS servers")
             }
         }
         *self.cached.lock() = Some((Instant::now(), list.clone()));

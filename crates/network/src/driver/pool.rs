@@ -17,7 +17,7 @@ pub struct Pool {
 
 /// An error from parsing a [`Pool`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid pool ID: expected SUBNET or SUBNET@NETWORK")]
+#[error("invalid IPAM pool ID: expected SUBNET or SUBNET@NETWORK")]
 pub struct InvalidPool;
 
 // === impl Pool ===

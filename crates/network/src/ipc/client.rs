@@ -136,7 +136,7 @@ impl DataPathLauncher {
             // the socket is gone and no service manager will restart the process, start it without delay.
             let is_gone = !is_supervised && !is_started && !self.socket.exists();
             if is_gone || Instant::now() >= start_at {
-                (self.start)().map_err(|error| format!("the data path process cannot be started: {error}"))?;
+                (self.start)().map_err(|error| format!("failed to start the network data path process: {error}"))?;
                 (start_at, is_started) = (Instant::now() + RESTART_DELAY, true);
             }
             sleep(POLL_INTERVAL).await;
@@ -193,7 +193,7 @@ impl DataPathClient {
                 match replaces {
                     true => tracing::info!("restarting the data path process: its build differs from the daemon's"),
                     false => {
-                        tracing::warn!(%error, "lost the connection to the data path process; restarting it")
+                        tracing::warn!(%error, "lost the connection to the network data path process; restarting it")
                     }
                 }
             }
@@ -204,7 +204,7 @@ impl DataPathClient {
                 match self.launcher.connect_or_start(welcome.is_supervised).await {
                     Ok(handshake) => break handshake,
                     Err(reason) => {
-                        tracing::warn!(why = reason, "the data path process is unavailable; retrying");
+                        tracing::warn!(why = reason, "the network data path process is unavailable; retrying");
                         self.last_error.send_replace(Some(FabricError::new("manage this node's networks", reason)));
                         sleep(RESTART_DELAY).await;
                     }
