@@ -1,4 +1,4 @@
-//! The contents of a Raft log on a simulated disk, shared by layers 2 and 3.
+//! The contents of a Raft log on a simulated disk. The `layer2` and `layer3` simulations both use these types.
 
 use bytes::Bytes;
 use raft::MetaKey;

@@ -1,5 +1,5 @@
-//! Test oracles that check the managers' Raft views and commits, shared by layers 2 and 3. IDs such as S1 refer to
-//! `docs/internals/specification.md`.
+//! Test oracles that check each manager's commits and its Raft view (its role, term and log indexes). The `layer2` and
+//! `layer3` simulations both use them. IDs such as S1 name invariants in `docs/internals/specification.md`.
 
 use invariants::{
     AddressReuseChecker, HistoryChecker, StateHash, Violation, VolumeChecker, check_commit, check_state, state_hash,
@@ -54,7 +54,7 @@ impl CommitOracle {
         if commit.index <= before.index() {
             let differs = self.commits.get(&commit.index).is_some_and(|seen| *seen != hash);
             let message =
-                || format!("{manager_name} applied something else at {} than the manager before", commit.index);
+                || format!("{manager_name} and another manager applied different commits at index {}", commit.index);
             return (false, differs.then(|| Violation::new("S6", message())).into_iter().collect());
         }
         let transaction = transaction(commit);
@@ -91,7 +91,7 @@ impl CommitOracle {
         let hash = state_hash(snapshot);
         let first = *self.hashes.entry(index).or_insert(hash);
         (first != hash).then(|| {
-            Violation::new("S4", format!("{manager_name} has another state at {index} than the manager before"))
+            Violation::new("S4", format!("{manager_name} and another manager have different states at index {index}"))
         })
     }
 }
@@ -111,6 +111,7 @@ fn transaction(commit: &Commit) -> Transaction {
     transaction
 }
 
+/// Returns the FNV-1a hash of a commit's changes.
 fn commit_hash(commit: &Commit) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
@@ -138,7 +139,8 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
             let now = (task.status.state, task.desired);
             let node_name = task.node_id.as_ref().map(&name).unwrap_or_else(|| "nowhere".into());
             let err = if task.status.err.is_empty() { String::new() } else { format!(" ({})", task.status.err) };
-            (old != Some(now)).then(|| format!("task {} on {node_name}: {}, wanted {}{err}", task.name(), now.0, now.1))
+            (old != Some(now))
+                .then(|| format!("task {} on {node_name}: {}, desired {}{err}", task.name(), now.0, now.1))
         }
         (Some(Object::Task(task)), None) => Some(format!("task {} is gone", task.name())),
         (before, Some(Object::Node(node))) => {
@@ -151,7 +153,7 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
                 .then(|| format!("node {} is {:?} ({:?}) {}", name(&node.id), now.0, now.1, node.status.message))
         }
         (_, Some(Object::Service(service))) => Some(format!(
-            "service {} has {} replicas of {}, marked {}",
+            "service {} has {} replicas of {}, write ID {}",
             service.spec.name,
             service.spec.replicas().map_or(service.spec.mode.as_str().to_owned(), |n| n.to_string()),
             service.spec.task.image_reference(),
@@ -206,9 +208,9 @@ impl RaftViewOracle {
         violations
     }
 
-    /// Forgets the view of a member that has exited. The member restarts from the state on its disk, so its indexes may
-    /// decrease, and so may a term that was only in memory. If it then votes twice in one term, the S1 check detects
-    /// any second leader.
+    /// Forgets the view of a member that has exited. The member restarts from the state on its disk, so its indexes and
+    /// its term may be lower than before. If the member then votes twice in one term and a second leader is elected,
+    /// the S1 check still detects that leader.
     pub fn forget_process(&mut self, manager_name: &str) {
         self.last.remove(manager_name);
     }

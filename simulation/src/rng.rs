@@ -4,8 +4,8 @@ use parking_lot::Mutex;
 use seams::{Rand, RandExt as _};
 use std::time::Duration;
 
-/// A xoshiro256++ generator, seeded by SplitMix64. Each component has its own, so that drawing more numbers in one does
-/// not affect the others.
+/// A xoshiro256++ generator, seeded by SplitMix64. Each simulated component has its own generator, so that the numbers
+/// it draws do not depend on other components.
 #[derive(Debug)]
 pub struct SeededRand(Mutex<[u64; 4]>);
 

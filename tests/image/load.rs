@@ -25,7 +25,7 @@ extern "C" fn leave(_: i32) {
 }
 
 fn main() {
-    // PID 1 of a container has no default signal handlers.
+    // Exit on SIGTERM (15). PID 1 of a container ignores the signal unless it installs a handler.
     signal(15, leave as extern "C" fn(i32) as usize);
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -188,7 +188,8 @@ fn resolver() -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Resolves a name that has exactly one address, which is in the last four bytes of the response.
+/// Resolves a name with one DNS A query. The response must have exactly one answer, so that its last four bytes are the
+/// address.
 fn resolve(socket: &UdpSocket, name: &str) -> io::Result<Ipv4Addr> {
     let mut question = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {

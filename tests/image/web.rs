@@ -23,7 +23,8 @@ extern "C" fn leave(_: i32) {
 }
 
 fn main() {
-    // PID 1 of a container has no default signal handlers. Without these, every stop would take the full grace period.
+    // PID 1 of a container has no default signal handlers. Without explicit handlers, every stop would take the full
+    // grace period.
     for number in [SIGINT, SIGTERM] {
         signal(number, leave as extern "C" fn(i32) as usize);
     }
@@ -93,7 +94,7 @@ fn cat() {
     let _ = std::io::stdout().write_all(&bytes);
 }
 
-/// For larger files, only the size is printed.
+/// The size in bytes up to which a file's content is printed. For larger files, only the size is printed.
 const PRINTED_MAX: usize = 1000;
 
 /// Prints one line per file: path, owner, mode, file system and content. Exits if a file cannot be read.
@@ -114,7 +115,8 @@ fn look(paths: &[String]) {
     }
 }
 
-/// Returns the file system type of a path, from the last mount with the longest matching prefix.
+/// Returns the file system type of a path. The longest mount point that contains the path determines the type. On a
+/// tie, the last mount wins.
 fn file_system(path: &str) -> String {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mut found = (0, String::new());

@@ -12,7 +12,8 @@ thread_local! {
     static ELAPSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Sets the simulated time for all hosts' clocks and for the C library.
+/// Sets the time since the simulation began. This advances every [`SimClock`], and also the system clock, which the
+/// `interpose` crate overrides.
 pub fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(elapsed);
     crate::trace::set_now(elapsed);

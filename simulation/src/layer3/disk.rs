@@ -1,4 +1,5 @@
-//! A simulated disk. A crash loses all unsynced writes except a random prefix.
+//! A simulated disk that holds a node's files and Raft log. In a power loss, the unsynced log writes survive up to a
+//! random point, and the later ones are lost.
 
 use crate::log_content::{LogChange, LogContent};
 use crate::rng::SeededRand;
@@ -32,9 +33,11 @@ struct SharedDisk {
 struct DiskState {
     files: BTreeMap<PathBuf, Bytes>,
     logs: BTreeMap<PathBuf, LogState>,
+    /// The factor by which the duration of each sync is multiplied.
     slowdown: u32,
     /// Injected bug: log writes are acknowledged before they are durable.
     acknowledges_before_sync: bool,
+    /// The sequence number of the latest log write.
     calls: u64,
 }
 

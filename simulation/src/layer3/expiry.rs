@@ -22,8 +22,8 @@ const HOSTS: usize = 5;
 const MANAGERS: usize = 3;
 /// The shortest certificate validity that is allowed.
 const EXPIRY: Duration = Duration::from_secs(3600);
-/// The size of each jump of all clocks. It must be less than a fifth of the validity period: a node may wait until only
-/// that fifth remains before it renews, and a longer jump could skip past the expiry.
+/// How far the clocks move forward in one jump. A node may delay renewal until 20% of [`EXPIRY`] remains. The jump must
+/// be shorter than this remainder, or a certificate could expire before its node tries to renew it.
 const CLOCK_JUMP: Duration = Duration::from_secs(600);
 /// The time between jumps. Nodes check their certificates at least once a minute.
 const JUMP_INTERVAL: Duration = Duration::from_secs(75);
@@ -83,14 +83,14 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
                 hosts[..HOSTS - 1].iter().for_each(|m| sim.partition(partitioned.name.as_str(), m.name.as_str()));
             }
             if jumps == JUMPS {
-                event!("world", "{} is heard again", partitioned.name);
+                event!("world", "{} is reachable again", partitioned.name);
                 hosts[..HOSTS - 1].iter().for_each(|m| sim.repair(partitioned.name.as_str(), m.name.as_str()));
                 *stage.lock() = Stage::Healed;
             } else {
                 let by = i64::try_from(CLOCK_JUMP.as_millis()).unwrap_or(0);
                 hosts.iter().for_each(|m| m.clock.jump(by));
                 jumps += 1;
-                event!("world", "all clocks leap, for the {jumps}. time");
+                event!("world", "all clocks jump forward (jump {jumps})");
             }
             next = now + JUMP_INTERVAL;
         }
@@ -114,7 +114,7 @@ async fn user(ips: Vec<IpAddr>, stage: Arc<Mutex<Stage>>) -> turmoil::Result {
     while *stage.lock() < Stage::Healed {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    // Wait long enough that a manager that wrongly accepts the expired node would have done so.
+    // Give the node time to reconnect with its expired certificate. The managers must reject every attempt.
     tokio::time::sleep(Duration::from_secs(60)).await;
     let states = node_states(&ips).await?;
     event!("user", "{states:?}");

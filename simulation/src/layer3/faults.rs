@@ -1,5 +1,5 @@
-//! Fault injection. The seed determines which fault kinds a run uses (so that runs differ in character), and the time,
-//! target and duration of each fault.
+//! Injects faults into a simulated cluster. The seed selects a subset of the fault kinds for each run. It also
+//! determines the time, target and duration of each fault.
 
 use super::host::{DaemonSignal, SimHost};
 use super::net::UdpFaults;
@@ -48,7 +48,7 @@ pub enum FaultKind {
     ClockJump,
     /// Calls to a container engine fail, hang or lose their responses.
     EngineCalls,
-    /// A container engine drops events, or stops with or without its containers.
+    /// A container engine drops events, or stops. When it stops, its containers may be killed too.
     EngineDown,
     /// Containers die, hang or disappear.
     Containers,
@@ -115,8 +115,8 @@ enum Repair {
 // === impl FaultInjector ===
 
 impl FaultInjector {
-    /// Creates the injector for a seed. `kinds` lists the faults needed to expose an injected bug. If `kinds` is empty,
-    /// the seed determines which fault kinds are enabled.
+    /// Creates the injector for a seed. `kinds` lists the fault kinds to enable. If `kinds` is empty, the seed
+    /// determines which fault kinds are enabled.
     pub fn new(seed: u64, hosts: Vec<Arc<SimHost>>, managers: usize, kinds: &[FaultKind]) -> FaultInjector {
         let rand = SeededRand::new(seed, "weather");
         let mut enabled: Vec<FaultKind> = kinds.to_vec();
@@ -163,7 +163,7 @@ impl FaultInjector {
         &self.down
     }
 
-    /// Returns the hosts isolated by the active [`FaultKind::BigCut`], which is then the only partition.
+    /// Returns the hosts isolated by the active [`FaultKind::BigCut`]. No other partition exists during that fault.
     pub fn big_cut(&self) -> Option<&BTreeSet<usize>> {
         self.big_cut.as_ref().map(|(side, _)| side)
     }
@@ -183,7 +183,7 @@ impl FaultInjector {
 
     /// Repairs all faults, and permanently stops the hosts in `stay_down`.
     pub fn repair_all(&mut self, sim: &mut Sim<'_>, stay_down: &BTreeSet<usize>) {
-        event!("world", "calm; down for good: {:?}", self.names(stay_down));
+        event!("world", "faults end; permanently down: {:?}", self.names(stay_down));
         for (_, repair_action) in std::mem::take(&mut self.repairs) {
             self.repair(sim, repair_action, stay_down);
         }
@@ -242,7 +242,7 @@ impl FaultInjector {
                 let random_below = |max| self.rand.below(max);
                 let faults =
                     UdpFaults { loss: random_below(500), duplicate: random_below(300), late: random_below(300) };
-                event!(self.hosts[i].name, "its datagrams: {faults:?}");
+                event!(self.hosts[i].name, "datagram faults: {faults:?}");
                 *self.hosts[i].udp.lock() = faults;
                 self.schedule_repair(now, 1000, 10_000, Repair::Datagrams(i));
                 true
@@ -258,8 +258,8 @@ impl FaultInjector {
                 true
             }
             FaultKind::SlowDisk => {
-                // Sometimes slow down the disks of all managers instead of just one, because a write can be lost only
-                // while a majority has not synced it.
+                // Sometimes slow down the disks of all managers instead of just one. This delays the moment when a
+                // write is durable on a majority. Only before that moment can a power loss destroy the write.
                 let targets = if self.rand.chance(500) { 0..self.managers } else { i..i + 1 };
                 for i in targets {
                     let times = self.rand.between(5, 100) as u32;
@@ -286,9 +286,9 @@ impl FaultInjector {
         for i in &targets {
             self.down.insert(*i);
             if kind == FaultKind::Stop {
-                event!(self.hosts[*i].name, "is told to stop");
+                event!(self.hosts[*i].name, "receives SIGTERM");
                 self.hosts[*i].send_signal(DaemonSignal::Stop);
-                // Long enough for the shutdown to finish.
+                // Leave enough time for the shutdown to finish before the restart.
                 self.schedule_repair(now, 16_000, 20_000, Repair::Up(*i));
             } else {
                 self.crash(sim, *i, kind == FaultKind::Power);
@@ -306,7 +306,7 @@ impl FaultInjector {
             host.engine.faults().stop_engine(true);
             host.network.lose_power();
             let lost = host.disk.crash();
-            event!(host.name, "loses its power: {} log calls kept, {} lost", lost.kept, lost.lost);
+            event!(host.name, "loses power: {} log writes kept, {} lost", lost.kept, lost.lost);
         } else {
             host.disk.process_exited();
             event!(host.name, "is killed");
@@ -394,7 +394,7 @@ impl FaultInjector {
             }
             1 => {
                 faults.lose_response_next(call, times);
-                "loses its answer"
+                "loses its response"
             }
             2 => {
                 faults.slow(call, self.rand.millis(100, 4000));
@@ -476,7 +476,7 @@ impl FaultInjector {
                 self.apply_cuts(sim);
             }
             Repair::Release(i) => {
-                event!(self.hosts[i].name, "goes on");
+                event!(self.hosts[i].name, "resumes");
                 self.held = false;
                 for other in self.hosts.iter().filter(|m| m.name != self.hosts[i].name) {
                     sim.release(self.hosts[i].name.as_str(), other.name.as_str());

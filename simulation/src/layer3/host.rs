@@ -25,12 +25,13 @@ pub const API_PORT: u16 = 2375;
 pub(super) const DATA_DIR: &str = "/var/lib/swarmlite";
 /// The delay after which the service manager restarts a daemon that failed to start.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// One seed in this many rotates data keys continuously, so that rotation overlaps with disk faults.
+/// In one of every `DATA_KEY_SEEDS` runs, managers keep rotating the keys that encrypt their data at rest. This makes
+/// key rotation overlap with disk faults.
 // Promise: rest-data-keys
 const DATA_KEY_SEEDS: u64 = 3;
-/// The maximum key age in those seeds. Each rotation makes a manager compact its log.
+/// The maximum key age in the runs that keep rotating keys. Each rotation makes a manager compact its log.
 const DATA_KEY_MAX_AGE: Duration = Duration::from_secs(8);
-/// The name of a container on every host that Swarmlite does not own and must not touch.
+/// The name of a container that runs on every host. Swarmlite does not own this container and must not touch it.
 pub(super) const FOREIGN_CONTAINER: &str = "foreign";
 
 /// A simulated host: the state that survives daemon crashes.
@@ -203,7 +204,7 @@ impl SimHost {
         SimNet::new(self.ip, self.rand.clone(), self.udp.clone(), self.uplink.clone(), tasks.clone())
     }
 
-    /// Creates the container that Swarmlite must never touch, unless it exists.
+    /// Creates and starts [`FOREIGN_CONTAINER`] if it does not exist yet.
     async fn create_foreign_container(&self) {
         if self.engine.containers().iter().any(|c| c.name == FOREIGN_CONTAINER) {
             return;

@@ -1,5 +1,5 @@
-//! A host's networking: the simulated kernel state, and the engine's calls to its network driver, which is the node's
-//! production data path.
+//! Container networking on a simulated host. [`HostNetwork`] holds an in-memory model of the kernel's network state. It
+//! also forwards the container engine's network driver calls to [`DataPath`], the driver used in production.
 
 use super::host::DATA_DIR;
 use agent::NodeNetworks;
@@ -32,7 +32,7 @@ pub(super) struct HostNetwork {
     /// The containers that are attached to networks, by ID.
     attached: Mutex<BTreeMap<String, AttachedContainer>>,
     daemon: Mutex<Option<DaemonState>>,
-    /// Whether the engine creates a container's sandbox only after the driver has responded.
+    /// Whether the engine creates a container's sandbox (network namespace) only after the driver has responded.
     has_late_sandboxes: bool,
 }
 

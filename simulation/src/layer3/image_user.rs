@@ -1,5 +1,6 @@
-//! A simulated user that pushes tiny images during the fault phase, and the check of their chunks on the managers'
-//! disks (S44 in `docs/internals/specification.md`).
+//! A simulated user that pushes tiny images while faults are injected. It also checks invariant S44 of
+//! `docs/internals/specification.md`: a push is acknowledged only after a majority of the managers has stored the
+//! image's chunks, and managers keep those chunks while the image exists.
 
 use super::host::{DATA_DIR, SimHost};
 use super::http::{ApiResponse, send_request};
@@ -36,7 +37,8 @@ pub(super) struct Push {
     /// Every set of Raft voters that a manager reported during the commit request. In at least one of these sets, a
     /// majority must have stored the image.
     memberships: BTreeSet<Vec<IpAddr>>,
-    /// The chunks that each host has ever had, so that a copy still counts after a former manager wipes its disk.
+    /// The chunks that each host has stored at any time. A demoted manager deletes its chunks, but its earlier copy
+    /// still counts toward the majority.
     stored: BTreeSet<(IpAddr, Digest)>,
 }
 
@@ -100,7 +102,8 @@ impl ImageUser {
         response
     }
 
-    /// Checks the push in progress, and with `is_full` also the earlier ones. Call this after every step.
+    /// Checks the push in progress. If `is_full` is set, also checks all earlier pushes. Call this after every
+    /// simulation step.
     // Promise: S44
     pub(super) fn check(&self, state: &Snapshot, is_full: bool) -> Vec<Violation> {
         let mut found = Vec::new();

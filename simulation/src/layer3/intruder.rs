@@ -1,6 +1,7 @@
 //! A simulated attacker that checks authorization (S25 to S27 in `docs/internals/specification.md`). It copies the keys
-//! of workers, managers, and nodes that are later demoted or removed. It then tries every call in the authorization
-//! table and some that are not listed, with and without forged identity metadata.
+//! of workers, managers, and nodes that are later demoted or removed. It uses these keys to call random gRPC methods,
+//! including some that the authorization table does not list. Each call is made with and without forged identity
+//! metadata.
 
 use super::host::SimHost;
 use super::net::{SimNet, UdpFaults};
@@ -84,7 +85,7 @@ impl Intruder {
 
     /// Copies the current key and certificate of a random node.
     fn steal(&self, stolen: &mut Vec<StolenIdentity>, tasks: &Tasks) {
-        // Prefer the last host: it may be removed during the run, which makes its old keys the most useful.
+        // Prefer the last host: it may be removed during the run, and managers must then reject its keys.
         let host = if self.rand.chance(400) { self.hosts.last() } else { self.rand.pick(&self.hosts) };
         let Some(host) = host else { return };
         let Some(identity) = host.node().and_then(|n| n.watch_identity()) else { return };
@@ -119,7 +120,7 @@ impl Intruder {
         let Some(before) = state() else { return };
         let Some(without_claims) = probe_call.call(false).await else { return };
         let claimed = probe_call.call(true).await;
-        // If the node was promoted during the call, admitting it is correct. Report a violation only if the call was
+        // The node that owns the key may have been promoted during the call. Report a violation only if the call was
         // forbidden in both the earlier and the later state.
         let Some(after) = state() else { return };
         let mut violations = Vec::new();
@@ -128,14 +129,14 @@ impl Intruder {
             let violates_both = !check_call(&after, &call).is_empty();
             violations.extend(check_call(&before, &call).into_iter().filter(|_| violates_both));
         }
-        // Forged identity metadata must not change whether a call is admitted. The calls with and without it are
-        // comparable only if the state did not change in between.
+        // Forged identity metadata must not change whether a call is admitted. Compare the two calls only if the
+        // cluster state did not change between them.
         if let Some(claimed) = claimed.filter(|_| after.index() == before.index()) {
             violations.extend(check_claims(&probe_call.outcome(claimed), without_claims, claimed));
         }
         if !violations.is_empty() {
             let id = &stolen.identity.node_id;
-            event!("intruder", "{path} of {} as {id}: let in {without_claims}", host.name);
+            event!("intruder", "calls {path} on {} as {id}: admitted={without_claims}", host.name);
             self.violations.lock().extend(violations);
         }
     }
@@ -151,7 +152,7 @@ fn required_access(required: RequiredRole) -> AccessClass {
 }
 
 /// Returns whether a probe leaves the cluster unchanged. An empty `Leave` with a manager's certificate would remove
-/// that manager from the Raft group, and a new session would end the node's own session.
+/// that manager from the Raft group. A `Session` call would end the session of the node that owns the key.
 fn is_harmless(path: &str, access: AccessClass, role: Role) -> bool {
     let disturbs = path.ends_with("/Session") || path.ends_with("/Leave") && role == Role::Manager;
     access != AccessClass::Anyone && !disturbs

@@ -1,6 +1,6 @@
-//! Layer 3: complete nodes. Raft over gRPC with mutual TLS, encrypted gossip, the dispatcher, the agent and the API are
-//! production code. The network, disks, clocks, container engines and users are simulated. Each run needs its own
-//! process.
+//! Layer 3 of the simulation tests, which runs a cluster of complete nodes. The nodes use the production code for Raft
+//! (over gRPC with mutual TLS), encrypted gossip, the dispatcher, the agent and the API. The network, disks, clocks,
+//! container engines and users are simulated. Each run needs its own process.
 
 mod agent_state;
 mod checker;

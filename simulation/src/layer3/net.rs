@@ -1,4 +1,5 @@
-//! The simulated implementation of the network trait: turmoil's TCP, and UDP with loss, duplication and reordering.
+//! Implements [`Net`] on the `turmoil` network simulator. Adds a bandwidth limit to TCP, and adds loss, duplication and
+//! reordering to UDP.
 
 use crate::rng::{PerMille, SeededRand};
 use async_trait::async_trait;

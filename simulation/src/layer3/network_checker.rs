@@ -1,6 +1,6 @@
-//! Checks the hosts' network state against the managers' state. A host must never receive more than it needs (S35,
-//! S36), and must match the managers' state exactly after convergence (L12). The IDs refer to
-//! `docs/internals/specification.md`.
+//! Checks the hosts' network state against the managers' state. A host must receive only the networks that it needs
+//! (S35), and must not send connections to a task that has not run yet (S36). After convergence, the two states must
+//! match exactly (L12). The IDs name invariants in `docs/internals/specification.md`.
 
 use super::checker::task_of;
 use super::host::SimHost;
@@ -122,8 +122,8 @@ impl NetworkChecker {
         if plugs != attached {
             report(format!("has {plugs} container interfaces for {attached} attachments"));
         }
-        // Tasks keep their ingress addresses after the last published port is removed. A node that runs none of those
-        // tasks then needs no routes to those addresses.
+        // Tasks keep their ingress addresses after the last published port is removed. From then on, a node needs
+        // ingress routes only if one of its own containers is on the ingress network.
         let needs_ingress = !ingress.containers.is_empty() || snapshot.services().any(|s| s.needs_ingress());
         let remote = received.endpoints.values().filter(|e| e.is_ready && e.data_path() != received.data_path);
         for endpoint in remote.filter(|e| needs_ingress || is_overlay(&&e.network)) {

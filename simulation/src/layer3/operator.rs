@@ -1,5 +1,5 @@
-//! A simulated operator that changes permissions during the fault phase. It demotes a manager, removes a worker that is
-//! still running, and rotates the root CA and the gossip key.
+//! A simulated operator that changes node roles and cluster keys while faults are injected. It demotes a manager,
+//! removes a worker that is still running, and rotates the root CA and the gossip key.
 
 use super::host::SimHost;
 use super::http::{ApiResponse, send_request};
@@ -39,7 +39,7 @@ pub(super) struct Operator {
 // === impl Operator ===
 
 impl Operator {
-    /// Performs the planned actions in order, retrying each until it succeeds.
+    /// Performs the planned actions in order. Each action except the gossip key rotation is retried until it succeeds.
     pub(super) async fn run(self) -> turmoil::Result {
         while self.run_state.lock().phase == Phase::Bootstrap {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -70,16 +70,16 @@ impl Operator {
             if let ApiResponse::Received(StatusCode::OK, swarm) = self.request(Method::GET, "/v1.44/swarm", None).await
             {
                 let count = swarm["Spec"]["CAConfig"]["ForceRotate"].as_u64().unwrap_or_default();
-                // The update succeeded, even if its response was lost.
+                // A higher counter shows that an earlier update succeeded, even if its response was lost.
                 if count > *before.get_or_insert(count) {
-                    event!("operator", "the root is being replaced");
+                    event!("operator", "the root CA rotation has started");
                     return;
                 }
                 let mut spec = swarm["Spec"].clone();
                 spec["CAConfig"]["ForceRotate"] = json!(count + 1);
                 let path = format!("/v1.44/swarm/update?version={}", swarm["Version"]["Index"]);
                 let response = self.request(Method::POST, &path, Some(&spec)).await;
-                event!("operator", "replaces the root: {}", response.message());
+                event!("operator", "rotates the root CA: {}", response.message());
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

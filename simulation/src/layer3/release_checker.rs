@@ -1,5 +1,6 @@
-//! Checks that autoscaling and canary deployments eventually reach a stable state, and records their events. The
-//! `invariants` crate checks their safety (S45 and S46) on every commit.
+//! Checks that autoscaling and canary deployments eventually reach a stable state. Also records events such as
+//! scale-ups and canary promotions, to show what a run has covered. The safety rules of both features are checked
+//! separately, by the `invariants` crate on every commit (S45 and S46 in `docs/internals/specification.md`).
 
 use super::release_user::SERVICES;
 use super::workload_coverage::WorkloadEvent;
@@ -42,7 +43,8 @@ impl ReleaseChecker {
         (self.previous, self.leader_changes) = (state, leader_changes);
     }
 
-    /// Returns the conditions that must hold some time after the traffic has ended, but do not hold yet.
+    /// Returns a message for each service that is not stable yet. After the traffic ends, each service must eventually
+    /// finish its canary deployment and scale down to its minimum.
     // Promise: autoscale-rest
     pub(super) fn unmet_conditions(&self) -> Vec<String> {
         let unmet = services(&self.previous).filter_map(|(service, min)| {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 /// The service that is released with canaries.
 const SHOP: &str = "the-shop";
-/// The service that sleeps when it is idle.
+/// The service that scales to zero when it is idle.
 const WIKI: &str = "the-wiki";
 /// The services, each with its lowest replica count.
 pub(super) const SERVICES: [(&str, u64); 2] = [(SHOP, 1), (WIKI, 0)];
@@ -27,7 +27,7 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 
 pub(super) struct ReleaseUser {
     pub rand: SeededRand,
-    /// The hosts that start as managers. They also serve the routes.
+    /// The hosts that start as managers. They also serve the services' HTTP routes.
     pub managers: Vec<Arc<SimHost>>,
     pub run_state: Arc<Mutex<RunState>>,
 }
@@ -111,8 +111,8 @@ impl ReleaseUser {
             if self.rand.chance(200) {
                 in_flight = self.rand.between(1, 10);
             }
-            // Send no traffic to the wiki until it has scaled to zero, which faults can delay. Earlier traffic would
-            // keep it running, so the run would never test waking it.
+            // To test scaling up from zero, send no traffic to `WIKI` until it has scaled to zero. Faults can delay
+            // that moment, and earlier traffic would keep the service running.
             has_slept = has_slept || self.is_wiki_asleep();
             self.report(in_flight, if has_slept { &[SHOP, WIKI] } else { &[SHOP] });
             sleep(Duration::from_secs(1)).await;
@@ -125,7 +125,7 @@ impl ReleaseUser {
         states.any(|state| state.services().any(|s| s.spec.name.as_str() == WIKI && s.spec.replicas() == Some(0)))
     }
 
-    /// Makes the first manager that is running report one second of traffic.
+    /// Reports one second of traffic for the named services, through the first running manager.
     fn report(&self, in_flight: u64, names: &[&str]) {
         let running = self.managers.iter().find_map(|host| Some((host, host.node()?.watch_manager()?.store.local())));
         let Some((host, state)) = running else { return };

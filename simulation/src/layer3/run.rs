@@ -1,4 +1,6 @@
-//! Runs one seed through all its phases and returns the result.
+//! Runs one simulation of a cluster of complete nodes. A seed determines the cluster's size, the workloads and the
+//! faults. The run creates the cluster, injects faults, repairs them and waits for convergence. Safety invariants are
+//! checked after every step. IDs such as L3 name invariants in `docs/internals/specification.md`.
 
 use super::checker::{ActiveFaults, Checker};
 use super::clock::{EPOCH, set_elapsed};
@@ -32,9 +34,9 @@ use std::time::{Duration, SystemTime};
 use turmoil::Sim;
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long users may take to finish and the cluster to converge after the last fault. The longest single wait is a
-/// hanging engine call (15 s), followed by restart delays and the timeouts of connections that a partition left
-/// half-open.
+/// The time limit for recovery after the last fault. Within it, the users must finish and the cluster must converge. It
+/// allows for a hanging engine call (15 s, the longest single wait), for restart delays, and for half-open connections
+/// to time out after a partition.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the cluster must stay converged.
 const STABLE_PERIOD: Duration = Duration::from_secs(2);
@@ -44,7 +46,8 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which each database container writes, in milliseconds.
 const WRITE_INTERVAL_MS: u128 = 50;
-/// One seed in this many has autoscaling and canaries. Waiting for the scale-down makes such a run longer.
+/// One of every `RELEASE_SEEDS` runs tests autoscaling and canary deployments. Waiting for the scale-down makes such a
+/// run longer.
 const RELEASE_SEEDS: u64 = 4;
 
 /// The step counter, which the watchdog thread reads.
@@ -90,7 +93,7 @@ pub enum Bug {
     OfferEarly,
     /// The scheduler ignores which node holds the volume of a task.
     AbandonVolumes,
-    /// A move commits without the final copy pass.
+    /// A volume move commits without the final copy pass.
     SkipFinalPass,
     /// A scaling step changes the version of the spec, like an update.
     ScaleAsUpdate,
@@ -122,7 +125,7 @@ pub struct Summary {
     pub false_alarms: usize,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// The events of the workloads.
+    /// How often each workload event, such as a volume move, occurred.
     pub coverage: WorkloadCoverage,
 }
 
@@ -212,7 +215,8 @@ impl Bug {
         }
     }
 
-    /// Returns the layer that exposes the bug: 2 for bugs in the control loops, and 3 for all others.
+    /// Returns the simulation layer that detects the bug. Layer 2 runs the control loops, and layer 3 runs complete
+    /// nodes.
     pub fn layer(self) -> u8 {
         match self {
             Bug::IgnoreParallelism | Bug::KeepDrained | Bug::PlansTravel | Bug::ReuseAddresses => 2,
@@ -221,7 +225,8 @@ impl Bug {
         }
     }
 
-    /// Returns the faults that expose the bug. The default selection includes them too, but not in every run.
+    /// Returns the faults that expose the bug. An empty list lets the seed select the faults. The seed can select the
+    /// listed faults too, but does so only in some runs.
     fn exposing_faults(self) -> &'static [FaultKind] {
         match self {
             Bug::AckBeforeSync => &[FaultKind::SlowDisk, FaultKind::SlowDisk, FaultKind::PowerAll],
@@ -282,7 +287,8 @@ impl Scenario {
         let workers = rand.between(if managers == 1 { 2 } else { 1 }, 2) as usize;
         let mut stay_down = BTreeSet::new();
         if rand.chance(400) {
-            // Pick the host that stays down. It can be a manager only if there are three, so that a quorum remains.
+            // Pick the host that stays down. It can be a manager only if there are three managers, so that a quorum
+            // remains.
             let first = if managers == 3 { 0 } else { 1 };
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }
@@ -300,7 +306,7 @@ impl Scenario {
         Scenario { managers, workers, users, fault_duration: duration, stay_down, plan }
     }
 
-    /// Returns the number of hosts, including the one that is removed.
+    /// Returns the number of hosts, including the extra worker that the operator removes in some runs.
     fn host_count(&self) -> usize {
         self.managers + self.workers + usize::from(self.plan.removed.is_some())
     }
@@ -500,7 +506,7 @@ impl SimRun {
                 break;
             }
         }
-        event!("world", "over");
+        event!("world", "the run is complete");
         self.run_state.lock().history.check()?;
         Ok(())
     }
@@ -534,7 +540,7 @@ impl SimRun {
         }
         let since = *self.settled_since.get_or_insert(now);
         if now >= since + STABLE_PERIOD {
-            event!("world", "all is as it is wanted");
+            event!("world", "the cluster has converged");
             self.run_state.lock().phase = Phase::FinalChecks;
         }
         Ok(())
@@ -579,7 +585,7 @@ async fn set_up(
     run_state: Arc<Mutex<RunState>>,
 ) -> turmoil::Result {
     bootstrap(ips[0], &ips[1..managers], &ips[managers..]).await?;
-    event!("setup", "the cluster is made");
+    event!("setup", "the cluster is ready");
     volume_user.set_up().await?;
     if let Some(user) = release_user {
         user.set_up().await?;
@@ -596,7 +602,7 @@ async fn set_up(
     // One manager may be down permanently, so try the others.
     for ip in ips[..managers].iter().cycle().take(3 * managers) {
         let response = send_request(*ip, ::http::Method::POST, "/v1.44/services/create", Some(&spec)).await;
-        event!("setup", "a fresh write at {ip}: {}", response.message());
+        event!("setup", "final write at {ip}: {}", response.message());
         if matches!(&response, ApiResponse::Received(status, _) if status.is_success()) {
             run_state.lock().phase = Phase::Done;
             return Ok(());

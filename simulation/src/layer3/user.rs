@@ -1,5 +1,6 @@
 //! Simulated users. They create the cluster, then create, update, scale and remove services through the API of any
-//! manager, and record the responses in the history.
+//! manager, and record the responses in a [`History`] for the linearizability check. Each create and update stores a
+//! unique write ID in the service's `mark` label. The ID shows which write a later read has seen.
 
 use super::http::{ApiResponse, send_request};
 use crate::event;
@@ -308,9 +309,9 @@ fn write_id_of(service: &Value) -> Option<WriteId> {
     service["Spec"]["Labels"]["mark"].as_str()?.parse().ok()
 }
 
-/// Converts a response to an outcome. Returns `None` if the response says that the request had no effect. If such a
-/// request did take effect, later reads return a write ID that no operation in the history wrote, and the
-/// linearizability check fails.
+/// Converts a response to an outcome. Returns `None` if the response says that the request had no effect. Such a
+/// request is omitted from the history. If it did take effect, a later read returns an unknown write ID, which fails
+/// the linearizability check.
 fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
     let (status, body) = match response {
         ApiResponse::Received(status, body) => (*status, body),

@@ -1,5 +1,6 @@
-//! Writes to the database's volumes from every running container, and checks the data in the engines (S40 to S43 and
-//! L14 in `docs/internals/specification.md`).
+//! Checks that volume moves, backups and restores preserve the data of a simulated database. The checker writes to the
+//! volumes on behalf of each running database container, and verifies what the container engines store (invariants S40
+//! to S43 and L14 in `docs/internals/specification.md`).
 //!
 //! The checker derives the expected data only from what users can see: these writes and the outcomes of volume
 //! operations. It does not consult the swarm's own record of the copies.
@@ -21,7 +22,7 @@ use store::Snapshot;
 
 const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
-/// The number of steps between comparisons of the data. It is also compared whenever an operation has changed.
+/// The number of steps between comparisons of the data. The data is also compared whenever an operation has changed.
 const COMPARE_INTERVAL: u64 = 10;
 
 /// The expected state of the database's volumes.
@@ -38,9 +39,10 @@ pub(super) struct VolumeChecker {
     stale: Vec<StaleCopy>,
     /// The node of every task that has mounted a volume, by task ID.
     tasks: BTreeMap<String, NodeId>,
-    /// The tasks that a restore did not wait for, because their node was lost. They may still use the stale copy.
+    /// The tasks on a lost node whose volume was restored on another node. The restore did not wait for these tasks to
+    /// stop, so they may still write to the stale copy.
     abandoned: BTreeSet<String>,
-    /// The restores during which the source was down or removed.
+    /// The restores during which the source node was down or removed.
     lost_source: BTreeSet<VolumeOperationId>,
     /// The last seen state of each operation.
     operations: BTreeMap<VolumeOperationId, Arc<VolumeOperation>>,
@@ -70,8 +72,8 @@ impl VolumeChecker {
         &self.coverage
     }
 
-    /// Follows the operations in `state`, which is the latest that any manager has applied. Then checks the engines,
-    /// and lets each running container write once.
+    /// Updates the expected data from the volume operations in `state`. Then checks the engines, and lets each running
+    /// container write once. `state` must be the newest state that any manager has applied.
     pub(super) fn step(&mut self, state: &Snapshot, leader_changes: u64) -> Vec<Violation> {
         let mut found = Vec::new();
         self.steps += 1;
@@ -159,8 +161,9 @@ impl VolumeChecker {
             let mut writes = self.acknowledged.get(&volume).cloned().unwrap_or_default();
             if is_restore(operation) {
                 self.acknowledged.insert(volume.clone(), self.backup_content(progress).unwrap_or_default());
-                // Read the stale copy's content from the engine. It can differ from the acknowledged writes if an
-                // interrupted in-place restore replaced the data on a node that was then removed.
+                // Read the stale copy's content from the engine. The content can differ from the acknowledged writes:
+                // an earlier in-place restore may have replaced the data without reporting success, because its node
+                // was removed.
                 if operation.source != operation.target {
                     writes = self.hosts[host].engine.volume_content(&volume).unwrap_or_default();
                 }
@@ -203,7 +206,7 @@ impl VolumeChecker {
     fn check_current_copies(&self, state: &Snapshot, found: &mut Vec<Violation>) {
         let Some(current) = self.current else { return };
         // Skip the check while the expected data is unknown. An in-place restore replaces the data before it reports
-        // success, and if the node is removed in between, the result is never reported.
+        // success. If the node is removed in between, the result is never reported.
         let is_removed = self.host_of.iter().any(|(id, host)| *host == current && state.node(id).is_none());
         if is_removed || self.operations.values().any(|operation| is_replacing_in_place(operation)) {
             return;
@@ -289,8 +292,9 @@ impl VolumeChecker {
         let mut unmet = Vec::new();
         for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
             let lost_target = operation.target.as_ref().is_some_and(|node| down.contains(&self.host_of[node]));
-            // Only the target can complete an in-place replacement of the data or a cleanup, so both may stay
-            // unfinished if the target is lost. An unfinished replacement also keeps the database stopped.
+            // Two steps can run only on the target node: replacing the data in place, and cleaning up. If that node is
+            // lost, these steps are allowed to stay unfinished. An unfinished replacement also keeps the database
+            // stopped.
             if lost_target && is_replacing_in_place(operation) {
                 return Vec::new();
             }

@@ -1,6 +1,6 @@
 //! A simulated user with a database. It moves, backs up and restores the database's volumes, cancels those operations,
-//! drains nodes and removes stale copies. It also varies the speed, the disk space and the backup repository that the
-//! operations encounter.
+//! drains nodes and removes stale copies. It also varies the transfer speed and the free disk space, and injects faults
+//! into the backup repository.
 
 use super::host::SimHost;
 use super::http::{ApiResponse, send_request};
@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The database, and the service that shares its first volume in some runs.
+/// The names of the database service and of a second service. The second exists only in some runs, and shares the
+/// database's first volume.
 pub(super) const SERVICES: [&str; 2] = ["the-store", "the-indexer"];
 /// The database's volumes. Some runs use only the first.
 pub(super) const VOLUMES: [&str; 2] = ["data", "journal"];

@@ -1,15 +1,16 @@
-//! Counts the events of volumes, images, autoscaling and canaries, because a range of seeds proves nothing about
-//! an event that never occurred (M4 in `docs/internals/specification.md`).
+//! Counts the volume operations, image pushes, autoscaling steps and canary deployments in simulation runs. Each run
+//! has its own seed. A batch of runs fails if a required event never occurs, because the code for that event was then
+//! not tested (requirement M4 in `docs/internals/specification.md`).
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// An event that the seeds should reach.
+/// An event that a batch of runs must cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkloadEvent {
-    /// A move succeeded.
+    /// A move of a volume to another node succeeded.
     Move,
-    /// A move that a drain started succeeded.
+    /// Draining a node triggered a move, and the move succeeded.
     DrainMove,
     /// A move failed or was canceled.
     AbortedMove,
@@ -25,7 +26,7 @@ pub enum WorkloadEvent {
     WriteOnLostNode,
     /// Stale copies were deleted.
     Removal,
-    /// An image push was acknowledged, and its copies were checked (S44).
+    /// An image push was acknowledged, and the managers' disks were checked for copies of the image.
     ImagePush,
     /// The autoscaler added tasks.
     ScaleUp,
@@ -45,8 +46,8 @@ pub enum WorkloadEvent {
     LeaderChangeDuringCanary,
 }
 
-/// The events that must occur, each with a minimum number of seeds. A range with at least that many seeds fails if the
-/// event never occurs. The numbers are high enough that a range does not miss an event by chance.
+/// Pairs of an event and a batch size. The event must occur in every batch with at least that many seeds. The sizes are
+/// large enough that a batch does not miss an event by chance.
 const REQUIRED: [(WorkloadEvent, u64); 18] = [
     (WorkloadEvent::ImagePush, 12),
     (WorkloadEvent::Move, 12),

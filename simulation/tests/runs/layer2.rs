@@ -1,4 +1,5 @@
-//! Layer 2 tests that run a few seeds and the scripted scenarios. Use `swarmlite-sim --layer 2` to run many seeds.
+//! Tests of simulation layer 2, which runs Raft, the store and the control loops on a simulated runtime. They cover a
+//! few seeds and the scripted scenarios. Use `swarmlite-sim --layer 2` to run many seeds.
 
 use std::time::Duration;
 use swarmlite_simulation::layer2::cpu_starvation::{self, StallSchedule};
@@ -43,8 +44,8 @@ fn plans_travel_bug_is_caught() {
 // Promise: raft-patience
 #[test]
 fn rotating_stalls_do_not_prevent_writes() {
-    // No two of the three managers ever run at the same time, so a read takes two stall periods, and the write after it
-    // takes two more.
+    // The three managers take turns: each runs for 0.5 s while the other two are stalled. Every message must wait for
+    // its receiver's turn. A read therefore takes two periods, and the following write takes two more.
     let schedule = StallSchedule { stall: Duration::from_secs(1), period: Duration::from_millis(1500) };
     let duration = Duration::from_secs(60);
     let run = |seed| cpu_starvation::run(seed, schedule, duration).unwrap_or_else(|f| panic!("seed {seed}: {f}"));

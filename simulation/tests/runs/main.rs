@@ -1,7 +1,7 @@
 //! Tests that run simulations. This file tests the simulator binary: its output and its determinism.
 //!
-//! Put any test that runs Raft or a whole layer here. As a unit test, it would make the compiler generate all that code
-//! a second time.
+//! Tests that run Raft or a whole simulation belong in this directory. As unit tests, they would compile Raft and the
+//! simulation a second time, for the library's test binary.
 
 mod layer2;
 mod raft_group;
@@ -9,7 +9,7 @@ mod raft_group;
 use std::process::{Command, Output};
 use std::sync::LazyLock;
 
-/// A layer 3 run that several tests compare their own run with.
+/// The output of one run with seed 2. Several tests use it as their baseline.
 static SEED_2: LazyLock<Output> = LazyLock::new(|| sim(&["--seed", "2", "--trace"]));
 
 fn sim(args: &[&str]) -> Output {

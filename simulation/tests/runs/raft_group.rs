@@ -37,6 +37,7 @@ struct MemoryTransport {
     world: Arc<World>,
 }
 
+/// A state machine that appends each applied number to a list.
 struct NumberList {
     id: u64,
     world: Arc<World>,
@@ -136,8 +137,8 @@ async fn write(world: &World, number: u64) -> bool {
     panic!("no member acknowledged {number}");
 }
 
-/// Returns the read index of the leader that a majority confirms. A partitioned member may still believe that it is the
-/// leader.
+/// Returns the current leader's read index. Tries each member until a majority confirms one as the leader, because a
+/// partitioned member may wrongly believe that it still leads.
 async fn read_index(world: &World) -> u64 {
     for _ in 0..1000 {
         for id in [1, 2, 3] {

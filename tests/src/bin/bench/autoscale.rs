@@ -1,4 +1,5 @@
-//! Benchmarks autoscaling: the reaction to a load step (row 25), and the first request to a sleeping service (row 26).
+//! Benchmarks autoscaling: the time to react to a sudden load increase (row 25 of the results table), and the latency
+//! of the first request to a service that is scaled to zero (row 26).
 
 use crate::plan::BenchPlan;
 use crate::settle::settle;

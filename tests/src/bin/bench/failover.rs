@@ -45,8 +45,9 @@ pub(crate) async fn measure_pauses<H: BenchCluster>(
     Ok(pauses)
 }
 
-/// Returns the longest gap between acknowledgments, from the loss of the leader until a write succeeds without that
-/// leader. Counts only the writes sent to the other managers after the loss.
+/// Removes the leader, sends writes to the other managers, and returns the longest time without an acknowledgment. The
+/// measurement starts with the removal. It ends with the first successful write that was sent after the leader was
+/// gone.
 async fn measure_pause<H: BenchCluster>(hosts: &mut H, loss: LeaderLoss) -> Outcome<Duration> {
     let leader = hosts::leader(hosts).await?;
     let others: Vec<ApiClient> = (0..MANAGERS).filter(|host| *host != leader).map(|host| hosts.api(host)).collect();
@@ -117,13 +118,14 @@ async fn write_continuously<H: BenchCluster>(api: ApiClient, report: UnboundedSe
     }
 }
 
-/// Starts new writes while earlier ones are pending. A write that was forwarded to a silent leader can hang for much
+/// Starts new writes while earlier ones are pending. A write that was forwarded to a suspended leader can hang for much
 /// longer than the election takes.
 async fn write_without_waiting<H: BenchCluster>(apis: Vec<ApiClient>, report: UnboundedSender<(Instant, Instant)>) {
     let (started, mut writes) = (Instant::now(), tokio::task::JoinSet::new());
     for api in apis.into_iter().cycle() {
         writes.spawn(write::<H>(api, report.clone()));
-        // The growing interval limits the number of pending writes, and adds at most 5% to a long pause.
+        // The interval grows with the elapsed time, which limits the number of pending writes. As a result, a long
+        // pause is overestimated by at most 5%.
         tokio::time::sleep(WRITE_INTERVAL.max(started.elapsed() / 20)).await;
     }
 }

@@ -1,5 +1,5 @@
 //! Compares two methods of distributing an image: pushing it to the swarm, and using a registry. Measures deploying a
-//! one-line change (row 22), and the first delivery of an image to the nodes (row 23).
+//! one-line change (row 22 of the results table), and the first delivery of an image to the nodes (row 23).
 //!
 //! Both methods use the same swarm, and take turns. The registry runs on the host of the swarm's only manager, so both
 //! methods store one copy on that host. Each method's image has its own random data, so that neither reuses the other's
@@ -23,10 +23,10 @@ const DELIVERY_ROW: u8 = 23;
 const NODES: usize = 5;
 /// The flags that limit a service to three workers.
 const THREE_NODES: &str = "--constraint node.role==worker --constraint node.hostname!=worker5";
-/// The data in the base layer. With busybox and the application, the image has 200 MB.
+/// The size of the random data in the base layer. With busybox and the application, the image is 200 MB.
 const BASE_BYTES: u64 = 197_000_000;
-/// The data in the application's layer, which contains the changed line. It is smaller than a chunk, so both methods
-/// send all of it.
+/// The size of the random data in the application's layer, which also contains the changed line. Swarmlite transfers
+/// layers in chunks. This layer fits in one chunk, so both methods send the whole layer.
 const APPLICATION_BYTES: u64 = 1_000_000;
 const REGISTRY_PORT: u16 = 5000;
 
@@ -39,7 +39,7 @@ enum Method {
 
 const METHODS: [Method; 2] = [Method::Pushed, Method::Registry];
 
-/// The machines that the two rows share.
+/// The cluster, client host (`laptop`) and registry that both benchmarks use.
 struct ImageBench<'a> {
     cluster: &'a Cluster,
     laptop: Laptop,
@@ -117,7 +117,7 @@ fn put_times(table: &mut ResultTable, id: &str, times: [Vec<Duration>; 2]) {
     table.put(Product::Lite, &format!("{id}-registry"), registry);
 }
 
-/// Flushes earlier writes, so that they do not slow down the next measurement, and returns its start time.
+/// Flushes earlier writes, so that they do not slow down the next measurement, and then returns the current time.
 fn start_timer(dir: &Path) -> Outcome<Instant> {
     programs::run(Command::new("sync").arg("--file-system").arg(dir)).map(|()| Instant::now())
 }

@@ -1,4 +1,4 @@
-//! Swarmlite as a [`BenchCluster`].
+//! Starts Swarmlite clusters for the benchmarks, and implements [`BenchCluster`] for them.
 
 use crate::hosts::BenchCluster;
 use crate::networks::HostPair;
@@ -11,7 +11,8 @@ use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, wait};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A Swarmlite cluster with at most one engine, in network namespaces if possible. Dropping it stops the cluster.
+/// A Swarmlite cluster that stops when it is dropped. Its nodes either share one Docker Engine or use the embedded
+/// (simulated) engine. When run as root, each node has its own network namespace.
 pub(crate) struct SwarmliteCluster {
     cluster: Cluster,
     /// The engine, if this cluster started its own.

@@ -3,7 +3,7 @@
 //! Benchmarks are grouped into numbered rows: row N measures requirement `bench-N` in
 //! `docs/internals/specification.md`.
 //!
-//! The products take turns in several passes, each on a new cluster, so that only one of them runs at a time.
+//! The products are measured one at a time, in several passes. Each product gets a new cluster in each pass.
 //!
 //! `cargo xtask bench --help` lists the options. Progress goes to standard error and the results to standard output.
 
@@ -48,13 +48,14 @@ use swarmlite_tests::Outcome;
 use table::{Measurement, Product, ResultTable};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The rows that can use the embedded engine.
+/// The rows that can use Swarmlite's embedded engine, which only simulates containers.
 const EMBEDDED_ROWS: &[u8] = &[6, 7, 1, 2];
 /// Rows that need containers. The idle benchmark comes first, so that earlier load does not affect it.
 const DOCKER_ROWS: &[u8] = &[9, 5, 12, 13, 3, 4];
 /// The rows for Docker Swarm, which uses one cluster for all of them. The disruptive rows come last.
 const SWARM_ROWS: &[u8] = &[9, 6, 7, 5, 12, 13, 3, 4, 1, 2];
-/// The rows for Nomad. Row 1 comes last, because a new leader waits five minutes for each node's first heartbeat.
+/// The rows for Nomad. Row 1 (leader failover) comes last. A new Nomad leader waits five minutes for each node's first
+/// heartbeat, which would delay failure detection in row 3 (worker failover).
 const NOMAD_ROWS: &[u8] = &[9, 5, 3, 1];
 const WORKERS: usize = 2;
 /// The timeout for one row. Docker Swarm needs up to 30 s per round.
@@ -149,7 +150,7 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
 }
 
-/// Measures one product's rows that use a cluster of three managers and two workers.
+/// Runs one pass for one product. A pass covers the rows that use a cluster of three managers and two workers.
 async fn measure_pass(product: Product, plan: &BenchPlan, table: &mut ResultTable) {
     let rounds = plan.rounds_per_pass(product);
     match product {

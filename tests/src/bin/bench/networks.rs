@@ -24,21 +24,21 @@ const ECHO_PORT: u16 = 5002;
 /// The ports on which the echo server is published, in ingress mode and in host mode.
 const MESH_PORT: u16 = 5102;
 const HOST_PORT: u16 = 5202;
-/// The published port of the web service that loses a task.
+/// The published port of the web service that [`measure_host_failure`] deploys.
 const WEB_PORT: u16 = 8080;
 /// The number of sequential connections whose median setup time is reported.
 const CONNECTIONS: &str = "1000";
-/// The number of TCP measurements of each product in a pass. Together, the measurements must use less than half of the
-/// 28,000 ephemeral ports. A closed connection keeps its port for a while, so with more connections, `connect` would
-/// spend time searching for a free port.
+/// The number of TCP measurements of each product in a pass. Each measurement opens [`CONNECTIONS`] connections, whose
+/// ports stay reserved in TIME_WAIT. The total must stay below half of the 28,000 ephemeral ports. Above that limit,
+/// `connect` spends time searching for a free port.
 const TCP_ROUNDS: usize = 10;
-/// The duration of a throughput measurement in those rounds.
+/// The duration of a throughput measurement in each TCP round.
 const TCP_ROUND_SECONDS: &str = "1";
 /// The number of samples for the time until a new task is reachable.
 const NEW_TASKS: usize = 3;
 /// How long tasks may take to respond through the routing mesh.
 const MESH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to keep sending requests after the failure. Docker Swarm detects it in about half this time.
+/// How long to keep sending requests after the worker fails. Docker Swarm detects the failure in about half this time.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(40);
 
 /// A manager and a worker on separate hosts, and a third address for an external client.
@@ -130,8 +130,8 @@ impl LoadGenerator {
         Ok(Self { directory, engine: hosts.engine(MANAGER) })
     }
 
-    /// Runs the other measurements. Continues after a failed one, because some kernels lack features that Docker
-    /// Swarm needs for VIPs, the routing mesh or encryption.
+    /// Runs all measurements except the TCP rounds. Continues if a measurement fails, because some kernels lack
+    /// features that Docker Swarm needs for VIPs, the routing mesh or encryption.
     async fn measure(
         &self,
         column: Product,
@@ -165,7 +165,7 @@ impl LoadGenerator {
     }
 
     async fn measure_service(&self, column: Product, server: &ServerAddresses, table: &mut ResultTable) -> Outcome<()> {
-        // Measure both back to back, so that they see the same host load.
+        // Measure the task IP and the VIP back to back, so that the host's load is the same for both.
         let (direct, service) = (self.connect(&server.task).await?, self.connect(&server.service).await?);
         table.put(column, "connect-service", Measurement::new(service));
         table.put(column, "connect-ratio", Measurement::new(service / direct));

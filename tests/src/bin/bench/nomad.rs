@@ -1,5 +1,5 @@
-//! Nomad as a [`BenchCluster`]. Each host has a private engine and one agent. The servers are also clients, because the
-//! managers of a swarm also run tasks.
+//! Runs a Nomad cluster for the benchmarks, and implements [`BenchCluster`] for it. Each host has its own Docker Engine
+//! and one Nomad agent. The Nomad servers also act as clients, so that they run tasks as swarm managers do.
 
 use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
 use rustix::process::Signal;
@@ -84,7 +84,7 @@ impl NomadCluster {
             .replace("$ENGINE", &self.engines[host].address())
     }
 
-    /// Waits until an agent can run containers and all servers vote. Returns the agent's node ID.
+    /// Waits until an agent can run containers and all servers are Raft voters. Returns the agent's node ID.
     async fn wait_agent(&self, host: usize) -> Outcome<String> {
         let api = self.api(host);
         let ready = wait::until("the Nomad agent is ready", TIMEOUT, || async {
@@ -118,7 +118,7 @@ impl BenchCluster for NomadCluster {
     }
 
     fn pid(&self, host: usize) -> Outcome<u32> {
-        // The agent is the only child of `nsenter`.
+        // The stored process is `nsenter`, which starts the agent as its only child.
         let parent = self.agents[host].as_ref().ok_or("the Nomad agent is not running")?.pid();
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap_or_default();
         children.trim().parse().map_err(|_| "the Nomad agent has exited".to_string())
@@ -139,7 +139,7 @@ impl BenchCluster for NomadCluster {
     }
 
     async fn kill_host(&mut self, host: usize) -> Outcome<()> {
-        // The agent runs in the engine's PID namespace.
+        // This also kills the agent, which runs in the engine's PID namespace.
         self.engines[host].kill();
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The benchmark's command line: which rows to run, and how many rounds.
+//! Parses the benchmark's command line into a [`BenchPlan`]. A row is a numbered group of benchmarks, and a round is
+//! one repetition of a measurement. The rounds are divided among passes. Each pass measures every product in turn.
 
 use crate::table::Product;
 use std::collections::BTreeSet;
@@ -43,7 +44,8 @@ pub(crate) struct Rounds {
     pub(crate) creates: usize,
     /// The duration of each throughput measurement.
     pub(crate) seconds: u64,
-    /// The duration of the idle measurement: a multiple of the 10 s between a node's usage samples.
+    /// The duration of the idle measurement. It is a multiple of 10 s, the interval at which a node samples resource
+    /// usage.
     pub(crate) idle_seconds: u64,
 }
 
@@ -126,7 +128,8 @@ impl BenchPlan {
             stops: share(total.stops),
             demotions: share(total.demotions),
             worker_kills: share(total.worker_kills),
-            // Every second leader change is a graceful stop.
+            // Leader changes alternate between a kill and a graceful stop. To cover both, give each pass at least two
+            // changes if the total allows it.
             leader_changes: share(total.leader_changes).max(total.leader_changes.min(2)),
             creates: share(total.creates),
             ..total

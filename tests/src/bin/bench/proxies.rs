@@ -1,5 +1,5 @@
 //! Benchmarks the HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host
-//! (row 17 of the results table), and the cost of its request metrics (row 28).
+//! (row 17 of the results table). Also measures the cost of request metrics in Swarmlite's proxy (row 28).
 
 use crate::idle::memory;
 use crate::plan::Rounds;
@@ -408,7 +408,7 @@ backend web
     BackgroundProcess::start(name, dir, &mut command)
 }
 
-/// Returns the path of a server in the `sbin` directory next to `programs`, where Debian installs servers.
+/// Returns the path of a binary in a Debian package's `sbin` directory. `programs` is the package's `bin` directory.
 fn sbin_path(programs: &Path, name: &str) -> PathBuf {
     programs.with_file_name("sbin").join(name)
 }
