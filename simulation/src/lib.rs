@@ -8,9 +8,9 @@
 //!
 //! # Layers
 //!
-//! 1. Property tests and scenarios for the logic that performs no I/O. These tests are in the product crates. 2.
-//! [`layer2`]: Raft, the store and the control loops on a simulated runtime, for thousands of seeds. 3. [`layer3`]:
-//! complete nodes with their real protocols on a simulated network. Each seed needs its own process,
+//! 1. Property tests and scenarios for the logic that performs no I/O. These tests are in the product crates.
+//! 2. [`layer2`]: Raft, the store and the control loops on a simulated runtime, for thousands of seeds.
+//! 3. [`layer3`]: complete nodes with their real protocols on a simulated network. Each seed needs its own process,
 //!    because some libraries keep process-wide counters.
 //!
 //! In addition, [`fleet`] benchmarks real managers with a thousand simulated nodes, in real time.
