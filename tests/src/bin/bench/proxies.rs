@@ -62,7 +62,9 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
     std::fs::write(dir.join("both.pem"), &pem).map_err(to_message)?;
     let tls = tls_client(dir)?;
     let listener = TcpListener::bind(("127.0.0.1", BACKEND_PORT)).await.map_err(to_message)?;
-    let server = tokio::spawn(serve(listener));
+    // Dropping the set stops the backend, so an early return also frees its port.
+    let mut server = tokio::task::JoinSet::new();
+    server.spawn(serve(listener));
     let mut all: BTreeMap<&str, ProxySamples> = BTreeMap::new();
     let mut failed = Vec::new();
     for round in 1..=ROUNDS {
@@ -81,7 +83,7 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
         }
     }
     let memory = memory_with_many_routes(dir, &tls).await?;
-    server.abort();
+    server.shutdown().await;
     failed.iter().for_each(|reason| eprintln!("not measured: {reason}"));
     let values = |select: fn(&ProxySamples) -> &Vec<f64>| -> BTreeMap<&str, f64> {
         all.iter().map(|(name, measured)| (*name, median(select(measured)))).collect()
