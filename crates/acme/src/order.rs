@@ -85,7 +85,7 @@ fn describe_problem(problem: &Problem) -> String {
     let detail: String =
         detail.into_iter().flat_map(|text| text.chars()).filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
     let needs_eab = problem.r#type.as_deref() == Some(EAB_REQUIRED);
-    let remedy = if needs_eab { " (set `swarm update --acme-eab-secret`)" } else { "" };
+    let remedy = if needs_eab { " (set `swarmlite swarm update --acme-eab-secret`)" } else { "" };
     format!("the ACME server reports: {}{remedy}", if detail.is_empty() { "an unspecified error" } else { &detail })
 }
 
@@ -285,8 +285,8 @@ impl OrderDriver<'_> {
     pub(crate) async fn dns_solver(&self) -> Result<DnsSolver, OrderError> {
         let state = self.store.local();
         let settings = AcmeSettings::of(&state);
-        let none =
-            "a DNS-01 challenge is required, but there is no DNS provider: set `swarm update --acme-dns-provider`";
+        let none = "a DNS-01 challenge is required, but there is no DNS provider: set \
+             `swarmlite swarm update --acme-dns-provider`";
         let credentials = settings.dns_credentials(&state).and_then(|found| found.ok_or_else(|| none.to_owned()));
         let credentials = credentials.map_err(OrderError::Dns)?;
         Ok(DnsSolver::new(self.seams, credentials, settings.resolvers).await)

@@ -39,9 +39,9 @@ pub(crate) enum AssignmentId {
 /// The reason why an assignment message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidUpdate {
-    #[error("the manager sent assignments without a version")]
+    #[error("internal error: the manager sent task assignments without a version")]
     NoPosition,
-    #[error("the manager sent an incremental update of this node's assignments without a base version")]
+    #[error("internal error: the manager sent an incremental update of task assignments without a base version")]
     NoPredecessor,
     #[error("the manager sent a task that this node cannot decode: {0}")]
     BadTask(String),
@@ -58,7 +58,7 @@ pub(crate) enum InvalidUpdate {
         "the manager sent {0} network records (services, containers and nodes); the limit is {MAX_NETWORK_RECORDS}"
     )]
     TooManyRecords(usize),
-    #[error("the manager sent this node's assignments out of sequence")]
+    #[error("the manager sent this node's task assignments out of sequence")]
     NoContinuation,
 }
 

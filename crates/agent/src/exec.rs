@@ -75,12 +75,12 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     let mut client = rpc::exec_client(node.channel.clone());
     let mut from_manager = match client.answer(ReceiverStream::new(message_rx)).await {
         Ok(from_manager) => from_manager.into_inner(),
-        Err(status) => return tracing::debug!(call = call.id, "failed to answer an exec call: {status}"),
+        Err(status) => return tracing::debug!(call = call.id, "failed to answer an exec or volume request: {status}"),
     };
     let done = if let Some(What::Volume(request)) = &call.what {
         serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await
     } else if over_limit {
-        Err(call_error(503, &format!("this node is already running {MAX_CALLS} commands; try again later")))
+        Err(call_error(503, &format!("the target node is already running {MAX_CALLS} exec commands; try again later")))
     } else {
         tokio::select! {
             biased;
@@ -150,7 +150,7 @@ async fn execute(
     let body = match operation {
         // `serve_call` handles volume calls itself.
         None | Some(What::Volume(_)) => {
-            return Err(call_error(501, "this node does not support the request: upgrade the node"));
+            return Err(call_error(501, "the target node does not support the request: upgrade the node"));
         }
         Some(What::Inspect(request)) => {
             let container = own_container(node, &request.container_id).await?;
@@ -163,7 +163,10 @@ async fn execute(
         }
         Some(What::Create(request)) => {
             let container = own_container(node, &request.container_id).await?;
-            tracing::info!(container = container.name, "running a command in the container at a manager's request");
+            tracing::info!(
+                container = container.name,
+                "running an exec command in the container at a manager's request"
+            );
             Body::Created(engine.exec_create(&container.id, &new_exec(request)).await?)
         }
         Some(What::Look(request)) => Body::State(state_to_proto(own_exec(node, &request.exec_id).await?)),
@@ -193,7 +196,7 @@ async fn execute(
 /// Probes the connectivity to other nodes.
 async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
     let probe_request: ProbeRequest = persisted::decode(request)
-        .map_err(|error| call_error(400, &format!("this node cannot decode the network check request: {error}")))?;
+        .map_err(|error| call_error(400, &format!("the node cannot decode the network check request: {error}")))?;
     if probe_request.peers.len() > ProbeRequest::PEERS_MAX {
         return Err(call_error(400, &format!("a node can probe at most {} other nodes", ProbeRequest::PEERS_MAX)));
     }
@@ -202,18 +205,20 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
         .connector
         .probe(probe_request)
         .await
-        .ok_or_else(|| call_error(501, "this node does not support network checks"))?;
+        .ok_or_else(|| call_error(501, "the node does not support network checks"))?;
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
 }
 
 /// Reads one page of the proxy's access log.
 async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>, CallError> {
     let query = persisted::decode(query)
-        .map_err(|error| call_error(400, &format!("this node failed to decode the access log query: {error}")))?;
+        .map_err(|error| call_error(400, &format!("the node failed to decode the access log query: {error}")))?;
     let reader =
-        node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "this node has no HTTP proxy"))?;
-    let page =
-        reader.read(query).await.map_err(|e| call_error(503, &format!("the node's proxy does not respond: {e}")))?;
+        node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "the node has no HTTP proxy"))?;
+    let page = reader
+        .read(query)
+        .await
+        .map_err(|e| call_error(503, &format!("the node's HTTP proxy does not respond: {e}")))?;
     rmp_serde::to_vec_named(&page).map_err(|error| call_error(500, &error.to_string()))
 }
 

@@ -64,7 +64,7 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
     let _ = batches.try_send(proto::LogBatch::default());
     let read = async {
         let error = if over_limit {
-            Some(format!("this node already serves {MAX_SUBSCRIPTIONS} log subscriptions; try again later"))
+            Some(format!("the node is already serving {MAX_SUBSCRIPTIONS} `service logs` requests; try again later"))
         } else {
             read_logs(&node, &subscription, &batches).await.err()
         };
@@ -80,7 +80,7 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
         () = read => send.await,
     };
     if let Err(status) = sent {
-        tracing::debug!(subscription = subscription.id, "the manager stopped accepting logs: {status}");
+        tracing::debug!(subscription = subscription.id, "the manager stopped accepting task logs: {status}");
     }
 }
 

@@ -262,7 +262,9 @@ pub(crate) async fn read(disk: &dyn Disk, path: &Path, data_path: Option<SocketA
 
 fn ignore_unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Option<ReceivedNetworks> {
     let path = path.display();
-    tracing::warn!("failed to read the saved network state in {path}: {reason}; the managers will send it again");
+    tracing::warn!(
+        "failed to read the saved overlay network state in {path}: {reason}; the managers will send it again"
+    );
     None
 }
 
@@ -285,7 +287,7 @@ pub(crate) async fn persist(
         let started_at = Instant::now();
         if !Arc::ptr_eq(&now.desired, &written) {
             if let Err(error) = write(&*disk, &path, &now).await {
-                tracing::error!("failed to save the network state to {}: {error}", path.display());
+                tracing::error!("failed to save the overlay network state to {}: {error}", path.display());
             }
             written = now.desired;
         }

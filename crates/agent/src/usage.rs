@@ -151,11 +151,11 @@ impl Reporter<'_> {
                 };
             }
             Ok(Err(status)) if is_unsupported(&status) => {
-                tracing::debug!("the manager does not accept usage reports: {status}");
+                tracing::debug!("the manager does not accept resource usage reports: {status}");
                 std::future::pending().await
             }
-            Ok(Err(status)) => tracing::debug!("failed to report usage: {status}"),
-            Err(_) => tracing::debug!("failed to report usage: the manager did not respond in time"),
+            Ok(Err(status)) => tracing::debug!("failed to report resource usage: {status}"),
+            Err(_) => tracing::debug!("failed to report resource usage: the manager did not respond in time"),
         }
     }
 }

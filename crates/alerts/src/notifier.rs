@@ -111,7 +111,10 @@ pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &N
         match sender.send(&webhook, &format!("quorum-{own_id}"), std::slice::from_ref(&alert)).await {
             Ok(()) => (reported, changed_at, failures) = (is_lost.then_some(alert), None, 0),
             Err(error) => {
-                tracing::warn!(reason = error.reason, "failed to send the quorum alert; retrying");
+                tracing::warn!(
+                    reason = error.reason,
+                    "failed to send the manager quorum alert to the webhook; retrying"
+                );
                 failures = failures.saturating_add(1);
                 sleep(error.retry_delay(failures)).await;
             }

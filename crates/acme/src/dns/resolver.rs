@@ -18,7 +18,8 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 const DATAGRAM_BYTES_MAX: usize = 4096;
 const CNAMES_MAX: usize = 8;
 const NAME_SERVERS_MAX: usize = 8;
-const RESOLVER_REMEDY: &str = "check the domain, or choose resolvers with `swarm update --acme-dns-resolvers`";
+const RESOLVER_REMEDY: &str =
+    "check the domain, or choose resolvers with `swarmlite swarm update --acme-dns-resolvers`";
 
 /// A client of recursive resolvers.
 pub(super) struct Resolver {
@@ -100,8 +101,8 @@ impl Resolver {
                     return Ok(());
                 };
                 return Err(format!(
-                    "the TXT record {} did not reach the name server {server} within {} s: raise the propagation timeout \
-                     in the DNS secret, or set --acme-dns-resolvers if that server is not the public one",
+                    "the TXT record {} did not reach the name server {server} within {} s: raise *_PROPAGATION_TIMEOUT \
+                     in the DNS provider's secret, or set --acme-dns-resolvers if that server is not the public one",
                     record.name,
                     limit.as_secs()
                 ));

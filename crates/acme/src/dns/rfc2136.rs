@@ -110,7 +110,7 @@ async fn addresses(env: &Env, server: &str) -> Option<Vec<SocketAddr>> {
 /// Encodes an update that adds or deletes one record (RFC 2136, 2.5.1 and 2.5.4).
 pub(super) fn encode_update(id: u16, change: Change, record: &ChallengeRecord, ttl: u32) -> Result<Vec<u8>, String> {
     let (class, ttl) = if change == Change::Add { (CLASS_IN, ttl) } else { (CLASS_NONE, 0) };
-    let length = u8::try_from(record.value.len()).map_err(|_| "the record's value is too long")?;
+    let length = u8::try_from(record.value.len()).map_err(|_| "internal error: the TXT record's value is too long")?;
     let parts = [
         fields(&[id, OPCODE_UPDATE, 1, 0, 1, 0]),
         encode_name(&record.zone)?,

@@ -32,7 +32,9 @@ pub(super) async fn wait_in_sync(solver: &DnsSolver, config: &Route53Config, id:
     let (path, deadline) = (format!("change/{id}"), Instant::now() + solver.credentials.propagation_timeout);
     while element(&call(solver, config, &path, "").await?, "Status") != "INSYNC" {
         if Instant::now() >= deadline {
-            return Err("Route 53 did not apply the change in time: raise AWS_PROPAGATION_TIMEOUT in the secret".into());
+            return Err("Route 53 did not apply the change in time: raise AWS_PROPAGATION_TIMEOUT in the DNS \
+                        provider's secret"
+                .into());
         }
         sleep(POLL_INTERVAL * 2).await;
     }
@@ -49,7 +51,9 @@ async fn hosted_zone(solver: &DnsSolver, config: &Route53Config, zone: &str) -> 
     match zones[..] {
         [found] => Ok(element(found, "Id").to_owned()),
         [] => Err(format!("Route 53 has no public hosted zone {zone}: check the access key's account; {ZONE_REMEDY}")),
-        _ => Err(format!("Route 53 has several hosted zones named {zone}: set AWS_HOSTED_ZONE_ID in the secret")),
+        _ => Err(format!(
+            "Route 53 has several hosted zones named {zone}: set AWS_HOSTED_ZONE_ID in the DNS provider's secret"
+        )),
     }
 }
 

@@ -27,7 +27,11 @@ impl StartAttempts {
             return false;
         }
         self.recreations += 1;
-        tracing::info!(task = %task.id, "recreating the container because an engine object is missing: {error}");
+        tracing::info!(
+            task = %task.id,
+            "recreating the container because an object that it needs, such as its image or a network, is missing: \
+             {error}"
+        );
         true
     }
 }

@@ -74,7 +74,9 @@ impl Sizes {
             measurements.retain(|_, measurement| measurement.borrow().is_none());
         }
         if measurements.len() >= MAX_ENTRIES {
-            return Err(VolumeFailure::transient("the node is measuring too many volumes; try again later"));
+            return Err(VolumeFailure::transient(
+                "the node is measuring the size of too many volumes; try again later",
+            ));
         }
         let (result, measurement) = watch::channel(None);
         measurements.insert(name.clone(), measurement.clone());

@@ -116,14 +116,15 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
 /// Returns the nodes whose logs to read.
 fn proxy_nodes(snapshot: &Snapshot, only: Option<&NodeId>) -> Result<Vec<Arc<Node>>, Failure> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.routes.is_logged);
-    let policy = policy.ok_or_else(|| Failure::new(409, "the access log is off: run `swarm update --route-log on`"))?;
+    let policy = policy
+        .ok_or_else(|| Failure::new(409, "the access log is off: run `swarmlite swarm update --route-log on`"))?;
     let selected = snapshot.nodes().filter(|node| only.is_none_or(|id| *id == node.id) && policy.is_route_node(node));
     let nodes: Vec<Arc<Node>> = selected.cloned().collect();
     let reason = match nodes.len() {
-        0 if only.is_some() => "the selected node runs no proxy: select another node".to_owned(),
-        0 => "no node runs the proxy: run `swarm update --route-nodes managers`".to_owned(),
+        0 if only.is_some() => "the selected node does not run the HTTP proxy: select another node".to_owned(),
+        0 => "no node runs the HTTP proxy: run `swarmlite swarm update --route-nodes managers`".to_owned(),
         1..=MAX_NODES => return Ok(nodes),
-        _ => format!("more than {MAX_NODES} nodes run the proxy: select one with --node"),
+        _ => format!("more than {MAX_NODES} nodes run the HTTP proxy: select one with --node"),
     };
     Err(Failure::new(409, format_args!("failed to read the access log, because {reason}")))
 }

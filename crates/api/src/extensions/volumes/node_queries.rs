@@ -37,7 +37,7 @@ pub(super) async fn call(
     limit: Duration,
 ) -> Result<VolumeResponse, String> {
     if !state.node(id).is_some_and(|node| is_available(node)) {
-        return Err("the node is not ready, or runs an older release".into());
+        return Err("the node is not ready, or runs an older release without volume backups and moves".into());
     }
     match timeout(limit, api.deps().swarm.call_volume(id, request)).await {
         Ok(result) => result.map_err(|failure| failure.message),
