@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 /// The file is written immediately after a change, and then at most once per this interval.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// After a write, the next write waits at least this factor times the write's duration. This limits the time spent on
+/// The pause after a write is at least that write's duration multiplied by this factor. This limits the time spent on
 /// writing, because the file can reach tens of megabytes.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
 /// A state with more endpoints than this is encoded into a buffer of [`LARGE_BUFFER_BYTES`].

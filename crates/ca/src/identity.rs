@@ -115,7 +115,8 @@ impl Identity {
 
     /// Returns this identity with different trusted roots.
     ///
-    /// # Errors Fails if the certificate does not chain to one of the new roots. In that case, renew the certificate
+    /// # Errors
+    /// Fails if the certificate does not chain to one of the new roots. In that case, renew the certificate
     /// first.
     pub fn with_trust(&self, roots_pem: String) -> Result<Identity, IdentityError> {
         Identity::new(self.cert_chain_pem.clone(), self.key_pem.clone(), roots_pem)

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 /// stable tasks keep the earlier spec. Each canary shares its slot with a stable task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryDeployment {
-    /// The spec of the stable tasks. Its replica count applies only after a rollback.
+    /// The spec of the stable tasks. During the deployment, the service's new spec sets the replica count. The count
+    /// stored here is used only if the service is rolled back.
     pub stable: ServiceSpec,
     /// The version of that spec. All tasks with a later version are canaries.
     pub stable_version: u64,

@@ -547,8 +547,7 @@ impl DataPath {
 
     /// Detaches endpoints whose veth pair is gone: their container ended without a request from the engine, and their
     /// addresses may have been reassigned. Also removes endpoints that have been detached for
-    /// [`DETACHED_ENDPOINT_TIMEOUT`], because the engine sends `DeleteEndpoint` only once and the driver may have
-    /// missed it.
+    /// [`DETACHED_ENDPOINT_TIMEOUT`], because the driver may have missed the engine's `DeleteEndpoint` request.
     async fn prune_endpoints(self: &Arc<Self>, segments: &Overlays, ingress: &Ingress) {
         let _guard = self.state_lock.lock().await;
         let before = Arc::clone(&self.state.borrow());

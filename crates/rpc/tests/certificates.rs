@@ -345,8 +345,9 @@ async fn attack_09_forged_certificate_is_rejected() {
     let status = renew_error(&channels).await;
     assert!(status.code() != Code::Unimplemented && status.code() != Code::Ok, "{status:?}");
 
-    // An attestation in a certificate proves that the swarm's managers requested the certificate. A manager that
-    // requires attestations rejects a server without one, even if the root CA signed the server's certificate.
+    // An attestation in a certificate proves that the swarm's managers requested the certificate. Here the client is
+    // also a manager. When it requires attestations, it rejects a server certificate that has none, even if the root CA
+    // signed that certificate.
     let member = fixture.world.member('w', Role::Manager);
     let channels = fixture.world.channels(Some(member));
     let attestation_key = model::AttestationKey { key: [7; 32], required: true };

@@ -18,11 +18,11 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Replaces `LISTEN_TIMEOUT` for a service that has ingress ports or HTTP routes, and is therefore expected to listen.
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Draining ends after this long without a new connection. While connections keep arriving, some node presumably still
-/// routes to the container. A gap this long rarely occurs by chance, even if four containers share only 50 connections
-/// per second.
+/// routes to the container. A shorter period could end draining too early under light load, such as 50 connections per
+/// second across four containers.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Upper limit on the wait for connections to stop, equal to Docker's fixed delay. If a client connects even later, it
-/// did not get the container's address from the swarm.
+/// Upper limit on the wait for connections to stop, equal to Docker's fixed delay. By then, the swarm no longer directs
+/// clients to the container, so waiting longer would not help.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The state of a container's readiness wait and draining.

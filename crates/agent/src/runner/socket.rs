@@ -35,7 +35,7 @@ impl Runner {
                 Err(error) if error.is_unavailable() => return Err(error),
                 Err(error) => tracing::warn!(
                     task = %directive.task.id,
-                    "failed to remount the API socket in the container after a daemon restart: {error}; restart the \
+                    "the container lost its API socket after a daemon restart: {error}; restart the \
                      task to restore its API access, and enable the systemd unit swarmlite.socket to prevent this"
                 ),
                 Ok(()) => {}

@@ -31,7 +31,8 @@ impl Runner {
     /// Returns whether the task's required volumes exist. If not, reports the reason in the task's status and waits
     /// briefly. `mounts` are the container's mounts, with templates expanded.
     ///
-    /// # Errors Fails instead of waiting if the task belongs to a job. A volume restore waits for job tasks to end, so
+    /// # Errors
+    /// Fails instead of waiting if the task belongs to a job. A volume restore waits for job tasks to end, so
     /// a job task that waited for the restore would deadlock.
     pub(super) async fn required_volumes_exist(
         &mut self,

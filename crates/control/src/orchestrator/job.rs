@@ -180,8 +180,9 @@ fn runs_kept(snapshot: &Snapshot, service: &Service) -> Option<usize> {
     let limit = snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);
     match (&service.spec.cron, &service.spec.mode) {
         (Some(cron), _) => Some(usize::try_from(cron.history).unwrap_or(usize::MAX)),
-        // Docker deletes the earlier runs of a global job, but never those of a replicated job.
+        // As in Docker, a global job keeps no earlier runs.
         (None, Mode::GlobalJob) => Some(0),
+        // Docker keeps all runs of a replicated job. Swarmlite applies the task history limit instead.
         (None, _) => usize::try_from(limit).ok(),
     }
 }
