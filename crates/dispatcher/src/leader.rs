@@ -140,7 +140,8 @@ impl LeaderReports {
             if let Some([one, other]) = sessions.detect_clone(&node, now) {
                 tracing::warn!(
                     %node,
-                    "two hosts claim to be this node, at {one} and at {other}: is one a clone of the other? Run `swarmlite leave --force` on the clone, and join it again"
+                    "two hosts use the same node ID, at {one} and at {other}; if one is a clone of the other, run \
+                     `swarmlite leave --force` on the clone, and join it again"
                 );
             }
         }

@@ -288,7 +288,8 @@ impl Shared {
         sender: &Sender<SessionMessage>,
     ) -> Result<(), Status> {
         let first = tokio::time::timeout(DESCRIPTION_TIMEOUT, requests.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the node to register"))??;
+        let first = first
+            .map_err(|_| Status::deadline_exceeded("the manager timed out waiting for the node to register"))??;
         let SessionRequest { body, addr: advertised } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
             return Err(Status::invalid_argument("protocol error: the node connected without sending its description"));
@@ -351,7 +352,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = ended.cancelled() => return Err(Status::aborted(
-                    "the manager closed the session: either the node reconnected, or the leader is unreachable",
+                    "the manager closed the node's session: either the node reconnected, or the leader is unreachable",
                 )),
                 // Read before checking for a closed stream, because an unread `Goodbye` message would make a clean
                 // shutdown look like a crash.

@@ -257,9 +257,9 @@ impl Driver {
                 Err(error) => error,
             };
             if matches!(error, ProposeError::Conflict(_)) {
-                tracing::debug!(%error, "the state changed during a step of a volume operation; retrying");
+                tracing::debug!(%error, "a volume operation conflicted with another change to the swarm; retrying");
             } else {
-                tracing::warn!(%error, "failed to commit a step of a volume operation; retrying");
+                tracing::warn!(%error, "failed to commit a volume operation's progress to the Raft log; retrying");
             }
             *failures = failures.saturating_add(1);
             sleep(BACKOFF.delay(*failures)).await;

@@ -62,8 +62,8 @@ impl<'a> Group<'a> {
             group.volumes.insert(volume.id);
             if group.volumes.len() > VOLUMES_MAX {
                 return Err(OperationError::Invalid(format!(
-                    "volume {name} is linked to too many other volumes through the services that mount them: one \
-                     operation handles at most {VOLUMES_MAX} volumes; remove some of the mounts"
+                    "the operation on volume {name} exceeds the limit of {VOLUMES_MAX} volumes, because it must \
+                     include all volumes that are mounted by the same tasks; remove some of the mounts"
                 )));
             }
         }

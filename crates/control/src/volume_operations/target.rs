@@ -79,7 +79,7 @@ impl<'a> Targets<'a> {
             return Some(format!("it does not accept tasks ({})", unavailable(node)));
         }
         if !node.supports_volumes() {
-            return Some("it runs an earlier release".into());
+            return Some("it runs an earlier release of Swarmlite".into());
         }
         if node.is_disk_full() {
             return Some("its disk is nearly full".into());

@@ -13,7 +13,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     if max > min.max(1) {
         lines[0] += &format!("; it scales down after {delay} of lower load");
         if service.spec.replicas() == Some(max) {
-            lines.push("it is at its maximum: raise max= to let it grow".into());
+            lines.push("it is at its maximum replica count: raise max= with `service update --autoscale`".into());
         }
     }
     if min == 0 {

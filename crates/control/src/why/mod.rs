@@ -232,7 +232,7 @@ impl<'a> Explainer<'a> {
         lines.extend(
             missing_ports(self.service)
                 .filter(|_| self.blocked_reason.is_none())
-                .map(|port| format!("port {} is not published yet: another service has it", port.published_port)),
+                .map(|port| format!("port {} is not published yet: another service uses it", port.published_port)),
         );
         if let Some(excluded) = self.excluded_nodes() {
             lines.push(excluded);

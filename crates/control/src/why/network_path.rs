@@ -86,7 +86,7 @@ pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &s
         Some(TraceStage::Name) => "the connection fails: the name does not resolve".into(),
         Some(TraceStage::Tasks) => "the connection is refused: the destination has no ready task".into(),
         Some(TraceStage::Nodes) => {
-            "no connection is made: the client has no running task, or a node has no data path address".into()
+            "the connection fails: the source service has no running task, or a node has no data path address".into()
         }
     });
     ConnectionTrace { from: from.spec.name.to_string(), to: to.spec.name.to_string(), steps, end, is_open }

@@ -140,7 +140,7 @@ fn describe_closed_port(port: Option<u16>, listeners: &Listeners) -> String {
         Some(port) => format!("port {port} is bound to localhost only; make the application listen on 0.0.0.0"),
         None if open.is_empty() => "no TCP port is open; check `service logs`".to_owned(),
         None => format!(
-            "found {} instead; set the route's port (HOST=PORT, or Traefik's loadbalancer.server.port)",
+            "found a listener on {} instead; set the route's port (HOST=PORT, or Traefik's loadbalancer.server.port)",
             join_list(&open, "and", NAMED_MAX)
         ),
     };
@@ -152,7 +152,8 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     let (down, up): (Vec<_>, Vec<_>) =
         snapshot.nodes().filter(|node| is_route_node(node)).partition(|node| node.status.state == NodeState::Down);
     if up.is_empty() {
-        let cause = if down.is_empty() { "no node matches --route-nodes" } else { "all route nodes are down" };
+        let cause =
+            if down.is_empty() { "no node matches --route-nodes" } else { "all nodes in --route-nodes are down" };
         return vec![format!(
             "no node serves its routes, because {cause}: choose other nodes with `swarm update --route-nodes`"
         )];
@@ -253,8 +254,8 @@ mod tests {
             ("a.org", None, 60, None),
             ("a.org", listening(&[80], &[], None), 60, None),
             ("a.org", listening(&[3000], &[], Some(3000)), 60, None),
-            ("a.org=8080", listening(&[3000], &[], Some(3000)), 60, Some(("port 8080: found 3000 instead", false))),
-            ("a.org", listening(&[3000], &[], None), 10, Some(("port 80: found 3000 instead", true))),
+            ("a.org=8080", listening(&[3000], &[], Some(3000)), 60, Some(("8080: found a listener on 3000", false))),
+            ("a.org", listening(&[3000], &[], None), 10, Some(("port 80: found a listener on 3000 instead", true))),
             ("a.org", listening(&[], &[3000], Some(3000)), 60, Some(("3000 is bound to localhost only", false))),
             ("a.org", listening(&[], &[], Some(3000)), 60, Some(("exposed port 3000: no TCP port is open", true))),
             ("a.org", listening(&[], &[5432], None), 60, Some(("port 80: no TCP port is open", true))),
@@ -314,6 +315,6 @@ mod tests {
         assert_eq!(faults(&routed("a.org"), node.clone(), None, 0), [expected]);
         assert_eq!(faults(&testing::service("web"), node.clone(), None, 0), []);
         node.status.state = NodeState::Down;
-        assert!(faults(&routed("a.org"), node, None, 0)[0].0.contains("all route nodes are down"));
+        assert!(faults(&routed("a.org"), node, None, 0)[0].0.contains("all nodes in --route-nodes are down"));
     }
 }

@@ -234,7 +234,7 @@ impl RouteLister<'_> {
         }
         status.problems.extend(routing::users_file_fault(self.snapshot, route));
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
-            status.problems.push(format!("its auth service {} resolves to no service or to several", auth.host));
+            status.problems.push(format!("its auth service {} is unknown or ambiguous", auth.host));
         }
         status
     }
@@ -257,7 +257,10 @@ impl RouteLister<'_> {
         status.problems.extend_from_slice(self.health.node_faults());
         if !is_active {
             status.problems.push(match has_own_network(&status.service) {
-                true => format!("the route is inactive: run `service update --force {}`", status.service.spec.name),
+                true => format!(
+                    "the route is inactive until the tasks are attached to the proxy: run `service update --force {}`",
+                    status.service.spec.name
+                ),
                 false => "the proxy cannot reach a service that uses the `host` or `none` network".to_owned(),
             });
         }

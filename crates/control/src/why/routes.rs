@@ -66,7 +66,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
             let (route, auth) = (&route.name, &auth.host);
             lines.push(format!(
-                "route {route} rejects all requests: its auth service {auth} resolves to no service or to several; use the full service name, and attach it to a network of the service that defines the middleware"
+                "route {route} rejects all requests: its auth service {auth} is unknown or ambiguous; use the full \
+                 service name, and attach it to a network of the service that defines the middleware"
             ));
         }
     }

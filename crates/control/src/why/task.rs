@@ -290,7 +290,7 @@ fn describe_end(task: &Task) -> String {
         TaskState::Complete => "completed",
         TaskState::Failed => "failed",
         TaskState::Rejected => "was rejected",
-        TaskState::Orphaned => "was orphaned with its node",
+        TaskState::Orphaned => "was orphaned because its node was down or removed",
         _ => "was stopped",
     };
     let code = task.status.container.as_ref().and_then(|c| c.exit_code).filter(|c| *c != 0);

@@ -143,7 +143,10 @@ fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
         Some(other) => format!("node {} has a separate copy of volume {id}, used by service {other}", host(copy)),
     });
     let replaced = volume.replaced.iter().map(|copy| {
-        format!("node {} keeps earlier data of volume {id} in volume {}; {remedy}", copy.hostname, copy.name)
+        format!(
+            "node {} keeps the data that volume {id} had before a move or restore in volume {}; {remedy}",
+            copy.hostname, copy.name
+        )
     });
     copies.chain(replaced).take(DESCRIBED_MAX).collect()
 }

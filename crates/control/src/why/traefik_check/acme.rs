@@ -49,7 +49,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
             true => format!("store the provider's environment variables in a secret, then run {}", command(provider)),
             false => format!("{provider} is not supported: set up an HTTP hook, then run {}", command("httpreq")),
         };
-        let message = "without DNS-01, the swarm cannot renew certificates for wildcards and private hosts";
+        let message = "without an ACME DNS provider, certificates for wildcards and private hosts cannot be renewed";
         findings.push(Finding::new(Broken, &format!("{}.dnschallenge", main.section), message, fix));
     }
     if spec.policy.acme.is_none() {

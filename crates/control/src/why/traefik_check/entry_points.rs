@@ -73,7 +73,7 @@ fn compare_names(comparison: &mut Comparison<'_>, served: &[EntryPoint]) {
     let names = &mut comparison.settings.entry_points;
     names.extend(unknown.iter().filter_map(|entry| Some((entry.name.clone(), entry.role?.to_owned()))));
     let pairs: Vec<String> = names.iter().map(|(name, role)| format!("{name}={role}")).collect();
-    let message = "the proxy does not know the names of the entry points, and would ignore their routers";
+    let message = "the proxy does not know Traefik's entry point names, and would ignore their routers";
     comparison.report(Broken, "entrypoints", message, swarm_update("route-entrypoints", &pairs.join(",")));
 }
 
@@ -95,7 +95,7 @@ fn compare_middlewares(comparison: &mut Comparison<'_>, served: &[EntryPoint]) {
         comparison.report(
             Exposed,
             &subject,
-            "requests would skip these middlewares (the fix applies them on both ports, 80 and 443)",
+            "requests would skip the entry point's middlewares (the fix applies them on both ports, 80 and 443)",
             fix,
         );
     }
@@ -115,9 +115,9 @@ fn compare_trust(comparison: &mut Comparison<'_>, served: &[EntryPoint], section
         let all: Vec<String> = own.iter().chain(&missing).map(ToString::to_string).collect();
         let message = match section {
             "proxyprotocol" => {
-                "the proxy rejects PROXY protocol headers from these peers; after the fix, it requires them"
+                "the proxy rejects PROXY protocol headers from Traefik's trusted IPs; after the fix, it requires them"
             }
-            _ => "the proxy ignores the X-Forwarded-* headers from these peers",
+            _ => "the proxy ignores the X-Forwarded-* headers from Traefik's trusted IPs",
         };
         let fix = swarm_update(flag, &all.join(","));
         comparison.report(Broken, &format!("entrypoints.*.{section}.trustedips"), message, fix);
@@ -171,7 +171,7 @@ fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_ser
     }
     comparison.options.take_section(&section);
     if let Some(role) = served_as(&comparison.settings, name) {
-        let message = format!("this entry point's name makes the proxy serve its routers on the main {role} port");
+        let message = format!("the proxy maps this entry point's name to its {role} port, exposing the routers there");
         comparison.report(Exposed, &section, message, "rename the entry point, in Traefik and in its routers");
     } else {
         let port = entry.published.first().map_or("PORT".to_owned(), ToString::to_string);

@@ -42,7 +42,7 @@ const REPLACED: [(&str, &str, &str); 4] = [
     ("api", "Traefik's dashboard and API go away", "use `swarmlite dashboard` and `swarmlite route ls`"),
     ("ping", "Traefik's /ping goes away", "point health checks at the nodes' /health"),
     ("metrics", "the traefik_* metrics go away", "use `swarmlite service stats`, or scrape the nodes' /metrics"),
-    ("tracing", "the proxy forwards trace headers but creates no spans", "start traces in your services"),
+    ("tracing", "the proxy forwards trace headers but creates no spans", "create spans in your services"),
 ];
 
 /// The consequence of a difference.

@@ -66,7 +66,7 @@ fn compare_file(comparison: &mut Comparison<'_>, traefik: Option<&Service>, path
     let container = traefik.and_then(|service| service.spec.task.container());
     let files: Vec<_> =
         container.iter().flat_map(|c| c.dependency_files()).filter(|f| is_within(&f.path, path)).collect();
-    let message = format!("the proxy lacks the middlewares and TLS options in {path}");
+    let message = format!("the proxy does not load the middlewares and TLS options from Traefik's {path}");
     let from_copy =
         "run `swarmlite config create routes FILE` and `swarmlite swarm update --route-traefik-config routes`";
     let only = files.first().filter(|_| files.len() == 1);
