@@ -183,7 +183,7 @@ async fn replaced_data_survives_delayed_requests() {
     for request in [activate(&staging), activate(&staging), discard(&staging)] {
         assert_eq!(call(&target, request).await, Ok(staging_state(true, true)));
     }
-    assert_fails(copy(&source, &target, &staging, CopyPass::Live).await.1, "no longer holds the staged data");
+    assert_fails(copy(&source, &target, &staging, CopyPass::Live).await.1, "no longer holds the copied data");
     assert_eq!(target.engine.volume_content("data").unwrap(), ["one"]);
     assert_eq!(target.engine.volume_content("data.1").unwrap(), ["old"]);
 }

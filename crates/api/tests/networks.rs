@@ -249,7 +249,8 @@ async fn networks_require_all_managers_upgraded() {
     let world = with_networks().await;
     world.add_node(2, Role::Manager).await;
     let expected_message = format!(
-        "rpc error: code = FailedPrecondition desc = manager {} runs an older release that does not support networks; upgrade it first",
+        "rpc error: code = FailedPrecondition desc = manager {} runs an older release that does not support \
+         overlay networks; upgrade it first",
         node_id(2)
     );
     world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, &expected_message);

@@ -185,7 +185,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
         &|r| r["hosts"][1] = json!(format!("swarm-grant-{:016x}-{}", 1, "0".repeat(32))),
         &nothing,
     );
-    assert!(two.unwrap_err().to_string().contains("attestation"));
+    assert!(two.unwrap_err().to_string().contains("malformed or repeated"));
 }
 
 // Promise: ca-answers

@@ -176,7 +176,7 @@ async fn rm_reports_data_that_stays_on_an_unreachable_node() {
     assert_eq!(
         daemon.run(&["volume", "rm", "--force", "rows"]).await.stdout,
         "Deleted volume rows on node h1.\n\
-         Removed the record of volume rows on node h2 (down), node ID id-h2. No data was deleted on that node.\n"
+         The swarm no longer tracks volume rows on node h2 (down), node ID id-h2. No data was deleted on that node.\n"
     );
 }
 
@@ -233,5 +233,5 @@ async fn empty_results_are_explained() {
     let run = daemon.run(&["volume", "backups", "row"]).await;
     assert!(run.code == Some(0) && run.stderr.contains("no backups of volume row."), "{run:?}");
     let run = daemon.run(&["volume", "rm", "--force", "row"]).await;
-    assert_eq!(run.stdout, "Removed the record of volume row, which had no copies.\n");
+    assert_eq!(run.stdout, "Removed volume row, which had no known data on any node.\n");
 }

@@ -179,7 +179,7 @@ fn contested_port_passes_to_second_service() {
     assert_eq!((world.running(&has).len(), world.running(&lacks).len()), (1, 1));
     let snapshot = world.snapshot();
     let why = why::explain_service(&snapshot, snapshot.service(&lacks).unwrap(), world.now);
-    assert!(why.lines.contains(&"port 8080 is not published yet: another service has it".to_owned()), "{why:#?}");
+    assert!(why.lines.contains(&"port 8080 is not published yet: another service uses it".to_owned()), "{why:#?}");
     world.remove_service(&has);
     world.run_for(SECOND * 11);
     assert_eq!(published(&world, &lacks), [8080]);

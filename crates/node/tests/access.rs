@@ -333,6 +333,6 @@ async fn unusable_state_leaves_no_socket() {
     let node_json = config.data_dir.join("node.json");
     seams::real::FileDisk.write_atomic(&node_json, "noise".into(), 0o600).await.expect("written");
     let error = daemon::run(config, || panic!("started"), std::future::pending()).await.expect_err("refused");
-    assert!(error.to_string().contains("data keys are missing"), "{error}");
+    assert!(error.to_string().contains("data encryption keys are missing"), "{error}");
     assert!(!socket.exists(), "a failed start leaves no socket");
 }

@@ -354,7 +354,7 @@ async fn attack_09_forged_certificate_is_rejected() {
     for (known, is_rejected) in [(None, false), (Some(attestation_key), true), (None, false)] {
         channels.set_attestation_key(known);
         let message = describe(&renew_error(&channels).await);
-        assert_eq!(message.contains("is signed but has no valid attestation from the swarm"), is_rejected, "{message}");
+        assert_eq!(message.contains("lacks proof that a manager requested it"), is_rejected, "{message}");
     }
 
     // Without a certificate, only the join RPCs are allowed.

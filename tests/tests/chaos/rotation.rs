@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The path of a node's certificate, relative to its data directory.
 const CERTIFICATE: &str = "certificates/swarm-node.crt";
 /// The message that a manager logs once it has re-encrypted all its stored data with a new data key.
-const REENCRYPTED_LOG: &str = "re-encrypted this node's disk with its new data key";
+const REENCRYPTED_LOG: &str = "re-encrypted this node's";
 /// The message that the leader logs when it changes a node's state.
 const STATE_CHANGE_LOG: &str = "node state changed";
 

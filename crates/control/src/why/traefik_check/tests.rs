@@ -173,7 +173,7 @@ fn list_attributes_problems_to_their_routes() {
     for (name, now, healthy, problem) in [
         ("ok.a.org", NOW, 1, None),
         ("ok.a.org", Timestamp(200), 1, Some("has expired")),
-        ("port.a.org", NOW, 0, Some("found 80 instead")),
+        ("port.a.org", NOW, 0, Some("found a listener on 80 instead")),
         ("closed", NOW, 0, Some("`missing`")),
         ("ignored", NOW, 0, Some("`office`")),
         ("db", NOW, 1, Some("db.b.org has no certificate")),
