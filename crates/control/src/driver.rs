@@ -146,7 +146,7 @@ impl Driver {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::NotManager | ProposeError::Deposed { .. }) => return Err(Stopped),
                 Err(error) => {
-                    tracing::debug!(%error, "failed to commit a no-op after an unconfirmed write; retrying");
+                    tracing::debug!(%error, "cannot yet confirm whether a Raft write was committed; retrying");
                     self.back_off().await;
                 }
             }
@@ -270,7 +270,7 @@ impl Driver {
         match error {
             ProposeError::NotManager | ProposeError::Deposed { .. } => return Err(Stopped),
             ProposeError::Conflict(conflict) => {
-                tracing::debug!(%conflict, "the state changed during reconciliation; retrying");
+                tracing::debug!(%conflict, "task changes conflicted with another change to the swarm; retrying");
                 // Most conflicts are with a change that is already applied locally, so retry immediately.
                 if self.failures == 0 {
                     self.failures = 1;
@@ -281,7 +281,7 @@ impl Driver {
                 self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {
-                tracing::warn!(%error, "a batch of task changes was too large to commit; retrying with fewer");
+                tracing::warn!(%error, "a batch of task changes was too large for the Raft log; retrying with fewer");
                 self.budget = self.budget.halved();
             }
             ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } => {

@@ -172,7 +172,7 @@ fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
     let (login, socket) = (destination.login_command(), destination.socket());
     let reason = match exit.code {
         Some(EXIT_NOT_FOUND) => {
-            format!("`swarmlite` is not in the PATH of that user; install it with `swarmlite node add {destination}`")
+            format!("`swarmlite` is not in the SSH user's PATH; install it with `swarmlite node add {destination}`")
         }
         Some(code) if code == i32::from(EXIT_DENIED) => format!(
             "the user has no permission to use {socket}; run `usermod -aG swarmlite USER` as root on that machine"

@@ -72,7 +72,7 @@ fn quorum(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<
     let (kind, effect) = match managers.fault_tolerance() {
         _ if lost.is_empty() => return None,
         None => (AlertKind::QuorumLost, "the swarm has no quorum"),
-        Some(0) => (AlertKind::QuorumAtRisk, "the swarm loses quorum if one more fails"),
+        Some(0) => (AlertKind::QuorumAtRisk, "the swarm loses quorum if one more manager fails"),
         Some(_) => return None,
     };
     let (reachable, voters) = (managers.reachable.len(), managers.voters.len());

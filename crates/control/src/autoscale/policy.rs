@@ -102,7 +102,9 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     }
     let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
     match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
-        Some(old) => Err(format!("manager {} runs an older release; upgrade it first", old.hostname)),
+        Some(old) => {
+            Err(format!("manager {} runs an older release without autoscaling; upgrade it first", old.hostname))
+        }
         None => Ok(()),
     }
 }
@@ -172,7 +174,7 @@ impl FromStr for AutoscalePolicy {
             return Err(format!("min={min} is greater than max={max}; lower min or raise max"));
         }
         if max > min.max(1) && cpu.or(memory).or(requests).is_none() {
-            return Err("a target is missing; add cpu=, memory= or requests=".into());
+            return Err("a target is missing; add cpu=, memory= or requests= to set the load at which to scale".into());
         }
         if idle.is_some() && min > 0 {
             return Err("idle= applies only with min=0; use down-after= to delay scaling down".into());

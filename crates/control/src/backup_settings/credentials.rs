@@ -90,7 +90,10 @@ impl Credentials {
         })?;
         let state_key = values.remove(STATE_KEY);
         if state_key.as_ref().is_some_and(|key| !key.starts_with(STATE_KEY_PREFIX)) {
-            return Err(format!("{STATE_KEY} must be a backup key, which starts with {STATE_KEY_PREFIX}"));
+            return Err(format!(
+                "{STATE_KEY} must be a backup key, which starts with {STATE_KEY_PREFIX}; \
+                 `swarmlite backup generate-key` prints a new one"
+            ));
         }
         // These values become files, and OpenSSH rejects a key whose last line is not terminated.
         let mut file = |key: &str| values.remove(key).map(|text| format!("{}\n", text.trim()));

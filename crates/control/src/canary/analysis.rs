@@ -51,7 +51,10 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
         return if worst.is_significant || must_decide {
             AnalysisResult::RollBack(worst.description)
         } else {
-            AnalysisResult::Continue(format!("{}; more requests are needed to rule out chance", worst.description))
+            AnalysisResult::Continue(format!(
+                "{}; waiting for more requests, because the difference is not yet statistically significant",
+                worst.description
+            ))
         };
     }
     if elapsed < policy.after {
@@ -66,8 +69,12 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
         canary.requests, stable.requests, policy.min_requests
     );
     match policy.on_timeout {
-        TimeoutAction::Promote if has_timed_out => AnalysisResult::Promote(format!("timed out with {too_few}")),
-        TimeoutAction::Rollback if has_timed_out => AnalysisResult::RollBack(format!("timed out with {too_few}")),
+        TimeoutAction::Promote if has_timed_out => {
+            AnalysisResult::Promote(format!("the analysis timed out with {too_few}"))
+        }
+        TimeoutAction::Rollback if has_timed_out => {
+            AnalysisResult::RollBack(format!("the analysis timed out with {too_few}"))
+        }
         _ => AnalysisResult::Continue(too_few),
     }
 }

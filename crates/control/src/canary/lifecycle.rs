@@ -24,20 +24,23 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     }
     let unsupported = |reason: String| Err(CanaryError::Unsupported(spec.name.clone(), reason));
     let (Some(container), Some(_)) = (spec.task.container(), spec.replicas()) else {
-        return unsupported("only container services in the mode replicated support them".into());
+        return unsupported("canaries require a replicated service that runs containers".into());
     };
     if let Some(mount) = container.mounts.iter().find(|mount| mount.is_local_volume() && !mount.read_only) {
-        return unsupported(format!("both versions would write to the local volume {}", mount.source));
+        return unsupported(format!("canaries and old tasks would both write to the local volume {}", mount.source));
     }
     let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
-        return unsupported(format!("both versions would need the host port {}", port.published_port));
+        return unsupported(format!("canaries and old tasks would both need the host port {}", port.published_port));
     }
     // A leader of an earlier release would treat the deployment as an ordinary update. `supports_volumes` is used to
     // detect such releases.
     let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
     match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
-        Some(old) => unsupported(format!("manager {} runs an earlier release and must be upgraded", old.hostname)),
+        Some(old) => unsupported(format!(
+            "manager {} runs an earlier release without canaries and must be upgraded",
+            old.hostname
+        )),
         None => Ok(()),
     }
 }

@@ -135,8 +135,8 @@ pub fn remove(state: &Snapshot, name: &str, force: bool, now: Timestamp) -> Resu
 fn describe_user(state: &Snapshot, image: &Image) -> String {
     let uses_image = |task: &TaskSpec| image_key(task.image_reference()) == image.id.as_str();
     match state.services().find(|service| service.specs().any(|spec| uses_image(&spec.task))) {
-        Some(service) => format!("service {} or its rollback", service.spec.name),
-        None => "a running task or the rollback of a stack".to_owned(),
+        Some(service) => format!("service {} (or its previous version, kept for rollback)", service.spec.name),
+        None => "a running task (or a stack's previous version, kept for rollback)".to_owned(),
     }
 }
 
@@ -233,7 +233,10 @@ mod tests {
         assert_eq!(rm("web:2", false), Ok(()));
         assert_eq!(
             rm("web:1", false),
-            Err(ImageRejection::InUse("web:1".into(), "service web or its rollback".into()))
+            Err(ImageRejection::InUse(
+                "web:1".into(),
+                "service web (or its previous version, kept for rollback)".into()
+            ))
         );
         assert_eq!(rm("web:1", true), Ok(()));
         assert_eq!(rm("02", false), Err(ImageRejection::NotFound("02".into())));

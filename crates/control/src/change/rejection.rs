@@ -226,7 +226,11 @@ impl std::fmt::Display for InUse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if let Some(flag) = self.swarm_flag {
             let name = &self.name;
-            return write!(f, "secret '{name}' is in use by the swarm: replace it with `swarm update {flag}` first");
+            return write!(
+                f,
+                "secret '{name}' is in use by the swarm: first name another secret with \
+                 `swarmlite swarm update {flag} SECRET`"
+            );
         }
         if self.is_backup_secret {
             return write!(

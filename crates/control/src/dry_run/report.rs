@@ -240,7 +240,7 @@ impl Notes {
                 .count();
             if failed > 0 {
                 let tasks = pluralize(failed, "task", "tasks");
-                self.0.push(format!("{tasks} of {name} failed with the same spec: more may fail"));
+                self.0.push(format!("{tasks} of {name} already failed with the same service spec: more may fail"));
             }
         }
     }

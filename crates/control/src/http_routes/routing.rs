@@ -124,11 +124,12 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
                 "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both routes the same middlewares to serve these requests on port 80"
             ),
             (false, true) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: `service why {other}` names the label to correct"
+                "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: \
+                 `swarmlite service why {other}` names the label to correct"
             ),
             (false, false) => format!(
                 "some requests for {loser} are rejected, because {winner} takes precedence and is inactive (the proxy \
-                 cannot reach its tasks): see `service why {other}`, or give that service the label \
+                 cannot reach its tasks): see `swarmlite service why {other}`, or give that service the label \
                  traefik.enable=false"
             ),
         })

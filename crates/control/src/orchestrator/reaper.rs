@@ -25,7 +25,8 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             let status = &mut item.edit().status;
             status.state = TaskState::Orphaned;
             status.at = now;
-            status.message = "node is gone: the outcome of the task is unknown".into();
+            status.message =
+                "node was removed or has been down for 24 hours: the outcome of the task is unknown".into();
         }
     }
 }

@@ -349,7 +349,7 @@ pub fn store_certificate(
     let mut tx = result.map_err(|rejection| match rejection {
         Rejection::DataQuotaExceeded(error) => error.to_string(),
         Rejection::TooManyVersions(error) => error.to_string(),
-        _ => format!("failed to write the secret for the certificate of {host}"),
+        _ => format!("failed to store the certificate for {host} in a swarm secret"),
     })?;
     if let Some(cluster) = state.cluster() {
         tx.update(with_order(cluster, host, None));

@@ -228,7 +228,10 @@ pub(crate) fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &
     }
     let mut services = copy.services.iter().filter_map(|name| snapshot.service_named(name));
     let other = services.find(|s| on_node_loss(snapshot, s) != OnNodeLoss::Restore && mounts_pinned(s, volume))?;
-    Some(format!("service {} also uses it, and does not have the volume policy `restore`", other.spec.name))
+    Some(format!(
+        "service {} also uses it, and its swarmlite.volume.on-node-loss policy is not `restore`",
+        other.spec.name
+    ))
 }
 
 /// Returns the status text that announces an automatic restore. The text has no countdown, because every change to a

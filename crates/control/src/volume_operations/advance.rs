@@ -97,12 +97,13 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
         if let Some((_, error)) = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX) {
             let error = error.trim_end_matches(CANCEL_HINT);
             let reason = format!(
-                "canceled while it was replacing the data, so some volumes may be restored and others not; run \
-                 `swarmlite volume restore` again to make them match. The last error was: {error}"
+                "canceled while replacing volume data, so some volumes may be restored and others not; run \
+                 `swarmlite volume restore` again to restore all of them. The last error was: {error}"
             );
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
         }
-        "it is already replacing the volume's data; wait until it has finished, or cancel it again if it fails repeatedly"
+        "the restore is already replacing the volume's data; wait until it has finished (it can be canceled only \
+         after it has failed repeatedly)"
     } else if operation.phase == Removing {
         "it is already deleting data; wait until it has finished"
     } else {

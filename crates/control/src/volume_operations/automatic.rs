@@ -84,7 +84,7 @@ pub(crate) fn drain_plan(
         return Err(format!("node {hostname} is down"));
     }
     if snapshot.node(node).is_some_and(|node| !node.supports_volumes()) {
-        return Err(format!("node {hostname} runs an earlier release"));
+        return Err(format!("node {hostname} runs an earlier release that cannot move volumes; upgrade it"));
     }
     require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
     if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
@@ -92,7 +92,10 @@ pub(crate) fn drain_plan(
     }
     let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
     if group.services.iter().all(|service| on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty) {
-        return Err(format!("a drain moves volume {name} only under the volume policy `wait` or `restore`"));
+        return Err(format!(
+            "a drain moves volume {name} only if its service's swarmlite.volume.on-node-loss policy is `wait` or \
+             `restore`"
+        ));
     }
     let target =
         choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;

@@ -163,7 +163,10 @@ impl Attempt<'_> {
         if !optional.is_empty() {
             let pull = self.call(self.target()?, VolumeRequest::Pull { images: optional });
             if let Ok(Err(error)) = timeout(PULL_TIMEOUT, pull).await {
-                tracing::info!(operation = %self.operation.id, %error, "failed to pull images in advance; continuing");
+                tracing::info!(
+                    operation = %self.operation.id, %error,
+                    "failed to pre-pull service images on the target node; the volume operation continues"
+                );
             }
         }
         Ok(())
@@ -289,7 +292,7 @@ impl Attempt<'_> {
         shrunk.map_or(Ok(()), |name| {
             Err(VolumeFailure::permanent(format!(
                 "volume {name} is much smaller than in an earlier backup, so old backups are kept for up to \
-                 {SHRINK_GRACE_DAYS} days; if it has lost its data, restore one of them"
+                 {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
             )))
         })
     }
@@ -484,5 +487,7 @@ fn unexpected_response() -> VolumeFailure {
 }
 
 fn incomplete(missing: &str) -> VolumeFailure {
-    VolumeFailure::permanent(format!("the record of this operation has no {missing}; start the operation again"))
+    VolumeFailure::permanent(format!(
+        "internal error: the volume operation has no {missing}; start the operation again"
+    ))
 }
