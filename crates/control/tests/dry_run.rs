@@ -473,7 +473,10 @@ fn earlier_failures_of_the_spec_add_a_note() {
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     let report = plan(&world, &[change(&world, &id, |s| s.mode = Mode::Replicated { replicas: 5 })]);
     assert!(
-        report.notes.iter().any(|n| n.ends_with("tasks of web already failed with the same service spec: more may fail")),
+        report
+            .notes
+            .iter()
+            .any(|n| n.ends_with("tasks of web already failed with the same service spec: more may fail")),
         "{:?}",
         report.notes
     );

@@ -158,12 +158,7 @@ fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, St
         None => (Command::new("dockerd"), tools::path()),
     };
     dockerd
-        .args([
-            "--data-root",
-            &config.data_root(),
-            "--exec-root",
-            &format!("{}/exec", config.run_dir),
-        ])
+        .args(["--data-root", &config.data_root(), "--exec-root", &format!("{}/exec", config.run_dir)])
         .args(["--pidfile", &config.pid_file(), "--host", &format!("unix://{socket}")])
         // The containers only connect to this host, so the firewall can stay unchanged.
         .args(["--bridge", config.bridge, "--iptables=false", "--ip-masq=false"])
