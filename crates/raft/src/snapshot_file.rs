@@ -105,7 +105,9 @@ impl SnapshotFiles {
 
 fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
     let mut text = format!(
-        "the snapshot {} is damaged: {reason}. On another manager, remove this node from the swarm (node demote, node rm), then reset this host and join again as a new node (see \"Starting over\" in the manual). If it is the only manager, restore the file from a backup",
+        "the Raft snapshot {} is damaged: {reason}. On another manager, remove this node from the swarm \
+         (node demote, node rm), then reset this host and join again as a new node \
+         (see \"Starting over\" in the manual). If it is the only manager, restore the file from a backup",
         path.display()
     );
     if let Some(last) = old.last() {
@@ -137,7 +139,7 @@ fn pack(header: &[u8], state: &[u8]) -> Bytes {
 }
 
 fn unpack(bytes: Bytes) -> Result<(Bytes, Bytes), String> {
-    let prefix = bytes.get(..PREFIX_BYTES).ok_or("it is cut off")?;
+    let prefix = bytes.get(..PREFIX_BYTES).ok_or("it is truncated")?;
     let u32_at = |at: usize| prefix[at..at + 4].try_into().map(u32::from_le_bytes).unwrap_or_default();
     if &prefix[..8] != MAGIC {
         return Err("its format is not supported by this release".into());
@@ -217,7 +219,7 @@ mod tests {
         FileDisk.write_atomic(&path(3), Bytes::from("noise"), 0o600).await.unwrap();
         let error = files.newest::<TokioRuntime>().await.unwrap_err().to_string();
         let old = format!("older snapshots: 2, the latest is {};", path(2).display());
-        assert!(error.contains("is damaged: it is cut off") && error.contains(&old), "{error}");
+        assert!(error.contains("is damaged: it is truncated") && error.contains(&old), "{error}");
     }
 
     #[test]

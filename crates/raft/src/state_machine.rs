@@ -80,7 +80,7 @@ impl<RT: AsyncRuntime> StateMachineAdapter<RT> {
                 let applied =
                     applied.unwrap_or_else(|message| Err(ApplyError { index, reason: panic_message(&message) }));
                 applied.map_err(|e| {
-                    tracing::error!(index, error = %e, "failed to apply a log entry; stopping Raft");
+                    tracing::error!(index, error = %e, "failed to apply a Raft log entry; stopping Raft");
                     io::Error::other(e)
                 })?
             }
@@ -143,7 +143,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
         let restored = self.machine.snapshot_threads().run(install).await?;
         restored.map_err(|reason| {
             let at = meta.last_log_id.map_or(0, |id| id.index);
-            io::Error::other(format!("cannot restore the snapshot at log index {at}: {reason}"))
+            io::Error::other(format!("cannot restore the Raft snapshot at log index {at}: {reason}"))
         })?;
         self.addresses.insert_all(meta.last_membership.nodes());
         self.applied = meta.last_log_id;
@@ -158,7 +158,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
 }
 
 fn panic_message(message: &str) -> String {
-    format!("the state machine panicked: {message}")
+    format!("internal error: the Raft state machine panicked: {message}")
 }
 
 // === impl SnapshotBuilder ===

@@ -44,7 +44,7 @@ impl MemoryFile {
             let process = std::fs::read_link("/proc/self")?;
             Ok(MemoryFile { path: format!("/proc/{}/fd/{}", process.display(), file.as_raw_fd()), file })
         };
-        create().map_err(|error| Error::local("create a file in memory", error))
+        create().map_err(|error| Error::local("create a temporary in-memory file for restic", error))
     }
 }
 

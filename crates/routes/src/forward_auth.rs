@@ -62,7 +62,7 @@ impl ForwardAuth {
             // The proxy forwards no request body and has its own limit for the response.
             "maxbodysize" | "maxresponsebodysize" if value.parse::<i64>().is_ok() => {}
             "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
-            _ => return Err(format!("`{value}` is not supported for this option")),
+            _ => return Err(format!("this option or its value `{value}` is not supported")),
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ fn parse_header_name(name: &str) -> Result<String, String> {
     if is_forwardable_header(name) {
         Ok(name.to_ascii_lowercase())
     } else {
-        Err(format!("`{name}` is not a header that can be forwarded"))
+        Err(format!("`{name}` cannot be forwarded: it is an invalid name, a hop-by-hop header or Content-Length"))
     }
 }
 

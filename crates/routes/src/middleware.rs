@@ -468,7 +468,7 @@ impl Middleware {
 }
 
 fn unsupported_value(value: &str) -> String {
-    format!("`{value}` is not supported for this option")
+    format!("this option or its value `{value}` is not supported")
 }
 
 /// Normalizes a path and adds the leading slash if it is missing.

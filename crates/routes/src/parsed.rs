@@ -35,7 +35,7 @@ pub struct LabelError {
 
 impl fmt::Display for LabelError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "label {}: {}; route {} is closed", self.label, self.message, self.route)
+        write!(f, "label {}: {}; route {} is closed and serves no traffic", self.label, self.message, self.route)
     }
 }
 

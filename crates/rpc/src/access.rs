@@ -125,7 +125,7 @@ pub enum AccessDenied {
     )]
     UntrustedRoot(NodeId),
     /// The certificate belongs to another cluster.
-    #[error("permission denied: the node certificate belongs to cluster {theirs}, this is cluster {ours}")]
+    #[error("permission denied: the connecting node's certificate belongs to cluster {theirs}, not to {ours}")]
     OtherCluster {
         /// The caller's cluster.
         theirs: ClusterId,

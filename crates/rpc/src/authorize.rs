@@ -186,7 +186,7 @@ where
                     // The timeout also covers a request body that never ends, because a unary handler responds only
                     // after the body is complete.
                     tokio::time::timeout(timeout, future).await.unwrap_or_else(|_elapsed| {
-                        let text = format!("the call took longer than {} s", timeout.as_secs());
+                        let text = format!("the request timed out on the manager after {} s", timeout.as_secs());
                         Ok(Status::deadline_exceeded(text).into_http())
                     })
                 })

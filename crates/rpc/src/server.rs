@@ -182,7 +182,7 @@ impl Server {
             let is_from_manager = self.config.admission.has_manager_at(remote.ip());
             let slots = if is_from_manager { &self.from_managers } else { &self.anonymous };
             let Some(slot) = slots.try_acquire(remote.ip()) else {
-                warn_refused(&self.limit_warnings, remote, format_args!("too many connections without a certificate"));
+                warn_refused(&self.limit_warnings, remote, format_args!("too many unauthenticated connections"));
                 continue;
             };
             let open = self.config.limits.connections_max - self.connections.available_permits();
@@ -307,7 +307,7 @@ impl Server {
         };
         match reason {
             Some(reason) => warn_refused(&self.validity_warnings, remote, format_args!("{reason}")),
-            None => tracing::debug!(%remote, refused = %error, "incoming connection rejected"),
+            None => tracing::debug!(%remote, refused = %error, "control port connection rejected"),
         }
     }
 
@@ -336,11 +336,14 @@ fn has_data_protocol(tls: &TlsStream<BoxStream>) -> bool {
 /// Logs a refused connection, throttled because there may be thousands per second.
 fn warn_refused(throttle: &LogThrottle, remote: SocketAddr, reason: fmt::Arguments<'_>) {
     match throttle.record() {
-        Some(0) => tracing::warn!(%remote, "incoming connection rejected: {reason}"),
+        Some(0) => tracing::warn!(%remote, "control port connection rejected: {reason}"),
         Some(suppressed) => {
-            tracing::warn!(%remote, "incoming connection rejected: {reason} ({suppressed} more since the last warning)")
+            tracing::warn!(
+                %remote,
+                "control port connection rejected: {reason} ({suppressed} more since the last warning)"
+            )
         }
-        None => tracing::debug!(%remote, "incoming connection rejected: {reason}"),
+        None => tracing::debug!(%remote, "control port connection rejected: {reason}"),
     }
 }
 

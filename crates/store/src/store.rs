@@ -24,7 +24,9 @@ pub enum RestoreError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// The file was written by an incompatible release.
-    #[error("the snapshot has format {found}, but this release supports formats up to {FORMAT}; upgrade this manager")]
+    #[error(
+        "the Raft snapshot has format {found}, but this release supports formats up to {FORMAT}; upgrade this manager"
+    )]
     Format {
         /// The format version of the file.
         found: u32,

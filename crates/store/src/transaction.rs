@@ -141,7 +141,8 @@ pub enum Conflict {
 /// A transaction that is too large for a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "transaction of {changes} changes in {bytes} bytes is too large: the limit is {} changes and {} bytes; split the change",
+    "the update to the swarm's state is too large ({changes} changes, {bytes} bytes): the limit is {} changes and {} \
+     bytes; split it into smaller updates",
     limits::TRANSACTION_CHANGES_MAX,
     limits::TRANSACTION_BYTES_MAX
 )]
@@ -154,7 +155,7 @@ pub struct TransactionTooLarge {
 
 /// Bytes that are not a valid transaction or snapshot.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot decode a {what} of {bytes} bytes: {source}; was it written by a newer release?")]
+#[error("cannot decode a Raft {what} of {bytes} bytes: {source}; was it written by a newer release?")]
 pub struct DecodeError {
     /// The expected kind of data.
     pub what: &'static str,

@@ -73,7 +73,7 @@ fn record_checksum(number: u64, value: &[u8]) -> u32 {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RowError {
     /// Rows are missing at the end of the entry, because a write was interrupted.
-    #[error("log entry {0} is cut off")]
+    #[error("log entry {0} is truncated")]
     Truncated(u64),
     /// The rows do not match the entry's checksum.
     #[error("the checksum of log entry {0} is wrong")]

@@ -57,7 +57,7 @@ struct DataStream {
 /// A retryable failure if the manager is unreachable or rejects the ticket, or if the other node does not connect.
 pub async fn connect(channels: &Channels, channel: &DataChannel) -> Result<BoxStream, VolumeFailure> {
     let failed = |reason: String| {
-        VolumeFailure::transient(format!("cannot open a data connection through {}: {reason}", channel.manager))
+        VolumeFailure::transient(format!("cannot transfer the volume through manager {}: {reason}", channel.manager))
     };
     let (outgoing, mut to_send) = mpsc::channel(QUEUE_LENGTH);
     let ended = CancellationToken::new();

@@ -83,7 +83,8 @@ impl VolumeData for DataRelay {
         let node = caller(&request)?.node_id;
         let mut messages = request.into_inner();
         let first = timeout(TICKET_TIMEOUT, messages.message()).await;
-        let first = first.map_err(|_elapsed| Status::deadline_exceeded("no access token arrived in time"))??;
+        let first = first
+            .map_err(|_elapsed| Status::deadline_exceeded("the transfer's access token did not arrive in time"))??;
         let Some(DataMessage { body: Some(Body::Ticket(ticket)) }) = first else {
             return Err(Status::invalid_argument("the node began the volume transfer without an access token"));
         };

@@ -194,7 +194,7 @@ fn gpu(field: &Field<'_>, is_implied: bool) -> Option<String> {
     let capabilities = device.texts("capabilities");
     let (ids, count) = (device.texts("device_ids"), device.text("count"));
     device
-        .ignore(&[("driver", "the engine chooses the driver"), ("options", "services do not support driver options")]);
+        .ignore(&[("driver", "Docker chooses the GPU driver"), ("options", "services do not support driver options")]);
     device.end();
     if !is_implied && !capabilities.iter().any(|capability| capability == "gpu") {
         field.error("only GPUs can be reserved: set `capabilities: [gpu]`, or list other devices under `devices`");
