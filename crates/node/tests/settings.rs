@@ -211,7 +211,7 @@ async fn old_snapshot_is_used_only_manually() {
     let newest = files.pop().expect("a snapshot");
     disk.write_atomic(&newest, "noise".into(), 0o600).await.expect("written");
     let error = manager.try_boot().await.expect_err("the snapshot is damaged").to_string();
-    assert!(error.contains(&format!("the snapshot {} is damaged", newest.display())), "{error}");
+    assert!(error.contains(&format!("the Raft snapshot {} is damaged", newest.display())), "{error}");
     assert!(error.contains("older snapshots: 2, the latest is "), "{error}");
     disk.remove(&newest).await.expect("removed");
     let error = manager.try_boot().await.expect_err("the newest snapshot is missing").to_string();

@@ -74,7 +74,7 @@ fn invalid_route_does_not_affect_others() {
     assert_eq!(parsed.routes.len(), 1);
     let message = parsed.errors[0].to_string();
     assert!(message.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{message}");
-    assert!(message.ends_with("; route https://a.org is closed"), "{message}");
+    assert!(message.ends_with("; route https://a.org is closed and serves no traffic"), "{message}");
 }
 
 #[test]
@@ -460,7 +460,7 @@ fn unsupported_labels_close_the_route() {
         ),
         (
             "traefik.frontend.rule=Host:a.org\ntraefik.frontend.auth.basic.usersFile=/etc/htpasswd",
-            "usersFile: this label is not supported; route frontend is closed",
+            "usersFile: this label is not supported; route frontend is closed and serves no traffic",
         ),
         ("traefik.frontend.entryPoints=http", "label traefik.frontend.rule: this label is missing"),
         ("traefik.frontend.rule=PathPrefix:/", "requests for all hosts"),

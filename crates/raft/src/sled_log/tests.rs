@@ -199,7 +199,7 @@ async fn open_rejects_damage_but_drops_a_torn_tail() {
     }
     let last_piece = rows::rows(3, &[3; 30_000]).len() as u32 - 1;
     tamper(dir.path(), |log| drop(log.remove(rows::key(3, last_piece)).unwrap())).await;
-    assert!(damage(dir.path()).await.contains("entry 3 is cut off"), "the fence shows that entry 3 was synced");
+    assert!(damage(dir.path()).await.contains("entry 3 is truncated"), "the fence shows that entry 3 was synced");
     FenceFile::new(dir.path()).write(fence::Fence { votes: 0, floor: 2 }).unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();
