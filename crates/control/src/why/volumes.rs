@@ -144,8 +144,8 @@ fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
     });
     let replaced = volume.replaced.iter().map(|copy| {
         format!(
-            "node {} keeps the data that volume {id} had before a move or restore in volume {}; {remedy}",
-            copy.hostname, copy.name
+            "volume {} on node {} has the data that volume {id} had before a move or restore; {remedy}",
+            copy.name, copy.hostname
         )
     });
     copies.chain(replaced).take(DESCRIBED_MAX).collect()
