@@ -142,7 +142,7 @@ fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
 }
 
 /// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if any call failed. A
-/// [`CliError::Silent`] sets the exit code only if no other error occurs, because it may not be a failure: `--plan`
+/// [`CliError::Silent`] sets the exit code only if no other error occurs. `Silent` is not always a failure: `--plan`
 /// returns it to report changes.
 macro_rules! each {
     ($ctx:expr, $names:expr, $one:expr) => {{

@@ -90,7 +90,7 @@ fn replacement_waits_out_grace_on_down_node() {
     assert_eq!(world.running(&id).len(), 1);
 
     // Drain the task's new node too. This time the node goes down just after the stop request, so the replacement waits
-    // until the grace period ends.
+    // until the grace period and a short margin have passed.
     let node = world.running(&id)[0].node_id.clone().unwrap();
     world.add_node();
     world.offline.insert(node.clone());

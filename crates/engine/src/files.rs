@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use model::{Data, SECRETS_DIR};
 
 /// Identifies a set of files by its directory, `space/owner`. Each node has a separate `space` directory, because
-/// several nodes may share a host. `owner` names the user of the files, such as a task.
+/// several nodes may share a host. `owner` names the object that the files belong to, such as a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileSetId {
     space: String,

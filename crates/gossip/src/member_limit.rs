@@ -3,7 +3,7 @@
 //!
 //! Each message starts with a digest that has an entry for every node the sender knows, including dead nodes and
 //! earlier generations of restarted nodes. chitchat always sends the whole digest, and panics if the digest leaves no
-//! space for anything else. Once the limit is reached, this module therefore removes the entries of further nodes from
+//! space for anything else. Once the limit is reached, this module therefore removes the entries of unknown nodes from
 //! incoming messages. The local node never learns about the removed nodes. Gossip about already known nodes continues
 //! normally.
 
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The maximum number of nodes that chitchat knows. A digest entry has at most 78 bytes (with an IPv6 address), and a
-/// message at most 65,507.
+/// The maximum number of nodes that chitchat may know. Their digest entries must fit in a message of 65,507 bytes. Each
+/// entry takes at most 78 bytes (with an IPv6 address).
 pub(crate) const KNOWN_MAX: usize = 800;
 /// The size of the header before the digest: a two-byte magic number, the version and the message type.
 const HEADER_BYTES: usize = 4;

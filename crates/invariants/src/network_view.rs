@@ -23,8 +23,8 @@ pub fn is_on_every_node(network: &Network) -> bool {
 }
 
 /// L12: a node knows exactly the networks of its containers and those that [every node must know](is_on_every_node). It
-/// also knows the published ports, the tasks on these networks, and which of those tasks accept new connections. This
-/// holds soon after the last change, not at every commit.
+/// also knows the published ports, the tasks on these networks, and which of those tasks accept new connections. The
+/// invariant must hold soon after the state stops changing, but need not hold at every commit.
 // Promise: L12
 pub fn check_network_view(snapshot: &Snapshot, node: &NodeId, view: &NetworkView<'_>) -> Vec<Violation> {
     let mut out = Vec::new();

@@ -1,10 +1,11 @@
 //! Edits a copy of a Docker node's `worker/tasks.db`. If the migration is rolled back, the edited copy makes the node
 //! restart the tasks that it ran before.
 //!
-//! Leaving a swarm deletes the containers. An agent that cannot find the container of a running task reports a failure.
-//! The manager may then put the replacement on another node, which lacks the task's volume data. To prevent this, the
-//! edit resets each task's stored status to `assigned`. The agent prefers that status to the manager's (SwarmKit
-//! `agent/worker.go`). It therefore creates the container again, and the manager notices no interruption.
+//! Docker deletes a node's task containers when the node leaves the swarm. After a rollback, Docker's agent would not
+//! find the containers and would report the tasks as failed. The manager might then put a replacement task on another
+//! node, which lacks the task's volume data. To prevent this, the edit resets each task's stored status to `assigned`.
+//! The agent prefers that status to the manager's (SwarmKit `agent/worker.go`). It therefore creates the container
+//! again, and the manager notices no interruption.
 //!
 //! The file is a bbolt database with one bucket per task (`agent/storage.go`). A task state can be overwritten in
 //! place, because the old and new values both take two bytes and data pages have no checksums.

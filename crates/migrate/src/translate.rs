@@ -1,4 +1,4 @@
-//! Turns a Docker swarm into the requests that create it in Swarmlite. Only nodes get new IDs.
+//! Builds the API requests that recreate a Docker swarm in Swarmlite. Only nodes get new IDs.
 
 use crate::DockerSwarm;
 use docker_api::{

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A restic repository and the credentials for it. It is never stored, and `Debug` omits the credentials.
+/// A restic repository and the credentials for it. This struct is never persisted, and `Debug` omits the credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRepository {
     /// The location in restic's syntax: `s3:…`, `sftp:…` or an absolute path.
@@ -25,7 +25,7 @@ pub struct BackupRepository {
 /// The way to get a consistent backup of a volume that is in use.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum BackupMethod {
-    /// Uploads while the tasks run, stops them, uploads the changes, and starts them again.
+    /// Uploads the volume while the tasks run. Then stops the tasks, uploads what has changed, and restarts the tasks.
     #[default]
     Stop,
     /// Runs a command in a task's container, and then copies the volume while the task runs.
@@ -44,15 +44,15 @@ pub enum BackupMethod {
 pub struct BackupRetention {
     /// The number of most recent backups.
     pub last: u32,
-    /// The number of hours for which to keep the last backup.
+    /// The number of hourly backups. Each is the last backup of its hour.
     pub hourly: u32,
-    /// The number of days for which to keep the last backup.
+    /// The number of daily backups. Each is the last backup of its day.
     pub daily: u32,
-    /// The number of weeks for which to keep the last backup.
+    /// The number of weekly backups. Each is the last backup of its week.
     pub weekly: u32,
-    /// The number of months for which to keep the last backup.
+    /// The number of monthly backups. Each is the last backup of its month.
     pub monthly: u32,
-    /// The number of years for which to keep the last backup.
+    /// The number of yearly backups. Each is the last backup of its year.
     pub yearly: u32,
 }
 

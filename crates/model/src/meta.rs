@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A wall-clock time in nanoseconds since the Unix epoch. It is used for records and for user-configured durations,
-/// such as restart delays. Every comparison must tolerate a clock that moves backward.
+/// A wall-clock time in nanoseconds since the Unix epoch. It is used to record when something happened and to measure
+/// user-configured durations, such as restart delays. Every comparison must tolerate a clock that moves backward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
@@ -40,8 +40,8 @@ pub struct Meta {
     pub created_at: Timestamp,
     /// When the object was last changed, by the clock of the manager that proposed the change.
     pub updated_at: Timestamp,
-    /// The log index of the last change to the user-specified part of the object. Zero means that this index equals
-    /// `version`. The store sets it when it applies a change.
+    /// The log index of the last change to the user-specified part of the object. If it is zero, use `version` instead.
+    /// The store sets this field when it applies a change.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "stated")]
     pub user_change_index: u64,

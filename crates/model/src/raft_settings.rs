@@ -18,12 +18,13 @@ pub struct RaftSettings {
     pub ticks: RaftTicks,
 }
 
-/// Raft timing in ticks. Docker's defaults, 1 and 10, map to timeouts that suit a single data center.
+/// Raft timing in ticks. Docker's defaults (`heartbeat` 1, `election` 10) give timeouts that suit a single data center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftTicks {
-    /// The multiplier of the default heartbeat interval.
+    /// The heartbeat interval, as a multiple of the default interval.
     pub heartbeat: u32,
-    /// The election timeout, in tenths of the default. It is raised to at least ten times `heartbeat`.
+    /// The election timeout, in tenths of the default timeout: 20 doubles it. A value below `10 * heartbeat` is treated
+    /// as `10 * heartbeat`.
     pub election: u32,
 }
 

@@ -346,8 +346,8 @@ impl UpdateBy {
         labels.get(UpdateBy::LABEL).map(|value| value.parse()).transpose()
     }
 
-    /// Returns the behavior for a service and one of its secrets or configs. An invalid label is ignored: the API
-    /// rejects it, but an older release may have stored it.
+    /// Returns how a service reacts to a data update of one of its secrets or configs. An invalid label is ignored: the
+    /// API rejects it, but an older release may have stored it.
     pub fn effective(
         service_labels: &BTreeMap<String, String>,
         dependency_labels: &BTreeMap<String, String>,

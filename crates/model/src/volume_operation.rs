@@ -58,8 +58,8 @@ pub enum OperationKind {
     },
     /// Backs up the swarm's own state from the leader.
     StateBackup,
-    /// Deletes copies of one volume. A removal must not delete a copy that a move is about to make current. It is
-    /// modeled as an operation because operations on one volume never overlap.
+    /// Deletes copies of one volume. Removal is modeled as an operation because operations on one volume never overlap.
+    /// It therefore cannot delete a copy that a move is about to make current.
     Remove {
         /// Each copy's node, and its name in that node's engine.
         copies: Vec<(NodeId, VolumeName)>,
@@ -137,9 +137,9 @@ pub struct OperationVolume {
 pub struct StagingVolume {
     /// The name in the target's engine.
     pub name: VolumeName,
-    /// Identifies the directory with the staged data, both before and after the exchange. A node uses the ID to detect
-    /// that the exchange has already happened. This makes activation idempotent, and stops a delayed request from
-    /// overwriting other data.
+    /// The ID of the directory that holds the staged data. The directory keeps its ID in the exchange. If the real
+    /// volume's directory has this ID, the node knows that the exchange has already happened. This makes activation
+    /// idempotent, and stops a delayed request from overwriting other data.
     pub directory_id: String,
 }
 

@@ -36,7 +36,7 @@ pub enum PeerCall {
     TransferLeader(Bytes),
     /// A whole snapshot.
     Snapshot {
-        /// The vote and the log position.
+        /// The leader's Raft vote (its term and ID) and the snapshot's log position.
         header: Bytes,
         /// The state.
         state: Bytes,

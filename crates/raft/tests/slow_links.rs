@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 const LIMIT: Duration = Duration::from_secs(60);
 const MBIT: u64 = 1_000_000;
 const FAST: u64 = 1000 * MBIT;
-/// The size of a large entry. It exceeds the maximum size of a swarm config.
+/// The size of a large log entry, close to the maximum size of a swarm config.
 const LARGE: usize = 900_000;
 /// The packet size, and the number of packets that can queue at a link's bottleneck.
 const PACKET: usize = 1400;
@@ -380,7 +380,7 @@ async fn idle_group_replaces_a_silent_leader_within_two_leases() {
     group.with_stable_leader(sleep(Duration::from_secs(5))).await;
     let term = group.raft(1).view().term;
     group.net.cut_off(1);
-    // The margin covers one of openraft's ticks and the pre-vote.
+    // A leader's lease lasts `election_max`. The extra half heartbeat covers one openraft timer tick and the pre-vote.
     let limit = config.election_max * 2 + config.heartbeat / 2;
     group.raft(2).wait_view("an election", limit, |view| view.term > term).await.unwrap();
 }

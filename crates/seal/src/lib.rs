@@ -2,7 +2,7 @@
 //!
 //! **Owns** the ciphertext format (XChaCha20-Poly1305 with random nonces), keys and their text form (`SWMKEY-1-…`), the
 //! key file, and a [`seams::Disk`] that encrypts whole files. The key file holds the node's data keys. With autolock
-//! on, it is encrypted with the cluster's unlock key.
+//! on, the key file is encrypted with the cluster's unlock key.
 //!
 //! **Must never** interpret the data that it encrypts, decide when to rotate a key, or reveal a key in a message, a log
 //! or `Debug` output.

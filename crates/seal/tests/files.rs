@@ -121,7 +121,7 @@ async fn attack_25_key_file_is_private_and_lockable() {
     let keys = locked.unlock(&second.key).unwrap().unwrap();
     assert!(keys.is_locked_with(Some(&second)).await);
 
-    // Data encrypted before the lock is still readable, because the older keys are kept.
+    // Each new lock added a data key. The file written earlier is still readable, because the older data keys are kept.
     let disk = EncryptedDisk::new(Arc::new(FileDisk), fixture.dir.path(), CLEAR, keys.keyring());
     assert_eq!(disk.read(&fixture.dir.path().join("file")).await.unwrap().unwrap(), MARKER);
     assert!(keys.relock(None, at(11)).await.unwrap());

@@ -78,9 +78,9 @@ async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failu
     .await
 }
 
-/// Returns the listen address as the user typed it, or an empty string for the daemon's default. Docker rejects an
-/// empty address (moby daemon/cluster/swarm.go `validateAddr`), and so does this function. The Swarmlite CLI is exempt,
-/// because its early releases send an empty address to mean "not set".
+/// Returns the listen address as the user typed it. If the request omits it, returns an empty string, which selects the
+/// daemon's default. Docker rejects an explicitly empty address (moby daemon/cluster/swarm.go `validateAddr`), and so
+/// does this function. The Swarmlite CLI is exempt, because its early releases send an empty address to mean "not set".
 fn listen_addr(sent: Option<String>, request: &Request) -> Result<String, Failure> {
     let agent = request.headers.get(header::USER_AGENT);
     let is_swarmlite_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"swarmlite/"));
@@ -111,7 +111,7 @@ pub(crate) fn subnet_size(bits: u32) -> Result<u32, Failure> {
 }
 
 pub(crate) fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
-    // Require the canonical form, because clients reject a pool with a sign or leading zeros.
+    // Require the canonical form, because clients reject a pool whose numbers have a sign or leading zeros.
     let is_cidr = |p: &str| p.parse::<ipnet::Ipv4Net>().is_ok_and(|pool| pool.to_string() == p);
     match pools.iter().find(|p| !is_cidr(p)) {
         Some(bad) => Err(Failure::bad_request(format_args!(

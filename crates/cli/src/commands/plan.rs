@@ -60,8 +60,9 @@ pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) 
     Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
-/// Merges the plan of another change into `merged`. The daemon computes each plan independently of the others. The
-/// result therefore omits the final task placement, and keeps a note only if every plan contains it.
+/// Merges the plan of another change into `merged`. The daemon computes each plan independently, so no plan shows the
+/// task placement after all changes. The result therefore omits the placement. It keeps a note only if every plan
+/// contains it.
 pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
     // `ends` is the predicted outcome. It is empty until the first plan has been merged.
     if merged.ends.is_empty() {

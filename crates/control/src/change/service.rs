@@ -174,8 +174,8 @@ fn build_update(
     if resumes {
         new.previous_spec.clone_from(&service.previous_spec);
     }
-    // A change that replaces no tasks, such as scaling, continues the update in progress. Keep that update's rollback
-    // target, but with the new replica count.
+    // If the request replaces no tasks, the update in progress continues and keeps its rollback target. If the request
+    // scales the service, copy the new count to that target, so that a rollback does not undo the scaling.
     let is_in_progress =
         service.current_update().is_some_and(|u| matches!(u.state, UpdateState::Updating | UpdateState::Paused));
     if !rollback
@@ -267,8 +267,8 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
         return (requested == 0 && is_unchanged && autoscale::can_sleep(&service.spec))
             .then(|| format!("service {name} has 0 replicas and no longer autoscales: scale it up to start it"));
     }
-    // Do not warn if the client read the service before the last scaling step and is only sending back the count that
-    // it read.
+    // The autoscaler may have changed the count after the client read the service. Do not warn if the client only sends
+    // back that old count.
     let is_outdated = update.version != service.meta.version
         && service.progress.scaling.last().is_some_and(|step| step.from == requested);
     (!is_unchanged && !is_outdated).then(|| {
@@ -278,8 +278,8 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
     })
 }
 
-/// Resets the failed certificate orders of a service's hosts so that they are retried immediately, for example after a
-/// DNS change. Returns `None` if no order needs a reset.
+/// Resets the failed ACME certificate orders for the hostnames in a service's routes, so that they are retried
+/// immediately, for example after a DNS change. Returns `None` if no order needs a reset.
 fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
         routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
@@ -420,7 +420,7 @@ fn check_autoscaling(state: &Snapshot, service: &Service) -> Result<(), Rejectio
         .map_err(|reason| Rejection::Autoscaling { service: service.spec.name.clone(), reason })
 }
 
-/// Checks that the spec's networks exist and that all managers support networks.
+/// Checks that the spec's networks exist and that no manager runs an older release without network support.
 fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
     if !spec.task.networks.is_empty() {
         network::check_managers(state)?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-/// The number of points of a series at each resolution. The points of both resolutions together take at most 32 KiB.
+/// The number of points that a series keeps for the last hour and for the last day. Together they take at most 32 KiB.
 pub(super) const HOUR_POINTS: usize = 120;
 pub(super) const DAY_POINTS: usize = 144;
 /// The time between the points of the last 24 hours.

@@ -53,7 +53,7 @@ fn reap(slots: &mut Slots, mut has_ended: impl FnMut(&Task) -> bool) {
     }
 }
 
-/// Deletes the oldest dead tasks of each slot beyond the cluster's history limit. The current task counts toward the
+/// Trims each slot to the cluster's history limit by deleting its oldest dead tasks. The current task counts toward the
 /// limit. Keeps enough tasks to count the attempts of the restart policy.
 pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     let limit =
@@ -67,7 +67,8 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     // which is enough for typical restart policies.
     let share = if is_full { (RESTART_HISTORY_WHEN_FULL / slots.len().max(1)).max(10) } else { usize::MAX };
     for slot in slots.values_mut() {
-        // A completed update keeps retrying in the slots where it failed.
+        // An update can complete although it failed in some slots. If such a slot still runs its outdated task, the
+        // updater keeps trying to replace that task.
         let is_retrying = updating || update.is_some() && update::keeps_old(context, slot);
         let evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
         let counted = restart::history_needed(context, slot).min(share);
@@ -94,10 +95,11 @@ fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId
     [before, first, last, youngest, changed].into_iter().flatten().map(|i| i.task.id.clone()).collect()
 }
 
-/// Deletes the slot's oldest dead tasks beyond `keep`. Tasks in `evidence` are never deleted.
+/// Trims the slot to `keep` tasks by deleting its oldest dead tasks. Tasks in `evidence` are never deleted.
 ///
 /// `counts_attempts` is true if the restart policy has an attempt limit. In that case, tasks that were stopped for a
-/// volume operation are deleted first. Otherwise, regular backups would push the failed attempts out of the history.
+/// volume operation are deleted first. This prevents tasks stopped by regular backups from pushing the failed attempts
+/// out of the history.
 fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>, counts_attempts: bool) {
     let present = slot.present().count();
     // Always keep the newest task, which represents the slot, even if it is dead and the limit is zero.

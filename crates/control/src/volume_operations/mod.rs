@@ -1,9 +1,10 @@
 //! Moves, backups, restores and removals of volumes.
 //!
-//! Each is a stored [`model::VolumeOperation`]. Pure functions start it (`start`, `remove`, `automatic`), admit it
-//! (`queue`) and take it from one phase to the next (`advance`). The [`driver`] on the leader sends the requests of the
-//! current phase to the nodes (`calls`) and commits the results. Every transaction checks the versions of the operation
-//! and of the records that it changes. A delayed, duplicated or lost transaction is therefore harmless.
+//! Each is a stored [`model::VolumeOperation`]. Pure functions start it (`start`, `remove`, `automatic`), decide when
+//! it may run (`queue`) and take it from one phase to the next (`advance`). The [`driver`] on the leader sends the
+//! requests of the current phase to the nodes (`calls`) and commits the results. Every transaction checks the versions
+//! of the operation and of the records that it changes. A delayed, duplicated or lost transaction is therefore
+//! harmless.
 
 mod advance;
 mod automatic;

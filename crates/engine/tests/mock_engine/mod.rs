@@ -34,7 +34,8 @@ pub(crate) struct MockEngine {
     socket: PathBuf,
 }
 
-/// Starts a mock engine. It supports API versions 1.24 to 1.51 unless `handler` responds to `GET /version` itself.
+/// Starts a mock engine. If `handler` returns `Never` for `GET /version`, the mock reports API versions 1.24 to 1.51
+/// instead of withholding the response.
 pub(crate) fn mock_engine(handler: impl Fn(&str) -> MockResponse + Send + Sync + 'static) -> MockEngine {
     static SOCKETS: AtomicU32 = AtomicU32::new(0);
     let number = SOCKETS.fetch_add(1, Ordering::Relaxed);

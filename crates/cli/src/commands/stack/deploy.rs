@@ -215,7 +215,8 @@ pub(super) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
 }
 
-/// Returns a volume's normalized driver. The daemon may report the default `local` driver, which a file omits.
+/// Returns a volume's normalized driver. The name `local` becomes empty, because the daemon may report this default
+/// even if the Compose file omits it.
 fn driver(mount: &Mount) -> MountDriver {
     let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.clone()).unwrap_or_default();
     if driver.name == "local" { MountDriver { name: String::new(), ..driver } } else { driver }
@@ -395,9 +396,9 @@ impl<'a> Deployment<'a> {
         }
         for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
             // Update each secret or config together with the first service that uses it. Normally the data is updated
-            // just before the service. The order is reversed if this deployment changed one of the service's
-            // dependencies. The service update waits for that dependency, and sending it first makes the rollout of the
-            // new data wait too.
+            // just before the service. If this deployment changed a service listed in `depends_on`, send the service
+            // update first instead. The swarm then holds back both that update and the new data until the dependency is
+            // ready.
             let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
             let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
             if waits {
@@ -531,8 +532,8 @@ impl<'a> Deployment<'a> {
             let drivers = existing.entry(&mount.source).or_default();
             drivers.push(driver(mount));
             drivers.dedup();
-            // Keep at most two distinct drivers. The check below needs only one mismatch, and at least one of the two
-            // must differ from the driver in the Compose file.
+            // The check below looks for any driver that differs from the Compose file. Two distinct drivers are enough,
+            // because they cannot both match the file.
             drivers.truncate(2);
         }
         let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.owns(&options.labels));
@@ -649,8 +650,8 @@ impl<'a> Deployment<'a> {
     fn query(&self, old: &Service, spec: &ServiceSpec, auth: &[(&str, String)]) -> Vec<(&'static str, &'static str)> {
         let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
         // `stack rollback` normally sends an update that skips the canary phase. To undo an unfinished canary
-        // deployment, it requests a service rollback instead. A rollback also keeps the service from adopting the
-        // canaries' new secret and config data, which an update would not do.
+        // deployment, it requests a service rollback instead. With an update, the service would still adopt the
+        // canaries' new secret and config data.
         let method = || if is_stable_spec(old, spec) { ("rollback", "previous") } else { ("canary", "skip") };
         auth_from.into_iter().chain(self.is_rollback.then(method)).collect()
     }

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
     let holders = PortHolders::of(desired.iter().filter_map(|spec| existing.get(&spec.name)));
-    // A topological sort. `waits[i]` has two counters of services that must precede service `i`: counter 0 for its
-    // dependencies, and counter 1 for the holders of ports that it needs. `unblocks[i]` lists the services that wait
-    // for `i`, each with the index of the counter to decrement.
+    // A topological sort. `waits[i][0]` counts the dependencies that service `i` still waits for. `waits[i][1]` counts
+    // the services that still hold a port that `i` needs. `unblocks[i]` lists the services that wait for `i`, each with
+    // the index of the counter to decrement.
     let (mut waits, mut unblocks) = (vec![[0_usize; 2]; desired.len()], vec![Vec::new(); desired.len()]);
     for (at, spec) in desired.iter().enumerate() {
         let conflicting = holders.in_conflict_with(spec).into_iter().map(|holder| (1, holder.spec.name.as_str()));
@@ -74,8 +74,9 @@ pub(super) fn with_moving_ports<'a>(
 }
 
 /// Returns interim specs for services that must release ports before their own update is applied. An interim spec is
-/// the service's current spec without those ports. It is needed when two services swap ports, and when a service's
-/// update may wait for a dependency. Jobs get no interim spec, because any update reruns them.
+/// the service's current spec without those ports. It is needed when two services swap ports. It is also needed when
+/// the port's old owner has `depends_on`, which may delay its update. Jobs get no interim spec, because any update
+/// reruns them.
 pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<ServiceSpec> {
     let without = |(at, late): (usize, &&ServiceSpec)| {
         let mut spec = existing.get(&late.name)?.spec.clone();
