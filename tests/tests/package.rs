@@ -297,7 +297,8 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     host.sh("docker rm --force plain; swarmlite network rm front")?;
 
     log_step("a daemon that cannot start is retried indefinitely, and its socket stays open");
-    // Mask the engine, or the daemon's unit would start it as a dependency.
+    // Stop the engine so that the daemon cannot start. Also mask it, or systemd would start it again as a dependency of
+    // the daemon.
     host.sh("systemctl mask --runtime --now docker.socket docker.service")?;
     host.sh("systemctl restart --no-block swarmlite.service")?;
     host.until(

@@ -66,7 +66,8 @@ async fn disk_pressure_removes_only_as_many_images_as_necessary() {
     set_policy(&fixture, 60 * MINUTE_MS, &[]);
     run_and_delete(&fixture, &["web:3", "old:2", "old:1"]).await;
     assert_eq!(images_after(&fixture, 90).await.len(), 3);
-    // Leave just under 15% of the 100 GiB disk free. Removing one image is enough to end the disk pressure.
+    // Disk pressure begins when less than 15% of the 100 GiB disk is free. Go one byte below that threshold, so that
+    // removing one image is enough.
     fixture.engine.set_disk_free_bytes((15 << 30) - 1);
     assert_eq!(images_after(&fixture, 30).await.len(), 2);
 }

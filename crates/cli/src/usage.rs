@@ -66,8 +66,8 @@ fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut C
     let mut target = command;
     for arg in args.iter().skip(1).filter_map(|a| a.to_str()) {
         let Some(name) = target.find_subcommand(arg).map(|c| c.get_name().to_owned()) else {
-            // Flags and their values can precede the top-level subcommand, so skip them there. After that subcommand,
-            // the first argument that is not itself a subcommand ends the search.
+            // Skip any arguments before the top-level subcommand, because they can be flags or flag values. After that
+            // subcommand, the first argument that is not itself a subcommand ends the search.
             if path.contains(' ') { break } else { continue }
         };
         path = format!("{path} {name}");

@@ -76,13 +76,15 @@ fn evaluate(
     if let Some((_, error)) = &status.last_failure {
         return BackupHealth::Failed { error: error.clone() };
     }
-    // The leader records the schedule that it follows in `status.schedule`. Only that schedule can be overdue.
+    // Services that share a volume may have different schedules. The leader follows one of them, and records it in
+    // `status.schedule`. Check only that schedule for overdue backups.
     let followed = schedules.iter().find(|schedule| schedule.key() == status.schedule);
     let covered_until = status.last_success.as_ref().map(|last| last.time).unwrap_or_default();
     let due = followed.and_then(|schedule| schedule.next_after(covered_until.max(status.scheduled_since)));
     match due.filter(|due| now.since(*due) > OVERDUE_AFTER) {
         Some(due) => BackupHealth::Overdue { due },
-        // A backup in a previous repository cannot be restored with the current settings.
+        // The last backup counts only if it is in the current repository. Otherwise, it cannot be restored with the
+        // current settings.
         None if status.last_success.is_some() && status.repository == swarm.location => BackupHealth::Ok,
         None if schedules.is_empty() => BackupHealth::NotConfigured,
         None => BackupHealth::Pending,

@@ -291,8 +291,9 @@ async fn driver_stops_when_its_term_ends() {
         let before = cluster.client.local().index();
         cluster.fail_next(&ProposeError::Deposed { term: 3 }, 1);
         if unknown_first {
-            // After an unknown outcome, the driver proposes an empty transaction as a barrier. Here the barrier fails
-            // with `Deposed`, and the driver must stop instead of retrying it.
+            // After an unknown outcome, the driver proposes an empty transaction as a barrier: once it commits, the
+            // earlier proposal can no longer be applied. Here the barrier fails with `Deposed`, and the driver must
+            // stop instead of retrying it.
             cluster.fail_next(&ProposeError::Unknown { reason: "the leadership was lost".into() }, 1);
         }
         cluster.create(if unknown_first { "a" } else { "b" }, 1).await;

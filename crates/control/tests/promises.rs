@@ -1,6 +1,7 @@
 //! Property tests of two guarantees of rolling updates: enough replicas run at every moment, and tasks are spread
 //! evenly. Both assume that no node or running task fails. The test harness also checks that every commit stays within
-//! the limits of the service's update config (invariant S21). That invariant holds even when there are failures.
+//! the limits of the service's update config (invariant S21 in the specification). That invariant holds even when there
+//! are failures.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;

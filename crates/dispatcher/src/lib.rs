@@ -14,7 +14,8 @@
 //! interrupt agents' sessions.
 //!
 //! Every manager runs a [`Dispatcher`] and one [`Relay`] each for [`TaskLogs`] and [`ExecCalls`], all as tonic
-//! services. The leader also runs [`LeaderReports::lead`], and handles `Cluster.Report` with [`LeaderReports::report`].
+//! services. The leader also runs [`LeaderReports::lead`], and handles the `Cluster.Report` RPC with
+//! [`LeaderReports::report`].
 #![forbid(unsafe_code)]
 
 mod assign;
@@ -85,7 +86,7 @@ pub enum ReportError {
 pub struct DispatcherBugs {
     /// Never marks a node down.
     pub count_down_as_ready: BugSwitch,
-    /// Disables the mass-failure guard.
+    /// Disables the [`MassFailureGuard`], which delays marking nodes down while most nodes are unresponsive.
     pub disable_mass_failure_guard: BugSwitch,
     /// Sends an agent all its assignments from this manager's stale state, even if the agent already has assignments
     /// from a newer state.
@@ -98,15 +99,15 @@ pub struct DispatcherBugs {
 
 /// A session expires after this many heartbeat periods without a heartbeat (SwarmKit's grace multiplier).
 pub const GRACE_PERIODS: u32 = 3;
-/// A node is marked down after this many periods without a heartbeat, even if the gossip protocol considers it alive. A
-/// node that gossip suspects normally gets only [`GRACE_PERIODS`]. After a leader change, it gets this longer timeout
-/// for its first heartbeat (SwarmKit also doubles the grace period then).
+/// A node is marked down after this many periods without a heartbeat, even if the gossip protocol considers it alive.
+/// If gossip suspects that the node has failed, the timeout is normally only [`GRACE_PERIODS`]. After a leader change,
+/// both timeouts are doubled until the node's first heartbeat (SwarmKit also doubles its grace period then).
 pub const LONG_GRACE_PERIODS: u32 = 6;
 /// A manager that has not reached the leader for this many periods redirects its agents to other managers. This is
 /// longer than a normal election, but still lets the agents reconnect within [`LONG_GRACE_PERIODS`].
 pub const CUT_OFF_PERIODS: u32 = 3;
-/// While more than half of the nodes are unresponsive, or many heartbeats arrive late, no node is marked down
-/// before this many periods.
+/// While more than half of the nodes are unresponsive, or many heartbeats arrive late, a node is marked down only after
+/// this many periods without a heartbeat.
 pub const MASS_FAILURE_PERIODS: u32 = 30;
 /// How long a new node may take to open its first session before it is marked down. In a large swarm, this timeout
 /// grows with the number of nodes, by the same factor as the default heartbeat period.
@@ -117,8 +118,8 @@ pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 pub const MAX_REGISTRATIONS: usize = 8;
 /// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
-/// After a message, further assignment changes are batched for this long (SwarmKit's batching interval). The first
-/// change after an idle period is sent immediately.
+/// After sending assignments to an agent, the manager batches further changes for this long (SwarmKit's batching
+/// interval). The first change after an idle period is sent immediately.
 pub const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// A batch with this many changes is sent before the interval ends (as in SwarmKit).
 pub const BATCH_CHANGES: usize = 100;
@@ -132,8 +133,8 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size limit for a node description.
 pub const MAX_DESCRIPTION_BYTES: usize = 64 << 10;
-/// Target size of the assignments in one message. A quarter of the gRPC limit leaves space for one large task or the
-/// largest config.
+/// Target size of the assignments in one message. It is only a quarter of the gRPC message limit, so that a message
+/// still has room for one large task or a config of the maximum size.
 pub const ASSIGNMENT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 4;
 /// Maximum number of secret and config versions that an agent may list as already received. The limit is high enough
 /// for all of one node's tasks.

@@ -1,5 +1,6 @@
-//! Reads the registry credentials that `docker login` stored. The CLI sends the user's credentials with
-//! `--with-registry-auth`. If a registry rejects a pull, the node retries with the credentials stored on its host.
+//! Reads the registry credentials that `docker login` stored. The CLI sends the user's credentials to the swarm if
+//! `--with-registry-auth` is set. If a registry rejects a pull, the node retries with the credentials stored on its
+//! host.
 
 use seams::Disk;
 use serde::Deserialize;
@@ -14,7 +15,7 @@ use tokio::io::AsyncWriteExt as _;
 const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The user name that a helper returns when the secret is an identity token.
 const TOKEN_USER: &str = "<token>";
-/// The name under which `docker login` stores Docker Hub.
+/// The key under which `docker login` stores the credentials for Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
 /// The error for a stored login that cannot be read. Its message never contains credentials.
@@ -95,7 +96,7 @@ pub fn is_login(header: &str) -> bool {
 }
 
 fn login_from_config(registry: &str, logins: &BTreeMap<String, StoredLogin>) -> Result<serde_json::Value, LoginError> {
-    // An entry such as `https://host/v2/` also matches the host.
+    // A login may be stored under a URL such as `https://host/v2/`, so fall back to comparing only the host.
     let by_host = || logins.iter().find(|(address, _)| host_of(address) == registry).map(|(_, stored)| stored);
     let Some(stored) = logins.get(registry).or_else(by_host) else { return Ok(json!({})) };
     let decoded = decode_base64(&stored.auth).and_then(|bytes| String::from_utf8(bytes).ok());
@@ -233,7 +234,7 @@ mod tests {
         }
     }
 
-    // Accepts the same formats as the `docker` CLI, whichever tool wrote them.
+    // Tools store logins in different formats. Every format that the `docker` CLI reads must be accepted.
     #[test]
     fn stored_login_is_read_in_all_formats() {
         let login = |auths: serde_json::Value| {

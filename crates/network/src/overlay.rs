@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The name prefix of the host's interfaces to containers on the ingress network.
+/// The name prefix of the interfaces that connect the host to containers on the ingress network.
 pub const CONTAINER_LINKS: &str = "slwm";
 
 /// The desired or observed overlay networks of this node.
@@ -23,7 +23,7 @@ pub struct Overlay {
     pub bridge: Option<Bridge>,
     /// The tunnel, which is a port of the bridge, or `None` if it is missing.
     pub tunnel: Option<Tunnel>,
-    /// The MAC addresses of remote containers, from which ARP and NDP requests are answered locally.
+    /// The MAC addresses of remote containers. This table is used to answer ARP and NDP requests locally.
     pub neighbors: BTreeMap<IpAddr, Mac>,
     /// The forwarding database (FDB), which maps each remote MAC address to its node's address. In the kernel, a MAC
     /// address needs one entry on the bridge and one on the tunnel. The value is `None` if one of the two is missing.
@@ -54,8 +54,8 @@ pub struct Tunnel {
     pub port: u16,
     /// The MTU.
     pub mtu: u32,
-    /// For an encrypted tunnel, this node's data path address. Peers name it as the receiver when they encrypt packets
-    /// for this node. `None` if the tunnel is not encrypted.
+    /// For an encrypted tunnel, this node's data path address. Decryption needs it, because the sender includes the
+    /// receiver's address in each packet's AEAD associated data. `None` if the tunnel is not encrypted.
     pub encrypted_for: Option<IpAddr>,
 }
 
@@ -108,7 +108,8 @@ pub enum OverlayChange {
 }
 
 /// Returns the ordered steps from the observed to the desired state. The steps never create a veth pair: a pair is
-/// created only when Docker Engine requests it. If a pair is missing later, its container has exited.
+/// created only when Docker Engine requests it. A pair that disappears is not recreated, because its container has
+/// exited.
 pub fn plan_steps(desired: &Overlays, observed: &Overlays) -> Vec<OverlayStep> {
     let mut steps = Vec::new();
     for network in observed.keys().filter(|network| !desired.contains_key(network)) {
@@ -141,7 +142,7 @@ fn plan_changes(desired: &Overlay, observed: &Overlay, mut add: impl FnMut(Overl
     removed.map(|address| OverlayChange::RemoveNeighbor(*address)).for_each(&mut add);
     let removed = fdb.keys().filter(|mac| !desired.fdb.contains_key(mac));
     removed.map(|mac| OverlayChange::RemoveFdbEntry(*mac)).for_each(&mut add);
-    // FDB entries come first, so that a container can send as soon as it has resolved an address.
+    // Add FDB entries before neighbor entries, so that a container can send as soon as it has resolved an address.
     for (mac, node) in desired.fdb.iter().filter(|(mac, node)| fdb.get(mac) != Some(node)) {
         if let Some(node) = node {
             add(OverlayChange::AddFdbEntry(*mac, *node));
@@ -181,7 +182,8 @@ pub(crate) fn apply_step(overlays: &mut Overlays, step: &OverlayStep) {
 // === impl VethName ===
 
 impl VethName {
-    /// The length of the endpoint ID prefix in interface names, which are limited to 15 characters.
+    /// How many characters of the endpoint ID fit in an interface name. A name has at most 15 characters, and its
+    /// prefix takes 4.
     const LEN: usize = 11;
 
     /// Derives the name from the engine's endpoint ID. Returns `None` if the ID is invalid.

@@ -55,8 +55,8 @@ fn desired_state(is_encrypted: bool) -> (Network, DesiredNetworks) {
 }
 
 /// Returns true if a container responds to a ping. The unencrypted tunnel cannot be tested with TCP or UDP. The kernel
-/// leaves their checksums for the network card to complete, but the test has only virtual interfaces. When NAT rewrites
-/// such an incomplete packet, it corrupts the tunnel's checksum.
+/// expects the network card to complete TCP and UDP checksums, and the test's virtual interfaces never do so. When NAT
+/// rewrites a packet with an incomplete checksum, it corrupts the tunnel's checksum.
 fn responds_to_ping(lab: &NetnsLab, from: &str, to: &str) -> bool {
     let mut socket = lab.inside(from, || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)).unwrap());
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();

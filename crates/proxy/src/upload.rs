@@ -42,7 +42,7 @@ struct BodyLimits {
 pub(crate) struct UploadProgress {
     last_data_at: Mutex<Instant>,
     is_too_large: AtomicBool,
-    /// Whether the backend is ready for data that the client has not sent yet.
+    /// Whether the upload is waiting for the client to send more data.
     awaits_client: AtomicBool,
     /// Whether the client aborted the body, or sent an invalid one.
     is_aborted: AtomicBool,
@@ -76,7 +76,8 @@ impl UploadProgress {
         self.is_too_large.load(Ordering::Relaxed)
     }
 
-    /// Waits for `response`. Returns `None` if it does not arrive within `limit` of the last request data.
+    /// Waits for `response`. Returns `None` if the timeout `limit` expires first. Each chunk of the request body
+    /// restarts the timeout.
     pub(crate) async fn with_idle_timeout<T>(&self, limit: Duration, response: impl Future<Output = T>) -> Option<T> {
         let mut response = pin!(response);
         loop {
@@ -100,7 +101,7 @@ impl Upload {
         Upload { body: Some(body), limits: watch, tasks }
     }
 
-    /// Makes the route's timeout count from `start`.
+    /// Restarts the route's timeout at `start`.
     pub(crate) fn restart_timeout(&self, start: Instant) {
         if let Some(limits) = &self.limits {
             *limits.progress.last_data_at.lock() = start;

@@ -20,12 +20,13 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The number of lease periods without a response from a majority before the first pause. A shorter gap may only mean
+/// The first pause begins after this many lease periods without a response from a majority. A shorter gap may only mean
 /// that the followers are slow.
 const GRACE_LEASES: u32 = 5;
 /// The length of a pause, in lease periods. It must be long enough for a follower to start an election, which takes up
-/// to two lease periods. That number is doubled because each member has its own variable-speed clock (see
-/// `adaptive_clock`). At worst, the follower's clock runs at half the speed of the leader's when the pause begins.
+/// to two lease periods. However, each member has its own variable-speed clock (see `adaptive_clock`). At worst, the
+/// follower's clock runs at half the speed of the leader's when the pause begins. Two periods on the follower then last
+/// four periods on the leader.
 const PAUSE_LEASES: u32 = 4;
 /// The time between two pauses, in lease periods. During this time the leader sends appends again, to regain its
 /// majority or learn of its successor.
@@ -72,8 +73,7 @@ impl CheckQuorum {
     }
 
     /// Starts or ends a pause. `term` is set while this member is the leader and needs other members for a majority.
-    /// `confirmed` is the time at which this member sent the last append that a majority acknowledged. Returns true
-    /// during a pause.
+    /// `confirmed` is the send time of the last append that a majority acknowledged. Returns true during a pause.
     pub(crate) fn update(&self, now: AdaptiveInstant, term: Option<u64>, confirmed: Option<AdaptiveInstant>) -> bool {
         let mut leadership = self.leadership.lock();
         leadership.take_if(|known| Some(known.term) != term);

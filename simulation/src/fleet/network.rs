@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 /// Tasks added to each service to measure the cost of a change.
 const NEW_TASKS: u64 = 5;
-/// The period over which idle CPU usage is measured. A change is considered fully distributed after this long without
-/// updates.
+/// The period over which idle CPU usage is measured. It also marks the end of a change: the change is fully distributed
+/// once no node has received an update for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
 /// The results for one network size.

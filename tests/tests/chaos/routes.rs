@@ -56,7 +56,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     }
     check_no_failures(client, "crash of every manager's daemon in turn").await?;
 
-    // Simulate an upgrade, after which the proxy and the daemon run different binaries: start a proxy from a copy of
+    // After an upgrade, the proxy and the daemon run different binaries. To simulate this, start a proxy from a copy of
     // the binary. The daemon then replaces that proxy with one started from its own binary.
     let client = start_client(cluster, &[0, 1, 2])?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;

@@ -92,8 +92,9 @@ fn node_add_creates_a_swarm_and_node_upgrade_upgrades_it() -> Outcome<()> {
     fs::copy(second, one.root.join("opt/second_amd64.deb"))?;
     // Append a byte to a copy of the binary, to get a second binary with a different checksum.
     one.sh("cd /opt; dpkg-deb --extract first_amd64.deb cli; cp cli/usr/bin/swarmlite newer; echo >>newer")?;
-    // Mount empty directories over `/run` and `/var/lib` to hide the machine's own daemon from the CLI. Docker stays
-    // reachable through a link to `/opt/docker.sock`, which `prepare_application` creates later.
+    // Mount empty directories over `/run` and `/var/lib` to hide the machine's own daemon from the CLI. This also hides
+    // Docker's socket, so link `/run/docker.sock` to `/opt/docker.sock`. `prepare_application` later mounts the real
+    // socket there.
     let laptop = "mount -t tmpfs none /run && mount -t tmpfs none /var/lib && ln -s /opt/docker.sock /run && \
                   exec runuser -u laptop -- /opt/cli/usr/bin/swarmlite \"$@\"";
     fs::write(one.root.join("opt/laptop"), laptop)?;

@@ -305,7 +305,7 @@ fn update_needs_a_signed_confirmation() {
         let update = rfc2136::encode_update(7, change, &record(), 120).unwrap();
         rfc2136::check_response(&config, &rfc2136::sign(update, &config, NOW).unwrap(), response)
     };
-    // dnspython signed this response. It repeats the update with a compressed name.
+    // This response was signed with dnspython. The response echoes the update, and uses DNS name compression.
     let response = "AAeoAAABAAAAAQABAWEDb3JnAAAGAAEPX2FjbWUtY2hhbGxlbmdlwAwAEAABAAAAeAAEA293bgRhY21lAAD6AP8AAAAAAD0L\
         aG1hYy1zaGEyNTYAAABV4viwASwAIJ9wDSAcgUo96gKcOqfwNuD3dYwe0uWj7v4GJLtB7+3EAAcAAAAA";
     let response = BASE64_STANDARD.decode(response).unwrap();

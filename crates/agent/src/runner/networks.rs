@@ -10,8 +10,8 @@ use std::sync::Arc;
 // === impl Runner ===
 
 impl Runner {
-    /// Creates the task's networks on the engine and returns its container's endpoints. Returns `None` if the directive
-    /// changes before the networks are known.
+    /// Creates the task's networks on the engine and returns its container's endpoints. Returns `None` if the runner
+    /// gets a new directive while it waits for the managers to send the networks.
     pub(super) async fn prepare_networks(
         &mut self,
         directive: &TaskDirective,
@@ -29,8 +29,8 @@ impl Runner {
         self.context.networks.endpoints(&directive.task, &known).map(Some)
     }
 
-    /// Connects the container to all its networks except the first, which it was created with. Returns `false` if the
-    /// directive changed meanwhile.
+    /// Connects the container to all its networks except the first, which was connected at creation. Returns `false` if
+    /// the directive changed meanwhile.
     pub(super) async fn connect(&mut self, directive: &TaskDirective, container: &str) -> Result<bool, EngineError> {
         let is_predefined = |request: &&NetworkRequest| !matches!(request.network, NetworkTarget::Swarm(_));
         let endpoint_count =

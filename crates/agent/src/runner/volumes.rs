@@ -1,11 +1,11 @@
-//! Makes a container wait for its volumes. The container is not created while a volume that should already hold data is
-//! missing. It is not started while the container of a stopped or removed task still writes to one of the same named
-//! volumes.
+//! Makes a container wait for its volumes. If a volume should already hold data but is missing, the container is not
+//! created. If a stopped or removed task's container can still write to one of the volumes, the new container is not
+//! started.
 //!
-//! Within one replica slot, the managers order the old task's stop and the new task's start. They do not do so when a
-//! service is removed and created again, so the agent has to check. It queries the engine for a volume's writers,
-//! because a restarted agent has no record of removed tasks. A task waits only for containers that are being stopped,
-//! so tasks cannot deadlock.
+//! Within one replica slot, the managers coordinate when the old task stops and the new task starts. There is no such
+//! coordination when a service is removed and created again, so the agent has to check. It queries the engine for a
+//! volume's writers, because a restarted agent has no record of removed tasks. A task waits only for containers that
+//! are being stopped, so tasks cannot deadlock.
 
 use super::{Runner, TaskDirective};
 use crate::{names, step};
@@ -32,8 +32,8 @@ impl Runner {
     /// briefly. `mounts` are the container's mounts, with templates expanded.
     ///
     /// # Errors
-    /// Fails instead of waiting if the task belongs to a job. A volume restore waits for job tasks to end, so
-    /// a job task that waited for the restore would deadlock.
+    /// Fails instead of waiting if the task belongs to a job. Restoring the missing volume requires the job's tasks to
+    /// end first, so waiting would cause a deadlock.
     pub(super) async fn required_volumes_exist(
         &mut self,
         directive: &TaskDirective,
@@ -122,8 +122,8 @@ impl Runner {
             match self.worker.task(&id) {
                 Some(owner) if owner.is_active() && is_running && owner.service_id == task.service_id => return None,
                 Some(owner) if owner.is_active() => {}
-                // The writer's task is stopped or removed. If it was `Starting`, the engine may still be starting its
-                // container.
+                // The writer's task is stopped or removed. Wait if its container is still running. Also wait if the
+                // task was `Starting`, because the engine may yet start the container.
                 owner if is_running || owner.as_ref().is_some_and(|t| t.status.state == TaskState::Starting) => {
                     found = Some(writer)
                 }

@@ -21,7 +21,7 @@ const STEPS_KEPT: usize = 10;
 /// scale-down and idle timers.
 const GAP_MAX: Duration = Duration::from_secs(10);
 
-/// The autoscaler of one leadership term. Its results depend only on the arguments of its calls.
+/// The autoscaler of one leadership term. It is deterministic: the same sequence of calls gives the same results.
 #[derive(Debug, Default)]
 pub struct Autoscaler {
     histories: BTreeMap<ServiceId, LoadHistory>,
@@ -35,16 +35,16 @@ struct LoadHistory {
     /// The recent recommended replica counts, for a sliding-window maximum. An entry is dropped once a later count is
     /// at least as high, so the first entry is both the oldest and the highest.
     peaks: Vec<(Timestamp, u64)>,
-    /// The last time that the service was starting or had a request. The service also counts as active while its
-    /// request counts are incomplete.
+    /// The last time that the service was active, which means that it was starting or had a request. If the autoscaler
+    /// cannot see all of the service's requests, it assumes that the service is active.
     active_at: Timestamp,
 }
 
 /// A limit that an unfinished update puts on scaling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Restriction {
-    /// Only scaling up is allowed. Scaling down could remove canaries, or the failed tasks that determine whether the
-    /// update has failed.
+    /// Only scaling up is allowed. Scaling down could remove canaries. It could also remove failed tasks, which are
+    /// needed to decide whether the update has failed.
     OnlyUp,
     /// No scaling is allowed. The update is paused, so additional tasks would use the spec that failed.
     Suspended,

@@ -1,4 +1,5 @@
-//! Canary deployments: an update first runs a few new tasks alongside the old ones, until it is promoted or rolled back.
+//! Canary deployments: an update first runs a few new tasks alongside the old ones, and is then either promoted or
+//! rolled back.
 //!
 //! These modules start and evaluate a deployment. `orchestrator::canary` maintains its tasks, and
 //! [`crate::promotion`] ends it.

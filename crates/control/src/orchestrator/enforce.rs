@@ -27,8 +27,8 @@ fn satisfies(spec: &TaskSpec, node: &Node) -> bool {
 /// As in SwarmKit, the node is checked against the service's current spec, so a removed constraint no longer applies.
 ///
 /// A constraint that was added after the task was created does not evict the task immediately, because the updater
-/// replaces such tasks a few at a time. After that update, a task is evicted as soon as its node changes and violates
-/// the constraint. For a job, a new constraint applies only to future runs.
+/// replaces such tasks a few at a time. Once the update has finished, a remaining task is evicted if a change to its
+/// node leaves the constraint unmet. For a job, a new constraint applies only to future runs.
 fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     if satisfies(&service.spec.task, node) {
         return true;
@@ -98,7 +98,8 @@ impl<'a> GenericPool<'a> {
     /// Reserves a task's generic resources. Returns false, and reserves nothing, if any of them is unavailable.
     fn take(&mut self, assigned: &[GenericResource]) -> bool {
         let is_available = |resource: &GenericResource| match resource {
-            // Two tasks of one slot may hold the same named resource, because they run one after the other.
+            // A named resource is never removed from the pool. Two tasks of one slot may hold the same one, because
+            // they run one after the other.
             GenericResource::Named { kind, value } => self.named.contains(&(kind, value)),
             GenericResource::Discrete { kind, amount } => {
                 self.discrete.get(kind.as_str()).is_some_and(|left| left >= amount)

@@ -13,7 +13,7 @@ const POLL_INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(6 * 3600);
 const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// The renewal information of one certificate. It is not persisted: a new leader queries again, gets the same window
-/// and derives the same time.
+/// and derives the same renewal time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewalInfo {
     /// The certificate's ARI identifier (RFC 9773, section 4.1).
@@ -53,7 +53,8 @@ impl RenewalInfo {
     }
 
     /// Returns a renewal time in the suggested window, chosen by a hash of the certificate's ID. The time is then
-    /// clamped between the minimum age and three quarters of the certificate's lifetime.
+    /// clamped: renewal happens no earlier than the minimum age, and no later than three quarters into the
+    /// certificate's lifetime.
     pub(crate) fn renewal_time(&self, (from, until): (Timestamp, Timestamp)) -> Option<Timestamp> {
         let (opens, closes) = self.window?;
         let part = u32::try_from(hash(&self.id) % 1000).unwrap_or_default();

@@ -25,12 +25,13 @@ use store::{Snapshot, Transaction};
 /// The delay after an unsuccessful automatic move or restore.
 const RELOCATION_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_secs(900) };
 /// The retry delay for a move off a drained node, if the move failed after it had stopped tasks. Such a failure causes
-/// an outage, so it advances the backoff by two steps. The delays are 1, 4, 16 and 64 minutes, and then 4 hours.
+/// an outage, so it counts as two failures and quadruples the delay. The delays are 1, 4, 16 and 64 minutes, and then 4
+/// hours.
 const OUTAGE_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_hours(4) };
 /// The delay after a failed scheduled backup.
 const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: Duration::from_mins(16) };
-/// The maximum number of attempts for one scheduled time. The retry delays add up to 30 minutes. After that time,
-/// restic (the backup tool) discards a repository lock that a crashed node left behind.
+/// The maximum number of attempts for one scheduled backup. The retry delays add up to 30 minutes. That is long enough
+/// for restic (the backup tool) to discard a repository lock that a crashed node left behind.
 const BACKUP_ATTEMPTS_MAX: usize = 5;
 
 /// The move that a drain would start.
@@ -45,7 +46,8 @@ pub(crate) struct MovePlan {
 /// One pass over the volumes and the swarm's own backup schedule.
 pub(super) struct Scan<'a> {
     pub(super) now: Timestamp,
-    /// The earliest time at which something is due even if the state does not change.
+    /// The earliest time at which an operation becomes due. Another scan is needed then, even if the state has not
+    /// changed.
     pub(super) wake_at: Option<Timestamp>,
     /// For each removed node with a current copy, the time at which this leader noticed the removal. The store does not
     /// keep the time of a removal.
@@ -57,7 +59,7 @@ pub(super) struct Scan<'a> {
 enum Due {
     /// The schedule has changed. Contains the new status to store.
     Reset(BackupStatus),
-    /// A scheduled time has passed, or the last backup of the swarm's state has an outdated volume location.
+    /// A scheduled time has passed, or the swarm's state needs a new backup because a volume has changed nodes.
     Backup,
     /// The backup for the last scheduled time failed.
     Retry,
@@ -107,8 +109,8 @@ pub(crate) fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, 
     plan.volumes.iter().map(|name| records::relocated(snapshot, name, Some(source), &plan.target, now)).collect()
 }
 
-/// Chooses a target on which no recent attempt failed. If every suitable node had a failure, it avoids only the target
-/// of the last attempt.
+/// Chooses a target on which no recent attempt failed. If attempts have failed on every suitable node, avoids only the
+/// node that was tried last.
 fn choose_target(
     snapshot: &Snapshot,
     group: &Group<'_>,
@@ -127,8 +129,8 @@ fn choose_target(
     }
 }
 
-/// Returns the unsuccessful attempts to take the volume off the node since the node last became schedulable, newest
-/// first.
+/// Returns the unsuccessful attempts to take the volume off `source`, newest first. Ignores attempts made before that
+/// node last became schedulable.
 fn failed_attempts<'a>(
     snapshot: &'a Snapshot,
     name: &VolumeName,
@@ -287,8 +289,8 @@ impl Scan<'_> {
         history: impl Iterator<Item = &'s Arc<VolumeOperation>>,
     ) -> Option<Due> {
         let key = schedule.map(BackupSchedule::key).unwrap_or_default();
-        // Reset the status if the schedule has changed, or if the clock has jumped far back. Without a reset, backups
-        // would pause until the clock catches up.
+        // Reset the status if the schedule has changed, or if the clock has jumped far back. After such a jump,
+        // `scheduled_until` is in the future, and no backup would be due until the clock reached it.
         if key != status.schedule || status.scheduled_until.since(self.now) > BACKUP_BACKOFF.max {
             let since = if schedule.is_some() { self.now } else { Timestamp::default() };
             let reset =
@@ -308,7 +310,8 @@ impl Scan<'_> {
             .then_some(Due::Retry)
     }
 
-    /// Stores a scheduled backup. It covers all scheduled times up to now, so missed times cause only one backup.
+    /// Returns the transaction that creates a scheduled backup. If several scheduled times were missed, this one backup
+    /// covers all of them.
     fn start_scheduled(&self, snapshot: &Snapshot, operation: VolumeOperation, due: &Due) -> Option<Transaction> {
         require_upgraded_managers(snapshot).ok()?;
         let mut transaction = Transaction::new(self.now);

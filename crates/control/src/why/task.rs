@@ -26,8 +26,8 @@ pub(super) fn rejections(
     if task.node_id.is_some() || !task.should_run() || matches!(target, PlacementTarget::Blocked(_)) {
         return Vec::new();
     }
-    // As in the scheduler, the task can reuse its predecessors' resources unless a predecessor keeps running alongside
-    // it.
+    // As in the scheduler, the task can reuse the resources of earlier tasks in its slot, unless one of those tasks
+    // will keep running alongside it.
     let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
     let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
     let request = TaskRequirements::new(&task.spec, &task.host_ports);
@@ -240,7 +240,7 @@ fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     format!("is running on node {node} with the previous spec; {waits}")
 }
 
-/// Returns the error of the last task that failed to replace the slot's running one.
+/// Returns the error of the slot's most recent failed replacement task.
 fn replacement_error(explainer: &Explainer<'_>, slot: &Slot) -> String {
     let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == explainer.service.spec_version;
     let error = slot.present().rfind(of_update).map(|i| &i.task.status.err).filter(|error| !error.is_empty());

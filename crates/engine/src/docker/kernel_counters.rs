@@ -50,7 +50,7 @@ impl KernelFiles {
             Some(cpu) => self.cgroup_v1(&cpu, dir("memory"), dir("blkio"))?,
             None => self.cgroup_v2(&dir("")?)?,
         };
-        // A container on the host's network has no traffic of its own, as in `docker stats`.
+        // Like `docker stats`, report no traffic for a container on the host's network.
         if Some(fs::read_link(format!("{}{process}/ns/net", self.root)).ok()?) != self.own_network {
             counters.network_bytes = network_bytes(self.read(&process, "net/dev")?, |name| name != "lo");
         }
@@ -108,9 +108,9 @@ impl KernelFiles {
         let ticks = sum([1, 2, 3, 6, 7, 8].into_iter().filter_map(|index| column(times, index)));
         let memory = self.read("/proc", "meminfo")?;
         let used_kib = field(memory, "MemTotal:")?.saturating_sub(field(memory, "MemAvailable:")?);
-        // If the host is itself a container, its uplink is a virtual device, so also accept names such as `eth0`. With
-        // Azure's accelerated networking, an interface has a hardware device as its `master`. Skip such an interface,
-        // because the master's counters include its traffic.
+        // If the host is itself a container, its uplink is a virtual device, so also accept names such as `eth0`. Skip
+        // an interface whose `master` is a hardware device, as in Azure's accelerated networking. The master's counters
+        // already include that interface's traffic.
         let is_uplink = |name: &str| {
             (is_hardware("class/net", name) || name.strip_prefix("eth").is_some_and(|n| n.len() == 1))
                 && !is_hardware("class/net", &format!("{name}/master"))
@@ -137,8 +137,8 @@ pub(super) fn working_set(usage: Option<u64>, inactive: Option<u64>) -> u64 {
 /// Finds a container's cgroup in `/proc/PID/cgroup`. `controller` is empty for cgroup v2.
 ///
 /// Both cgroup drivers put the container's ID in the cgroup's name (`ID` or `docker-ID.scope`). A path without the ID
-/// is rejected, because another process may have reused the PID. A process such as systemd moves itself to a child
-/// cgroup. To measure the whole container, the returned path ends at the component with the ID.
+/// is rejected, because another process may have reused the PID. The container's process may have moved itself to a
+/// child cgroup, as systemd does. To measure the whole container, the returned path ends at the component with the ID.
 fn cgroup_dir(groups: &str, controller: &str, id: &str) -> Option<String> {
     let mut entries = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, path) = entries.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;

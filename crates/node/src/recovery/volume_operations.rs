@@ -6,12 +6,14 @@
 use model::{OperationKind, OperationOutcome, OperationPhase, Timestamp, VolumeOperation};
 use store::{Snapshot, Transaction};
 
-/// Adds the changes that end the unfinished operations to `tx`.
+/// Ends the unfinished operations in the transaction `tx`.
 ///
-/// After a restore, all operations end without any further request to a node, because the backup can be of any age.
+/// If the cluster was restored from a backup, all operations end immediately. They do not even ask the nodes to clean
+/// up, because the backup can be of any age.
 ///
-/// After `--force-new-cluster`, operations still remove their staging volumes. An operation in the `Activating` phase
-/// runs to completion, because it may have replaced the data of only some of its volumes.
+/// After `--force-new-cluster`, operations still remove their staging volumes, which temporarily hold the incoming
+/// data. An operation in the `Activating` phase runs to completion. Stopping it could leave some of its volumes with
+/// new data and others with old data.
 pub(super) fn end_unfinished(state: &Snapshot, is_restored: bool, now: Timestamp, tx: &mut Transaction) {
     for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
         if is_restored && operation.kind == OperationKind::StateBackup {

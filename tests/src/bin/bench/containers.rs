@@ -64,8 +64,8 @@ pub(crate) async fn count_restarts<H: BenchCluster>(hosts: &mut H, rounds: usize
     let mut restarted = 0;
     for loss in [LeaderLoss::Killed, LeaderLoss::Stopped].into_iter().cycle().take(rounds) {
         let leader = hosts::leader(hosts).await?;
-        // In some clusters, containers die with the manager's process. The old leader's tasks must then restart, so do
-        // not count them.
+        // With some of the benchmarked products, stopping a manager's process also stops its containers. The old
+        // leader's tasks must then restart, so do not count them.
         let excluded_node = if hosts.keeps_containers() { String::new() } else { hosts.node_id(leader) };
         let before = running_containers(hosts, &excluded_node).await?;
         match loss {

@@ -81,8 +81,8 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     rate(7, "reads-1-follower", "GET /services, 100 services, 1 client, follower", 4.0),
     rate(7, "reads-16-follower", "GET /services, 100 services, 16 clients, follower", 4.0),
     at_most(8, "schedule", "schedule 100,000 tasks on 1,000 nodes, in memory", Unit::Seconds, 0.5),
-    // A ratio of 10 would mean quadratic time. Some increase is expected, because the smaller run fits the CPU caches
-    // better.
+    // Linear scheduling time gives a ratio of 1, and quadratic time gives 10. The limit is above 1 because the smaller
+    // run fits the CPU caches better.
     at_most(8, "schedule-linear", "time per task, 100,000 tasks ÷ 10,000 tasks", Unit::Times, 2.0),
     at_most(9, "memory", "idle manager, 100 tasks in the cluster: resident memory", Unit::Megabytes, 40.0),
     line(9, "cpu", "idle manager, 100 tasks in the cluster: CPU", Unit::Percent, Target::TimesSwarm(1.0)),

@@ -188,12 +188,12 @@ async fn measure_downtime(cluster: &Cluster, rounds: usize, table: &mut ResultTa
     Ok(())
 }
 
-/// Moves the database, and changes every hundredth page when the first pass has copied about two thirds of the data.
+/// Moves the database. Once the first pass has copied about two thirds of the data, modifies every hundredth page.
 async fn move_changing_database(cluster: &Cluster, database: &Database, round: usize) -> Outcome<()> {
     let (source, target) = source_and_target(cluster, postgres::VOLUME).await?;
     cluster.network().limit_bandwidth(source, DATABASE_MEGABITS_PER_SECOND)?;
     let operation = Operation::start_move(&cluster.nodes[0].api(), postgres::VOLUME, &cluster.nodes[target].id).await?;
-    // 5400 bytes are about two thirds of a page.
+    // Two thirds of the data is about 5400 bytes per 8 KiB page.
     let is_far_enough = |state: &Value| state["DoneBytes"].as_u64().is_some_and(|done| done > DATABASE_PAGES * 5400);
     operation.until("the first pass has copied two thirds", is_far_enough).await?;
     let ids = format!("ARRAY(SELECT generate_series({}, {DATABASE_PAGES}, 100))", round + 1);

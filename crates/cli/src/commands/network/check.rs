@@ -18,7 +18,7 @@ pub(crate) struct CheckArgs {
     nodes: Vec<String>,
 }
 
-/// The default limit on table rows. If more nodes have problems, the table grows to at most twice this number.
+/// The usual limit on table rows. The table can grow to twice this size to fit the nodes that have problems.
 const MAX_ROWS: usize = 15;
 /// The limit on listed problems.
 const MAX_FAULTS: usize = 20;

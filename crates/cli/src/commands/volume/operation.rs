@@ -23,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for the cleanup once the outcome is known.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an operation must be queued before the user is notified. Every operation is queued briefly.
+/// How long to wait before showing that an operation is queued. Every operation is queued briefly, so only a longer
+/// wait is reported.
 const QUEUE_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for a service's task to run after an operation has stopped it.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -204,7 +205,7 @@ async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation
     }
 }
 
-/// Returns true if all replicas are running, or if one has started on the node that holds the operation's volumes. The
+/// Returns true if all replicas are running, or if one has started on the volumes' node since the operation began. The
 /// second condition prevents the command from waiting for an unrelated replica that keeps failing.
 fn has_resumed(tasks: &[Task], replicas: u64, operation: &VolumeOperation) -> bool {
     let running = || tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running");

@@ -17,7 +17,8 @@ const MATCHERS: [&str; 8] = [
     "PathRegexp(`admin$`)",
     "PathRegexp(`(?i)^/ADMIN`)",
 ];
-/// Rule conditions for which the proxy may block the route. Traefik accepts some and rejects others.
+/// Unsupported or invalid rule conditions, which may make Swarmlite's proxy block the route. Traefik accepts some and
+/// rejects others.
 const UNSUPPORTED: [&str; 6] = [
     "HostRegexp(`^x.*\\.test$`)",
     "Host(`a.test:80`)",
@@ -177,9 +178,10 @@ impl Generator {
         if self.injects_error(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
         }
-        // Avoid a known difference. This router sets neither `tls` nor entry points, but another router of its service
-        // may set `tls`. The proxy would then serve this router only on port 80, whereas the test's Traefik serves it
-        // on every port. Routers that restrict access are exempt from the proxy's rule, so add the `login` middleware.
+        // Avoid a known difference between Swarmlite's proxy and Traefik. This router sets neither `tls` nor entry
+        // points, but another router of its service may set `tls`. The proxy would then serve this router only on port
+        // 80, whereas the test's Traefik serves it on every port. Adding the `login` middleware removes the difference:
+        // if a router restricts access, the proxy does not limit it to port 80.
         if has_tls && tls.is_empty() && entry_points.is_empty() {
             names.push("login");
         }
