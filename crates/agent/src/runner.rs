@@ -1,5 +1,5 @@
-//! The runner of one container task. It executes the actions that [`step`] decides on. The agent's central loop, the
-//! worker, sends the runner directives and receives its status updates.
+//! The runner of one container task. It executes the actions that [`step`] decides on. The agent's central loop is
+//! called the worker. It sends directives to the runner and receives the runner's status updates.
 
 mod files;
 mod interrupted;
@@ -38,7 +38,7 @@ pub(crate) const MAX_CONCURRENT_CHANGES: usize = 16;
 /// A create or start call releases its concurrency permit after this long. Such a slow call is waiting for something,
 /// such as a mount or a volume copy, and must not block other tasks.
 const PERMIT_HOLD_LIMIT: Duration = Duration::from_secs(10);
-/// After this long, the task's status reports that the engine is still working.
+/// If an engine call takes this long, the task's status reports that the engine is still working.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The worker's instructions to a runner.
@@ -129,8 +129,8 @@ impl Runner {
                 NextStep::Do(Action::Wait) => match self.refresh_mounts(&directive).await {
                     Ok(()) => self.wait_and_report_listeners(&directive).await,
                     Err(error) => {
-                        // A refresh can signal the container, which fails if the container has exited. Inspect it
-                        // again.
+                        // The refresh may have failed because it sent a signal to a container that has exited. Inspect
+                        // the container again.
                         self.observed = ObservedContainer::Unknown;
                         self.handle_failure(&directive, Action::Wait, error).await;
                     }
@@ -231,9 +231,9 @@ impl Runner {
 
     /// Awaits a long-running engine call. If the call is slow, reports that in the task's status.
     ///
-    /// If the task is stopped meanwhile, cancels the call and returns `None`, because a pull can take an hour. A call
-    /// that holds a `permit` is usually short and is allowed to finish. It can be canceled only after
-    /// `PERMIT_HOLD_LIMIT`, when the permit is released.
+    /// If the task is stopped meanwhile, cancels the call and returns `None`, because a pull can take an hour. Create
+    /// and start calls, which pass a `permit`, are usually short. They are not canceled until they have run for
+    /// `PERMIT_HOLD_LIMIT`, which is when the permit is released.
     async fn await_slow_call<T>(
         &mut self,
         directive: &TaskDirective,
@@ -306,7 +306,8 @@ impl Runner {
         }
     }
 
-    /// Returns the node values for templates. Queries the engine only if a template needs it.
+    /// Returns the node information that templates can refer to, such as the hostname. Queries the engine only if a
+    /// template needs it.
     pub(crate) async fn node_info(&self, directive: &TaskDirective) -> Result<TemplateContext, EngineError> {
         let config = &self.context.config;
         let id = config.node_id.to_string();
@@ -383,8 +384,8 @@ impl Runner {
             Err(e) => return Err(e),
         };
         self.container = Some(created.id.clone());
-        // The worker matches engine events to tasks by the container ID in the status, so update that ID if the
-        // container was recreated.
+        // If the container was recreated, update the container ID in the status. The worker uses this ID to match
+        // engine events to tasks.
         if container_of(&self.status).is_some_and(|id| id != created.id) {
             let container = Some(ContainerStatus { id: created.id.clone(), ..ContainerStatus::default() });
             self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;

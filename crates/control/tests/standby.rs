@@ -154,9 +154,10 @@ fn old_task_stays_when_the_new_one_fits_nowhere() {
 #[test]
 fn old_task_stays_when_stopping_it_would_not_end_the_wait() {
     let reserving = |gib| Arc::new(with_reservation(image("v1"), 0, gib * GIB));
-    // Both services change together on a node with 8 GiB. In case 1, `other` is scaled beyond the node's memory. In
-    // case 2, a single `other` task needs more memory than the node has. In case 3, stopping the old `db` task would
-    // let `other` fit, but the new `db` task can never fit.
+    // `db` and `other` are updated at the same time, on a node with 8 GiB. Each case is (GiB of the new `db` task,
+    // replicas of `other`, GiB per `other` task). In case 1, `other` is scaled beyond the node's memory. In case 2, a
+    // single `other` task needs more memory than the node has. In case 3, stopping the old `db` task would let `other`
+    // fit, but the new `db` task can never fit.
     for (new_gib, other_replicas, other_gib) in [(7, 9, 2), (7, 1, 100), (100, 1, 7)] {
         let mut world = World::with_nodes(1);
         let db = world.create_service_with("db", 1, image("v1"), |s| s.task = reserving(2));
@@ -191,7 +192,7 @@ fn old_task_counts_toward_max_replicas_per_node() {
     let mut world = World::with_nodes(1);
     let id = world.create_service_with("web", 1, image("v1"), one_per_node);
     world.settle();
-    // Another service's task on the first node makes the standby prefer the second.
+    // Add load to the first node, so that the scheduler places the standby on the second node.
     world.create_service("other", 1, image("v1"));
     world.settle();
     let second = world.add_node();

@@ -72,7 +72,7 @@ impl LeaderReports {
     }
 
     /// Subscribes to the mass-failure guard. The guard is active (`Some`) while more than half of the ready nodes are
-    /// unresponsive, and delays marking any of them down.
+    /// unresponsive. During that time, the leader waits longer before it marks a node down.
     pub fn mass_failure_guard(&self) -> watch::Receiver<Option<MassFailureGuard>> {
         self.mass_failure_guard.subscribe()
     }
@@ -99,8 +99,8 @@ impl LeaderReports {
 
     /// Acts as the leader until the returned future is dropped. Run it for exactly as long as this manager leads.
     ///
-    /// `suspects` are the nodes that gossip's failure detector suspects. `unresponsive` are the nodes that have stopped
-    /// sending fast heartbeats, which are part of gossip and separate from the agents' heartbeats.
+    /// `suspects` are the nodes that gossip's failure detector suspects. Gossip also has its own fast heartbeats, which
+    /// are separate from the agents' heartbeats. `unresponsive` are the nodes whose fast heartbeats have stopped.
     ///
     /// `store` must accept proposals only in this leadership term, and must not forward them to a new leader. A deposed
     /// leader receives no more heartbeats, so it would propose to mark all nodes down.
@@ -173,8 +173,8 @@ impl LeaderReports {
             for done in waiting {
                 let _receiver_dropped = done.send(outcome.clone());
             }
-            // Throttle unless the batch was full. In a large swarm statuses arrive constantly, and a small commit costs
-            // every manager almost as much as a large one.
+            // If the batch was not full, pause so that more statuses can accumulate. In a large swarm statuses arrive
+            // constantly, and a small commit costs every manager almost as much as a large one.
             if reports.len() < MAX_STATUSES_PER_COMMIT {
                 let nodes = store.local().nodes().len();
                 pace::throttle(nodes).await;
@@ -190,8 +190,8 @@ impl LeaderReports {
             let (mut transaction, mut part_rejected) =
                 status::status_transaction(&store.local(), part, self.wall_clock());
             if part_rejected > 0 {
-                // Confirm the rejections with a linearizable read, because an agent never resends a rejected status. If
-                // this manager has lost leadership, its local state may lack the newest tasks.
+                // The rejections may be wrong: if this manager has lost leadership, its local state may lack the newest
+                // tasks. An agent never resends a rejected status, so check again with a linearizable read.
                 let current = store.current().await;
                 let current = current.map_err(|e| ReportError::Unavailable { reason: e.to_string() })?;
                 (transaction, part_rejected) = status::status_transaction(&current, part, self.wall_clock());
@@ -232,7 +232,7 @@ impl LeaderReports {
         loop {
             let suspected = suspects.borrow_and_update().clone();
             let unresponsive_now = unresponsive.borrow_and_update().clone();
-            // One check covers all pending changes.
+            // Discard the queued store events. The liveness check below covers all of them.
             while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}
             let wake_at = self.check_liveness(leader_state, &suspected, &unresponsive_now, &mut leader_since).await;
             let nodes = leader_state.store.local().nodes().len();
@@ -291,8 +291,8 @@ impl LeaderReports {
         let period = heartbeat_period(&snapshot);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
         if self.publish_guard(decision.mass_failure_guard, is_new_leader) && decision.mass_failure_guard.is_none() {
-            // The guard was just released. Nodes return one after another, so restart the timeout of the nodes that are
-            // still missing.
+            // The mass-failure guard was just released. Nodes do not all return at the same moment, so give those that
+            // are still missing a full heartbeat timeout from now.
             *leader_since = now;
             leader_state.sessions.lock().extend_deadlines(&snapshot, Duration::MAX);
             return now;

@@ -155,8 +155,8 @@ impl ServiceSpec {
     }
 
     /// Moves the `host_ips` of the ports into [`HOST_IP_LABEL`]. The addresses are stored in a label for two reasons.
-    /// First, every client preserves labels. Second, an older manager rejects this label. It would ignore an unknown
-    /// field, and publish the ports on all addresses.
+    /// First, every client preserves labels. Second, a manager that is too old to support host IPs rejects this label.
+    /// If the addresses were in a new field, that manager would ignore them and publish the ports on all addresses.
     pub fn store_host_ips(&mut self) {
         let Some(endpoint) = &mut self.endpoint_spec else { return };
         merge_bound(&mut endpoint.ports);

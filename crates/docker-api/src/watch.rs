@@ -24,7 +24,7 @@ bodies! {
         "Services" services: Vec<ServiceSummary>, "omit";
         /// New or changed tasks that are running or should run.
         "Tasks" tasks: Vec<TaskSummary>, "omit";
-        /// The IDs of removed nodes, services and tasks.
+        /// The IDs of removed nodes, services and tasks, and of tasks that no longer belong in `Tasks`.
         "Gone" gone: Vec<String>, "omit";
         /// The kinds of any other objects that have changed, such as `secret`.
         "Kinds" kinds: Vec<String>, "omit";
@@ -84,7 +84,7 @@ bodies! {
         "Ports" ports: Vec<String>, "omit";
         /// The HTTP routes defined by `swarmlite.route`.
         "Routes" routes: Vec<String>, "omit";
-        /// The first reason why requests for the service's routes fail, or empty.
+        /// Why requests to the service's routes fail, or empty. If there are several reasons, only the first is given.
         "RouteFault" route_fault: String, "omit";
     }
 

@@ -93,8 +93,8 @@ pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send +
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError>;
     /// Sends a signal such as `SIGHUP` to the container's main process. Fails if it is not running.
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError>;
-    /// Refreshes every bind mount of a host path in a running container. Without this, a bind mount keeps showing the
-    /// old file after the path is replaced.
+    /// Refreshes a running container's bind mounts of the host path `path`. Without this, the container keeps seeing
+    /// the old file after the file is replaced on the host.
     async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError>;
     /// Returns the in-memory store for files that are mounted into containers.
     fn files(&self) -> Arc<dyn HostFiles>;

@@ -88,7 +88,7 @@ pub struct NodeDescription {
     /// Subnets that the host already has routes to, which swarm networks should avoid.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<IpNet>,
-    /// Whether the engine's disk is nearly full. The free space is not reported, because every change to the
+    /// Whether the engine's disk is nearly full. The exact free space is not reported, because every change to the
     /// description is a write to the Raft log.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub is_disk_full: bool,
@@ -156,8 +156,8 @@ pub struct NodeStatus {
     pub since: Timestamp,
     /// When the node last became schedulable, by becoming ready or active. Zero if not recorded.
     pub takes_tasks_since: Timestamp,
-    /// If autopilot promoted this node to replace a lost manager, the ID of that manager. Cleared once the lost node is
-    /// no longer a manager.
+    /// The ID of the lost manager that this node replaces. Set when autopilot promotes this node, and cleared once the
+    /// lost node is no longer a manager.
     pub stands_in_for: Option<NodeId>,
 }
 
@@ -248,9 +248,9 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
-    /// Returns the address at which the node receives overlay traffic. Managers that run the previous release do not
-    /// store the address that the node reports. If no address is stored, returns the source address of the node's
-    /// session, which is usually the same.
+    /// Returns the address at which the node receives overlay traffic. The node reports this address, but managers that
+    /// run the previous release do not store it. If it is missing, returns the source address of the node's session
+    /// instead. The two addresses are usually the same.
     pub fn data_path(&self) -> Option<IpAddr> {
         let reported = self.description.as_ref().and_then(|d| d.data_path);
         reported.or_else(|| self.status.addr.parse().ok())

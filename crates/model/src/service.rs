@@ -91,7 +91,7 @@ pub struct ServiceSpec {
     pub cron: Option<CronSpec>,
     /// The restart backoff. Parsed from labels.
     pub backoff: Backoff,
-    /// Whether a node prefers to forward connections on a published port to ready tasks on the same node. Parsed from
+    /// Whether a node prefers its own ready tasks when it forwards connections from a published port. Parsed from
     /// labels.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_local: bool,
@@ -284,7 +284,7 @@ pub struct PortConfig {
     pub protocol: Protocol,
     /// Port in the container.
     pub target_port: u16,
-    /// The published port. 0 lets the engine choose (host mode).
+    /// The published port. In host mode, 0 lets the engine choose the port.
     pub published_port: u16,
     /// The publish mode.
     pub mode: PublishMode,
@@ -452,7 +452,7 @@ impl Service {
         self.update_status.as_ref().filter(|u| u.spec_version == self.spec_version)
     }
 
-    /// Returns the number of completions that a run of a replicated job requires. For a scheduled job, this is the
+    /// Returns how many tasks must complete in the given run of a replicated job. For a scheduled job, this is the
     /// number that was configured when the run started.
     pub fn completions_of(&self, run: u64) -> u64 {
         let at_start = self.progress.cron.as_ref().and_then(|c| c.open.get(&run));
@@ -525,8 +525,8 @@ impl ServiceSpec {
     }
 
     /// Copies the data versions of secrets and configs from `old` into a user-submitted spec, which has no versions.
-    /// This prevents scaling or new registry credentials from replacing tasks. Does nothing if the task template has
-    /// changed in any other way.
+    /// Without this, the task template would appear changed, and even scaling or new registry credentials would replace
+    /// the tasks. Does nothing if the template differs in more than data versions and credentials.
     pub fn keep_data_versions(&mut self, old: &ServiceSpec) {
         if self.task.payloads().next().is_some() {
             return;

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// The metadata that SwarmKit's proxy trusted, and similar keys.
+/// The gRPC metadata that the attacker forges. It includes the keys that SwarmKit's proxy trusted, and similar keys.
 const CLAIMS: [(&str, &str); 5] = [
     ("tls-cert-organizational-unit", "swarm-manager"),
     ("forwarded-org-unit", "swarm-manager"),

@@ -33,7 +33,8 @@ enum Subject {
 impl Pattern {
     /// Compiles a value of `HostRegexp`. Returns `None` if it is invalid.
     pub(crate) fn host(text: &str) -> Option<Pattern> {
-        // A brace starts a template variable, except in the regex constructs `{2}` and `\p{L}`.
+        // The value is a template if it contains a variable, and a plain regex otherwise. A `{` starts a variable,
+        // except in the regex constructs `{2}` and `\p{L}`.
         let starts_variable = |rest: &str| rest.starts_with(|character: char| !character.is_ascii_digit());
         let is_template = text.split('{').skip(1).any(starts_variable) && !text.contains("\\p");
         let regex = if is_template { format!("^{}$", expand(text, "[^.]+")?) } else { text.to_owned() };

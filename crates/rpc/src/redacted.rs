@@ -27,7 +27,7 @@ impl fmt::Debug for AssignmentsMessage {
     }
 }
 
-// prost derives no `Debug` for the types nested in a message whose own `Debug` is skipped.
+// When prost skips deriving `Debug` for a message, it also skips the message's nested types, such as `Kind`.
 impl fmt::Debug for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str_name())

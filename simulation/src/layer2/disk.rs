@@ -1,6 +1,7 @@
 //! A manager's simulated disk. Writes take time to become durable, and a crash loses unsynced writes.
 //!
-//! The disk also checks two invariants: the log has no gaps (S2), and a snapshot covers every purged entry (S7).
+//! The disk also checks that the Raft log has no gaps (invariant S2), and that a snapshot covers every purged entry
+//! (invariant S7).
 
 use super::runtime::{sleep, spawn_outside};
 use super::world::World;

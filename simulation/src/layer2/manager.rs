@@ -55,7 +55,8 @@ pub(super) struct ManagerProcess {
     pub(super) group: Arc<TaskGroup>,
     clock: Arc<SkewedClock>,
     /// The latest term in which this process saw a leader. Task assignments carry this term as part of their version.
-    /// The current Raft term is unsuitable: if it has no leader yet, a crash can roll it back.
+    /// They cannot use the current Raft term: until a term has a leader, a manager that crashes may restart in an
+    /// earlier term.
     leader_term: AtomicU64,
     /// Set while this process is the leader.
     leader_state: Mutex<Option<Arc<LeaderState>>>,

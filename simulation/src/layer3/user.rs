@@ -21,8 +21,8 @@ use std::time::Duration;
 const SERVICE_NAMES: [&str; 4] = ["the-web", "the-api", "the-db", "the-job"];
 /// Images with special behavior in the embedded engine: some are slow to pull, and some ignore the stop signal.
 const IMAGES: [&str; 5] = ["web:1", "web:2", "web:3", "slow:800", "stubborn"];
-/// This service rolls back failed updates, which also reverts its write ID. It is therefore excluded from the
-/// linearizability check.
+/// The service whose failed updates are rolled back automatically. A rollback also reverts the write ID, so this
+/// service is excluded from the linearizability check.
 const ROLLED_BACK: &str = "the-db";
 /// Images for jobs, which exit successfully after a delay.
 const JOB_IMAGES: [&str; 2] = ["exit:0:700", "exit:0:2500"];
@@ -36,9 +36,9 @@ pub(super) struct RunState {
     /// The recorded operations.
     pub history: History,
     pub phase: Phase,
-    /// The number of users that have no request in flight after the fault phase.
+    /// The number of users that have finished their last request of the fault phase.
     pub finished_users: usize,
-    /// Whether the operator has finished its plan.
+    /// Whether the simulated operator has finished its changes to nodes and cluster keys.
     pub operator_is_done: bool,
     /// The hosts whose nodes were removed.
     pub removed: BTreeSet<usize>,
@@ -310,8 +310,8 @@ fn write_id_of(service: &Value) -> Option<WriteId> {
 }
 
 /// Converts a response to an outcome. Returns `None` if the response says that the request had no effect. Such a
-/// request is omitted from the history. If it did take effect, a later read returns an unknown write ID, which fails
-/// the linearizability check.
+/// request is omitted from the history. If the response was wrong and the request did take effect, a later read returns
+/// an unknown write ID, which fails the linearizability check.
 fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
     let (status, body) = match response {
         ApiResponse::Received(status, body) => (*status, body),

@@ -117,7 +117,7 @@ async fn rotate_token(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     if new == old || token(cli, one, "manager").await? != managers {
         return Err("only the worker's token should be new".into());
     }
-    // Use an extra daemon, so that no task has to move.
+    // Test the tokens with an extra daemon. If an existing node left and rejoined, its tasks would move.
     let mut extra_node = cluster.start_standalone_node().await?;
     let address = extra_node.control_addr();
     let join = ["swarm", "join", "--listen-addr", &address, "--advertise-addr", &address, "--token"];

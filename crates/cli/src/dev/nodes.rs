@@ -106,8 +106,8 @@ pub(super) async fn start(api: &DevClient, cluster_dir: &ClusterDir, name: Optio
     for index in &chosen {
         up::wait_for_membership(api, &cluster.nodes[*index]).await?;
     }
-    // A restarted node takes a moment to be listed as ready. Other nodes may be unready for unrelated reasons, so a
-    // timeout is not an error.
+    // A restarted node takes a moment to be listed as ready. A timeout is not an error, because this call waits for all
+    // nodes, and others may be unready for unrelated reasons.
     let _ = tokio::time::timeout(READY_TIMEOUT, up::wait_until_all_ready(api, &cluster)).await;
     for index in chosen {
         println!("{}", cluster.nodes[index].name);

@@ -32,8 +32,9 @@ impl PortSelector {
         &self.text
     }
 
-    /// Removes the matching ports from `published`, and returns whether there were any. A single number means a target
-    /// port, as in Docker. If no target port matches, the number is compared with the published ports.
+    /// Removes the matching ports from `published`, and returns whether there were any. If the selector is a single
+    /// number, such as `80`, it means a target port, as in Docker. If no target port matches, the number is compared
+    /// with the published ports.
     pub(crate) fn remove_from(&self, published: &mut Vec<PortConfig>) -> bool {
         // Maps each target and published port number to its indexes in `published`.
         let mut positions: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
@@ -49,7 +50,8 @@ impl PortSelector {
                     && (self.any_mode || p.publish_mode == selected.publish_mode)
                     && selected.host_ips.iter().all(|address| p.host_ips.contains(address))
             };
-            // If the swarm assigned the published port automatically, its number in the spec is 0.
+            // If the swarm assigned the published port automatically, its number in the spec is 0. A 0 in either the
+            // spec or the selector matches any published port.
             let either_unset = |p: &PortConfig| selected.published_port == 0 || p.published_port == 0;
             let is_target = |p: &PortConfig| {
                 is_compatible(p)

@@ -23,7 +23,7 @@ const MAX_CLOCK_AHEAD: Duration = Duration::from_secs(600);
 
 /// The result of advancing a schedule.
 pub(crate) struct CronOutcome {
-    /// The service with a new run or with skipped times recorded, or `None` if it is unchanged.
+    /// The updated service, which records any run that was started or skipped. `None` if the service is unchanged.
     pub(crate) service: Option<Service>,
     /// When to check the schedule again. It is `now` if another run may already be due.
     pub(crate) wake_at: Option<Timestamp>,
@@ -118,8 +118,8 @@ fn unfinished_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTr
     is_running.map(|run| (run, service.completions_of(run))).collect()
 }
 
-/// Returns the iteration number of the next run. A service update increments the number without starting a run. In that
-/// case, the current number is still unused and is returned as it is.
+/// Returns the iteration number of the next run. This is usually the current number plus one. However, a service update
+/// increments the number without starting a run. The next run then takes that unused number.
 fn next_iteration(service: &Service, slots: &Slots) -> u64 {
     let Some(job) = service.progress.job else { return 0 };
     let started = service.progress.cron.as_ref().and_then(|c| c.started);

@@ -87,11 +87,11 @@ pub(crate) fn pin_versions(snapshot: &Snapshot, service: &Service, slots: &Slots
 enum RolloutTiming {
     /// Now, as a separate update.
     Now,
-    /// Now, merged into a user's recent change or into a data rollout that is in progress. The rollback target stays
-    /// the same.
+    /// Now, as part of another update: either a user's recent change or a data rollout that is in progress. The
+    /// rollback target (`previous_spec`) stays the same.
     Merged,
-    /// After the current update has finished, or after the user has resolved a paused one. Starting earlier would make
-    /// the half-finished update the rollback target.
+    /// After the current update has finished, or after the user has resolved a paused one. Starting earlier would
+    /// overwrite the rollback target with a spec that is only partly rolled out.
     Later,
 }
 
@@ -106,7 +106,8 @@ fn rollout_timing(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Roll
         {
             RolloutTiming::Merged
         }
-        // Canaries start with the current data, like the tasks of any other update.
+        // The canaries are still starting. Give them the latest data, which the tasks of any other new update would
+        // also get.
         Some(Updating) if service.active_canary().is_some_and(|c| c.running_since.is_none()) => RolloutTiming::Merged,
         Some(Updating) => RolloutTiming::Later,
         None if slots.values().any(|s| s.is_occupied() && s.newest().is_some_and(is_outdated)) => RolloutTiming::Merged,
@@ -134,8 +135,8 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
     }
 }
 
-/// Replaces each pruned data version in a restored spec with the current version. A version may have been pruned while
-/// the service did not reference the secret or config.
+/// Prepares an earlier spec for a rollback, by replacing each pruned data version with the current version. A version
+/// may have been pruned after an update removed the secret or config from the service.
 pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpec) {
     let is_pruned = |id: &PayloadId| snapshot.payload(id).is_none();
     if !spec.task.payloads().any(|id| is_pruned(&id)) {
@@ -190,8 +191,8 @@ pub(crate) fn update_in_place(context: &ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Returns the task's spec with the desired data versions, or `None` if more than the data differs. A task keeps the
-/// credentials that its image was pulled with.
+/// Returns the task's spec with the desired data versions, or `None` if the specs also differ in other ways. Registry
+/// credentials are not compared: a task keeps those that its image was pulled with.
 fn with_data_of(current: &TaskSpec, desired: &Arc<TaskSpec>) -> Option<Arc<TaskSpec>> {
     let mut like = desired.as_ref().clone();
     like.set_registry_auth(current.registry_auth().cloned());

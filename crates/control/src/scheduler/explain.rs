@@ -58,7 +58,8 @@ impl Filter {
         matches!(self, Filter::Resources | Filter::HostPorts | Filter::MaxReplicas | Filter::Disk)
     }
 
-    /// Returns true if the filter keeps a task off the node. `is_tied` means that the task must run on that node.
+    /// Returns true if the filter applies to a task. `is_tied` means that the task can run only on the node being
+    /// checked.
     pub(super) fn applies(self, is_tied: bool) -> bool {
         !(is_tied && self == Filter::Disk)
     }
@@ -93,7 +94,8 @@ pub(crate) fn is_capacity_shortage(error: &str) -> bool {
         || (names(Filter::Ready) && !reasons.contains(';'))
 }
 
-/// Returns only the reasons, which is all that SwarmKit reports for a preassigned task.
+/// Like [`explain`], but without the "no suitable node" prefix. SwarmKit uses this form for a task whose node is fixed
+/// in advance.
 pub(super) fn reasons(obstacles: impl Iterator<Item = Filter>) -> String {
     let mut counts = Filter::ALL.map(|f| (0_usize, f));
     for obstacle in obstacles {

@@ -7,7 +7,7 @@ use model::{
 };
 use std::collections::BTreeMap;
 
-/// The requirements of each of several identical tasks.
+/// The requirements of one task. Identical tasks can share one value.
 #[derive(Debug, Clone)]
 pub struct TaskRequirements<'a> {
     pub(super) reserved: Resources,
@@ -19,8 +19,9 @@ pub struct TaskRequirements<'a> {
     /// The required volume plugins.
     pub(super) volume_drivers: Vec<&'a str>,
     pub(super) log_driver: Option<&'a str>,
-    /// Whether the spec names swarm networks. The ingress network that published ports imply is not included, because
-    /// other nodes also serve those ports.
+    /// Whether the spec names swarm networks. If so, the task cannot run on a node that is unable to use them.
+    /// Publishing a port also adds the ingress network, but that does not count here, because other nodes also serve
+    /// the port.
     pub(super) has_networks: bool,
     pub(super) ports: Vec<HostPort>,
 }
@@ -78,7 +79,8 @@ impl<'a> TaskRequirements<'a> {
         (max > 0).then(|| usize::try_from(max).unwrap_or(usize::MAX))
     }
 
-    /// Returns the usage of one such task that is assigned these generic resources.
+    /// Returns the resources that one task with these requirements holds. `generic` lists the generic resources that
+    /// were assigned to the task.
     pub(super) fn holding(&self, generic: &[GenericResource]) -> SlotUsage {
         let mut holding = SlotUsage {
             active: 1,
@@ -154,7 +156,7 @@ impl TaskDistribution {
         self.tasks.iter().map(|(id, n)| (id, *n))
     }
 
-    /// Returns the number of recent failures on the node, or 0 if it is below the threshold.
+    /// Returns the number of recent failures on the node, or 0 if there are fewer than `NODE_FAILURES_MAX`.
     pub(crate) fn failure_penalty(&self, node: &NodeId) -> usize {
         self.failures.get(node).copied().filter(|f| reaches_threshold(*f)).unwrap_or(0)
     }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use store::Snapshot;
 
-/// The locations of volumes in a snapshot, plus the placements of the plan that is being built.
+/// Tracks which nodes have each volume. It starts from a snapshot, and is updated as the current plan places tasks.
 pub(crate) struct VolumeLocator<'a> {
     snapshot: &'a Snapshot,
     volumes: BTreeMap<VolumeName, Volume>,
@@ -29,14 +29,14 @@ pub(crate) enum PlacementTarget {
     Any,
     /// Only the node of this volume.
     Node(VolumeLocation),
-    /// No node, with the reason and the remedies.
+    /// No node. The message gives the reason and the remedies.
     Blocked(String),
 }
 
 /// The outcome of [`VolumeLocator::decide`].
 pub(crate) struct PlacementDecision {
     pub(crate) target: PlacementTarget,
-    /// The data that the task leaves behind if it runs on the target.
+    /// The volume copies that the task leaves behind on other nodes if it runs on `target`.
     pub(crate) abandoned: Vec<VolumeLocation>,
 }
 
@@ -245,7 +245,8 @@ fn restore_notice(service: &Service, volume: &VolumeName) -> String {
     )
 }
 
-/// Returns true if the volume may be one of the service's pinned volumes.
+/// Returns true if the volume may be one of the service's pinned volumes. A per-slot mount has a different volume name
+/// in each slot, so it always counts as a match.
 fn mounts_pinned(service: &Service, volume: &VolumeName) -> bool {
     let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
     mounts.any(|mount| mount.per_slot || mount.name == *volume)
@@ -305,7 +306,7 @@ impl fmt::Display for VolumeLocation {
 }
 
 impl VolumeLocation {
-    /// Returns the message for a task that the scheduler's filters keep off the volume's node.
+    /// Returns the status message to show when the scheduler's filters reject the volume's node.
     pub(crate) fn rejected(&self, reason: &str) -> String {
         format!(
             "{self}, which cannot run the task ({reason}); make room on that node, or change the service's \
@@ -345,7 +346,8 @@ impl Obstacle {
         }
     }
 
-    /// Returns the status of the pending task. `waiting` lists the services that would have to choose `start-empty`.
+    /// Returns the status message of a task that this obstacle blocks. `waiting` lists the services that must switch to
+    /// the `start-empty` policy before the task can start on another node.
     fn explain(self, location: &VolumeLocation, waiting: &[ServiceName]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
         let remedy = match self {

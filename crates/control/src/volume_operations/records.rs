@@ -11,23 +11,25 @@ use model::{
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot, Transaction};
 
-/// The placeholder in [`VolumeCopy::services`] for a copy that was restored before any service used the volume. Without
-/// the placeholder, the copy would be stale, and the scheduler would not send a new service to the restored data.
+/// A placeholder service name. A copy lists it in [`VolumeCopy::services`] if the copy was restored before any service
+/// used the volume. Without the placeholder, the copy would be stale, and the scheduler would not send a new service to
+/// the restored data.
 pub const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
 /// The maximum number of replaced copies in a record. Older ones stay on their nodes, but are no longer listed.
 const REPLACED_MAX: usize = 64;
 
-/// Returns the volume's record for modification, including the locations that are known from its tasks but not stored
-/// yet.
+/// Returns the volume's record for modification. The record includes copies that are not stored yet, but are known from
+/// the tasks that mount the volume.
 pub(super) fn read(snapshot: &Snapshot, name: &VolumeName) -> Volume {
     observe(snapshot, name, Evidence::Started)
 }
 
 /// Stores a record that was derived from [`read`].
 pub(super) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: Volume) {
-    // Between the read and this write, a task could start and end on a node that the record does not list. `observe`
-    // ignores ended tasks that are older than the record, so that node's copy would never be recorded. To prevent this,
-    // fail the transaction if any such task changes.
+    // Between the read and this write, a task could start and end on a node that the record does not list. This write
+    // would then make the record newer than the task. `observe` ignores ended tasks that are older than the record, so
+    // the copy on the task's node would never be recorded. To prevent this, require the unstarted tasks that could
+    // create such a copy to stay unchanged.
     for task in snapshot.tasks_mounting(&volume.id).filter(|task| task.is_active() && !task.has_started()) {
         if volume.copy_of(&task.service_name).map(|copy| &copy.node) != task.node_id.as_ref() {
             require_unchanged(snapshot, transaction, (&task.id).into());
@@ -124,8 +126,8 @@ pub(super) fn add_replaced(snapshot: &Snapshot, volume: &mut Volume, node: &Node
     }
 }
 
-/// Changes the backup status of everything that the operation backs up. `change` gets the volume's name, or `None` for
-/// the swarm's state.
+/// Calls `change` on the backup status of each volume that the operation backs up, along with the volume's name. For a
+/// backup of the swarm's state, calls `change` once, with `None` as the name.
 pub(super) fn change_backup_status(
     snapshot: &Snapshot,
     transaction: &mut Transaction,

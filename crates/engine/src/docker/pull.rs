@@ -4,9 +4,10 @@
 //! present. A failed pull is fatal only if the image is missing. In addition, pulls of the same image run one at a
 //! time, and tasks reuse a recent result. Tasks that start together therefore do not each wait for the registry.
 //!
-//! The engine first reports progress once it has received the manifest. If the node already has the image, the pull
-//! waits only [`MANIFEST_TIMEOUT`] for that report. If the image is missing, the much longer [`PULL_IDLE_TIMEOUT`]
-//! applies, because the engine may send nothing while a pull is queued or the registry is slow.
+//! The engine sends its first progress report after it has received the image's manifest. If the node already has the
+//! image, the pull waits only [`MANIFEST_TIMEOUT`] for that report. On a timeout, the task uses the local image. If the
+//! image is missing, the much longer [`PULL_IDLE_TIMEOUT`] applies, because the engine may send nothing while a pull is
+//! queued or the registry is slow.
 //!
 //! A pull that the registry rejects is retried with the node's `docker login` credentials, and then anonymously.
 
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 pub(super) const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// No pull takes longer than this.
 pub(super) const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// How long a task whose image is already on the node waits for the registry to send the manifest.
+/// How long to wait for the registry's manifest if the image is already on the node.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size limit for an image description.
 const MAX_DESCRIPTION_BYTES: usize = 16 << 20;
@@ -50,7 +51,8 @@ enum LocalImage {
 // === impl RecentPulls ===
 
 impl RecentPulls {
-    /// Returns the lock that serializes pulls of an image. It guards the time at which the last pull ended.
+    /// Returns the lock that serializes pulls of an image. The value inside the lock is the time at which the last pull
+    /// ended.
     fn lock_for(&self, image: &str) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
         let mut pulls = self.0.lock();
         if pulls.len() >= MAX_TRACKED_IMAGES {
@@ -142,8 +144,8 @@ impl DockerEngine {
         Ok(may_skip && self.local_image(&reference.full).await? == LocalImage::Complete)
     }
 
-    /// Returns how much of the image the engine has. Uses a raw request, because bollard rejects the `"RootFS": {}` of
-    /// an image for another platform.
+    /// Returns how much of the image the engine has. Uses a raw request, because bollard cannot parse Docker's response
+    /// if the image is for another platform. That response contains `"RootFS": {}`.
     async fn local_image(&self, image: &str) -> Result<LocalImage, EngineError> {
         check_reference(image)?;
         let version = self.client().await?.client_version();
@@ -163,8 +165,9 @@ impl DockerEngine {
         }
     }
 
-    /// Pulls with the service's login. If the registry rejects it, retries with the node's login and then anonymously,
-    /// because an expired login fails even for a public image. Returns the first error if every attempt is rejected.
+    /// Pulls with the service's login. If the registry rejects it, retries with the node's login and then anonymously.
+    /// The anonymous attempt is needed because an expired login fails even for a public image. Returns the first error
+    /// if every attempt is rejected.
     async fn pull_with_fallbacks(
         &self,
         reference: &ImageReference,

@@ -27,20 +27,21 @@ pub const MESH_TABLE: &str = "swarmlite_mesh";
 const FOR_CONTAINER: u32 = 0x10_0000;
 /// The connection mark bit for connections that a local container opened.
 const BY_CONTAINER: u32 = 0x20_0000;
-/// A dummy destination for routing replies when the client's address belongs to this node. The kernel would otherwise
-/// deliver those replies locally.
+/// A temporary destination address for replies, used if the client's address belongs to the container's node. The
+/// kernel would otherwise deliver those replies locally, instead of routing them back to the forwarding node.
 const REPLY_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The addresses of systemd-resolved. A published port 53 must not capture local queries to them. The rest of
 /// `127.0.0.0/8` is not exempt, because nodes that share a host use addresses in that range.
 const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
-/// The mark of packets that enter the tunnel. The outer packet inherits this mark. No policy routing rule matches the
-/// mark, so the outer packet is routed normally.
+/// The mark of packets that enter the tunnel. The outer packet that encapsulates them inherits this mark. No policy
+/// routing rule matches the mark, so the outer packet is routed normally.
 pub(super) const TUNNELED: u32 = 0x5500_0000;
 
 /// A node's identifiers in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MeshPeer {
-    /// The node's MAC address in the mesh. It is derived from the data path address, so all nodes agree on it.
+    /// The node's MAC address in the mesh. It is derived from the node's data path address (where the node receives
+    /// overlay traffic), so all nodes compute the same value.
     pub mac: [u8; 6],
     /// The node's IP address in the mesh. An IPv4 data path address is used unchanged, and an IPv6 one is hashed.
     pub address: Ipv4Addr,
@@ -60,8 +61,8 @@ pub struct Mesh {
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
     /// node. That is the case if the client is the container itself or the node that hosts the container.
     ///
-    /// The container's node may have several addresses, but the set lists only its mesh address, the only one known
-    /// here. If the container's node connects from another address, it masquerades the connection itself.
+    /// The container's node may have several addresses, but this node knows only the mesh address, so the set lists
+    /// only that one. Connections from the other addresses are masqueraded by the container's node instead.
     masqueraded: Arc<BTreeSet<(Ipv4Addr, Ipv4Addr)>>,
     /// The subnets of the other swarm networks. A client in one of these subnets needs masquerading. Otherwise, the
     /// container would reply through the client's network instead of through the mesh.
@@ -70,8 +71,9 @@ pub struct Mesh {
     peers: BTreeMap<[u8; 6], u32>,
 }
 
-/// Returns all nodes on the ingress network, including this one, by data path address. A node's mark stays the same
-/// when other nodes join or leave, unless two addresses differ only in their first byte.
+/// Returns all nodes on the ingress network, including this one, by data path address. A node's mark is derived from
+/// its address, so it normally stays the same when other nodes join or leave. The exception is a collision: the mark
+/// omits the address's first byte, and a node whose mark is taken gets the next free one.
 pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<IpAddr, MeshPeer> {
     let nodes = desired.nodes.values().filter(|node| node.network == *ingress).map(|node| node.data_path);
     let nodes: BTreeSet<IpAddr> = nodes.chain([desired.data_path]).collect();
@@ -230,15 +232,16 @@ impl Rules for Mesh {
         let sources = nat_chains("sources", "postrouting", 95, &sources);
         // Notes on the rules below:
         // - A client may use the same source port for connections to two nodes, and both nodes may choose the same
-        //   container. Each forwarding node therefore has a conntrack zone: the last two bytes of its address. The
-        //   zones let the kernel tell the two connections apart and rewrite the source port of one of them.
-        // - `slwm*` matches the tunnel and the containers' interfaces. A container must send from its own address, and
-        //   cannot reach the host's loopback addresses.
+        //   container. The two connections then look identical on the container's node. To tell them apart, that node
+        //   uses one conntrack zone per forwarding node. The zone ID is the last two bytes of the forwarding node's
+        //   MAC address. The kernel can then rewrite the source port of one of the connections.
+        // - `{links}*` expands to `slwm*`, which matches the tunnel and the containers' interfaces.
+        // - A container must send from its own address, and cannot reach the host's loopback addresses.
         // - Conntrack treats an out-of-window TCP packet as invalid and does not translate it. The untranslated packet
         //   would make the host or the client reset the connection, so the rules drop it. TCP retransmits if needed.
         // - A client on node A may connect to node B, and B may forward the connection back to a container on A. Node A
         //   masquerades such a connection, so the container sees its gateway as the client. Replies go back through B.
-        //   This works for any addresses of A and B.
+        //   This works no matter which of their addresses A and B use.
         // - Packets from the tunnel cannot reach the host's own services.
         // - The first rule of the `arriving` chain accepts packets that do not belong to the mesh. An invalid packet
         //   has no conntrack entry, so it does not match `ct mark 0` and continues to the drop rules.
@@ -374,7 +377,8 @@ impl Rules for Mesh {
             [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| protocol_number(*p) == flow.protocol);
         let is_published = protocol.is_some_and(|protocol| self.ports.is_open(protocol, to));
         if at.ip() == to.ip() {
-            // The flow was not translated. That is expected for the IPv6 relay, which sends directly to containers.
+            // The flow was not translated. It is stale only if it is an unanswered UDP flow to a port that is now
+            // published. Flows of the IPv6 relay are exempt, because the relay sends directly to containers.
             let is_relayed = self.containers.contains_key(to.ip());
             return flow.has_reply || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
         }
@@ -383,7 +387,8 @@ impl Rules for Mesh {
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),
             // After a restart, the containers of the previous rules are unknown. Only the mesh's rules translate
-            // published ports, so a flow from a published port to an unknown container must be stale.
+            // published ports, so a flow must be stale if it was translated from a published port to a container that
+            // is not in the current rules.
             (false, None) => !is_published,
         }
     }

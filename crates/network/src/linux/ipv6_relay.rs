@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// The maximum number of TCP connections on all ports: in total, and from one source. The same limits apply to UDP
-/// flows.
+/// The limits on TCP connections, as `(total, per source)`. All ports share these limits. UDP flows have the same
+/// limits, but are counted separately.
 const MAX_CLIENTS: (usize, usize) = (10_000, 8_000);
 /// The listen backlog; the kernel may allow less.
 const BACKLOG: i32 = 4096;
@@ -74,7 +74,7 @@ impl Ipv6Relay {
             };
             let (upstream, receiver) = watch::channel(upstream);
             let (backends, tasks) = (BackendSelector { upstream: receiver, turn: 0 }, self.tasks.clone());
-            // The first attempt is made here, so that the port is open when this function returns.
+            // Try to bind before spawning the task, so that the port is open when this function returns.
             let bound = bind(kind, at);
             let task = self.tasks.spawn("published port over IPv6", async move {
                 let Some(socket) = retry_bind(bound, kind, at).await else { return };

@@ -3,20 +3,22 @@
 //! sled's own `flush` does not guarantee that data is on disk. After a power cut, the database can lose all its data
 //! and still open without an error. This module therefore takes these precautions:
 //!
-//! 1. One thread writes and syncs: it drains the queue, calls `flush`, calls `fdatasync` on its own descriptor, and
-//!    runs the callbacks in order.
+//! 1. One thread writes and syncs: it drains the queue, calls sled's `flush`, calls `fdatasync` on its own descriptor
+//!    for sled's file, and runs the completion callbacks in order.
 //! 2. That thread syncs before the unsynced data can fill a sled segment (see below).
 //! 3. sled's periodic flush is disabled.
 //! 4. Every file and directory is synced after opening.
 //! 5. Entries are split into rows (key-value pairs) below 6.5 KiB, so that sled never writes a separate blob file.
 //! 6. Every entry has a checksum, which is verified on every read and at every start.
-//! 7. A fence file outside sled records the vote count and the last log index, so that data loss is detected.
+//! 7. A file outside sled (the fence) records the last log index and how often the Raft vote has been written. If the
+//!    database has lower values, it has lost data.
 //! 8. A panic in sled becomes an I/O error.
 //!
 //! # Why unsynced data must be limited
 //!
 //! sled (0.34.7) stores its pages in one file that is divided into segments of 512 KiB. It constantly moves pages to
-//! the newest segment: after every tenth change to a page, and in order to empty an old segment.
+//! the newest segment. A page moves after every tenth change to it, and when sled empties the old segment that holds
+//! it.
 //!
 //! sled considers data "stable" once `sync_file_range` has returned, and relies on this in two ways:
 //!
@@ -31,10 +33,11 @@
 //! * A surviving header claims that the lost segment is stable. When recovery cannot find that segment, it treats the
 //!   database as empty and wipes the remaining segments.
 //!
-//! Even one unsynced segment is dangerous. The very next header can declare it stable, and an emptied segment can
-//! be reused just two segments later. The rule is therefore: **call `fdatasync` before a segment's worth of data has
-//! been written**. Removing rows also counts as writing. [`writer::Writer`] estimates how many bytes sled writes for
-//! each row, and syncs in time. It also syncs after the last removal, in case no other write follows.
+//! Even one unsynced segment is dangerous. The next segment's header can already declare it stable, and sled can reuse
+//! an emptied segment after writing just two more segments. The rule is therefore: **call `fdatasync` before a
+//! segment's worth of data has been written**. Removing rows also counts as writing. [`writer::Writer`] estimates how
+//! many bytes sled writes for each row, and syncs in time. It also syncs after the last removal, in case no other write
+//! follows.
 //!
 //! The relevant functions in sled's `pagecache` module are:
 //!
@@ -76,8 +79,8 @@ pub struct SledLog {
     /// Taken in `drop`, which stops the flush thread.
     queue: Option<SyncSender<WriteOp>>,
     thread: Option<JoinHandle<()>>,
-    /// The latest lazy write of each record. These writes are held back until another operation is submitted, and are
-    /// then queued ahead of it. A lazy write alone therefore never wakes the flush thread.
+    /// The latest `write_meta_lazily` write of each metadata record. These writes are held back until another operation
+    /// is submitted, and are then queued ahead of it. A lazy write alone therefore never wakes the flush thread.
     deferred: Mutex<BTreeMap<MetaKey, WriteOp>>,
 }
 
@@ -90,7 +93,7 @@ struct Shared {
 /// The log as callers see it. The database lags behind it.
 #[derive(Debug, Default)]
 struct State {
-    /// The first and last entry that is not purged.
+    /// The indexes of the first and last entries, not counting purged entries.
     bounds: Option<(u64, u64)>,
     /// The tail of the log that is not in the database yet.
     pending: BTreeMap<u64, Bytes>,
@@ -108,8 +111,8 @@ struct ReadBuffer {
     damage: Option<String>,
 }
 
-/// The maximum number of queued operations. Beyond it, the caller's thread blocks: the disk has stalled, and the Raft
-/// member cannot make progress anyway.
+/// The maximum number of queued operations. A full queue blocks the caller's thread. This is acceptable, because the
+/// disk has then stalled and the Raft member cannot make progress anyway.
 const MAX_QUEUED_OPS: usize = 4096;
 const WRITER_STOPPED: &str = "cannot write to the Raft log: its writer thread has stopped";
 
@@ -153,7 +156,7 @@ impl State {
         self.bounds = kept.map(|(first, last)| (first.max(up_to + 1), last));
     }
 
-    /// Stores a record and returns its number.
+    /// Stores a metadata record and returns its `number` (see `records`).
     fn record(&mut self, key: MetaKey, value: &Bytes) -> u64 {
         let before = self.records.get(&key).map_or(0, |(number, _)| *number);
         let number = if key == MetaKey::Vote { before + 1 } else { before };
