@@ -96,7 +96,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Returns the volumes that a request names, with the volume for progress reports first.
+/// Returns the volumes that a request names. Progress reports refer to the first one.
 fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
     use VolumeRequest as R;
     match request {

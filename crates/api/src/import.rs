@@ -142,8 +142,8 @@ impl Rehearsal {
         if let Some(service) = &mut sent.service {
             service.volumes.clear();
             // The rehearsal has no nodes, so `node_id` must be cleared. That alone would make the transaction smaller
-            // than in a real import, and the size checks too lenient. To compensate, add the ID to `non_local_volumes`
-            // as padding.
+            // than in a real import, and the size checks too lenient. To compensate, add the node ID to
+            // `non_local_volumes` as padding.
             service.tasks.iter_mut().for_each(|task| task.non_local_volumes.push(std::mem::take(&mut task.node_id)));
         }
         self.apply(&build(&self.store.snapshot(), sent, self.now)?)

@@ -129,7 +129,7 @@ async fn stream_survives_half_close_but_not_disconnect() {
         held.push(events);
     }
     assert_eq!(held.len(), 511, "the half-closed stream counts towards the limit of 512");
-    // Wait until the server has checked for a disconnect.
+    // Wait until the server has checked whether the half-closed client has disconnected. It checks once per second.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     socket.world.service("web", 1).await;
     read_until(&mut half, "\"Action\":\"create\"").await;

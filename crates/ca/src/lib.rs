@@ -3,9 +3,9 @@
 //! **Owns** the root CA, join tokens, node certificates (subject, names, validity), a node's identity files, the
 //! parsing of peer certificates, and the TLS configurations built from them.
 //!
-//! **Must never** trust an unverified claim. The crate takes only the public key from a certificate signing request. It
-//! trusts a peer's certificate only after verifying the chain. It opens no connections. The `rpc` crate decides which
-//! request needs which role, and the `identity` crate decides which node gets a certificate.
+//! **Must never** trust an unverified claim. The crate uses a certificate signing request only to obtain the public
+//! key. It trusts a peer's certificate only after verifying the chain. It opens no connections. The `rpc` crate decides
+//! which request needs which role, and the `identity` crate decides which node gets a certificate.
 //!
 //! Constants match SwarmKit's (`ca/certificates.go`, `ca/config.go`) unless noted otherwise. Keys come from *ring*.
 //! Serial numbers, token secrets and renewal times come from the injected random number generator, [`seams::Rand`].

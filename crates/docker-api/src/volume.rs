@@ -41,7 +41,7 @@ bodies! {
         "CreatedAt" created_at: GoTime;
         /// The existing services whose data is in the volume.
         "Services" services: Vec<String>;
-        /// The current copies. There are several if services use the same name on different nodes.
+        /// The current copies. There are several if services use the same volume name on different nodes.
         "Copies" copies: Vec<VolumeCopy>;
         /// The copies that a failover, a move or a restore left behind. No task uses them.
         "StaleCopies" stale_copies: Vec<VolumeCopy>;
@@ -139,9 +139,9 @@ bodies! {
         "Removes" removes: Vec<RemovedCopy>, "omit";
         /// The size of all volumes in bytes, or `null` while it is unknown.
         "TotalBytes" total_bytes: Option<u64>;
-        /// The bytes that the current copy pass has processed, including unchanged ones. Each pass starts at 0. `null`
-        /// if no pass is running or the node did not report its progress in time. Always `null` in a list of
-        /// operations.
+        /// The number of bytes that the current pass has processed, including unchanged data that it did not transfer.
+        /// Each pass starts at 0. `null` if no pass is running or the node did not report its progress in time. Always
+        /// `null` in a list of operations.
         "DoneBytes" done_bytes: Option<u64>;
         /// The bytes that all completed passes have transferred.
         "TransferredBytes" transferred_bytes: u64;

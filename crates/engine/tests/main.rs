@@ -1,4 +1,4 @@
-//! All integration tests of this crate in one binary, because linking one per file takes minutes.
+//! All integration tests of this crate in one binary, because linking a binary for each file takes minutes.
 
 mod docker;
 mod docker_fields;

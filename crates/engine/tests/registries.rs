@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-/// The inspect response for an image that the engine has in full.
+/// The inspect response for an image whose layers are all present in the engine.
 const COMPLETE: &str = r#"{"RepoTags":null,"RootFS":{"Type":"layers","Layers":null}}"#;
 /// How long an engine waits for a registry that does not respond.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(50);
@@ -44,8 +44,8 @@ async fn image_with_layers_for_another_platform_is_pulled() {
     }
 }
 
-/// Starts a mock engine that has no images, and returns its address. Its pulls succeed only with the login `valid`, or
-/// only anonymously if `valid` is `None`.
+/// Starts a mock engine that has no images, and returns its address. A pull succeeds only if its login equals `valid`.
+/// If `valid` is `None`, only anonymous pulls succeed.
 async fn engine_accepting(valid: Option<String>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = format!("tcp://{}", listener.local_addr().unwrap());

@@ -29,7 +29,8 @@ pub fn progress(state: &Snapshot) -> RolloutProgress {
     })
 }
 
-/// Returns the cluster with mandatory attestations, once every node has an attested certificate.
+/// Returns a copy of the cluster that makes attestations mandatory. Returns `None` if they are unused or already
+/// mandatory, or if a node still lacks an attested certificate.
 fn with_attestation_required(state: &Snapshot) -> Option<Cluster> {
     let cluster = state.cluster()?;
     let attestation_key = cluster.security.attestation.as_ref()?;

@@ -67,7 +67,8 @@ pub struct ContainerSpec {
     /// Host access that Docker does not offer to services. Parsed from service labels and subject to the cluster
     /// policy.
     pub host_access: HostAccess,
-    /// Whether the digest in `image` is the ID of a pushed [`crate::Image`], which nodes download from the managers.
+    /// Whether the digest in `image` identifies a [`crate::Image`] that was pushed to the swarm. Nodes download such an
+    /// image from the managers.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub is_image_pushed: bool,
 }
@@ -199,7 +200,7 @@ pub struct Mount {
     pub volume_driver_opts: BTreeMap<String, String>,
     /// A path inside the volume.
     pub volume_subpath: String,
-    /// Bytes of a tmpfs; 0 for no limit.
+    /// The size of a tmpfs in bytes; 0 for no limit.
     pub tmpfs_size_bytes: i64,
     /// Mode of a tmpfs; 0 for the default.
     pub tmpfs_mode: u32,
@@ -209,7 +210,7 @@ pub struct Mount {
     pub bind_create_mountpoint: bool,
     /// Make only the mount itself read-only, not its sub-mounts.
     pub bind_read_only_non_recursive: bool,
-    /// Fail when the kernel cannot make its sub-mounts read-only.
+    /// Fail if the kernel cannot make the sub-mounts read-only.
     pub bind_read_only_force_recursive: bool,
     /// A path inside the image.
     pub image_subpath: String,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub struct EncryptedLog {
     inner: Arc<dyn LogStore>,
     keyring: Arc<Keyring>,
-    /// For each key, the last entry that may be encrypted with it.
+    /// For each encryption key, the index of the last entry that might use it.
     last_index_by_key: Mutex<BTreeMap<KeyId, u64>>,
     /// One write lock per record, so that re-encrypting an old value never overwrites a newer one.
     record_locks: [tokio::sync::Mutex<()>; 3],

@@ -17,10 +17,11 @@ use swarmlite_tests::postgres::{self, Database, RowWriter, VOLUME};
 use swarmlite_tests::volumes::{self, Operation};
 use swarmlite_tests::{Cluster, Outcome, wait};
 
-/// The source's bandwidth during a move with a fault. At this rate, each pass takes at least 5 seconds.
+/// The source node's bandwidth limit during the moves that a power cut interrupts. At this rate, each pass takes at
+/// least 5 seconds.
 const MEGABITS_PER_SECOND: u32 = 40;
-/// If this file exists in the volume, the database's container writes 24 MiB of new data to it on shutdown. This gives
-/// the final pass data to copy.
+/// If this file exists in the volume, the database's container writes 24 MiB of new data to the file on shutdown, so
+/// that the final pass has something to copy.
 const REWRITTEN_ON_STOP: &str = "rewritten-on-stop";
 const ATTRIBUTE: &str = "user.swarmlite-test";
 const SPARSE_BYTES: u64 = 32 << 20;
@@ -135,7 +136,8 @@ async fn separate_roles(cluster: &Cluster) -> Outcome<Roles> {
 /// data in `phase`.
 async fn start_slow_move(cluster: &Cluster, roles: Roles, via: usize, phase: &str) -> Outcome<Operation> {
     let dir = volumes::directory(cluster, roles.source, VOLUME).await?;
-    // Wait for the database, because a container that is still starting would not handle the stop signal.
+    // Wait until the database is up. A container that is still starting does not handle the stop signal, so it would
+    // not write to `REWRITTEN_ON_STOP`.
     Database::of_service(cluster).query("SELECT 1").await?;
     File::create(dir.join(REWRITTEN_ON_STOP)).map_err(|error| format!("{}: {error}", dir.display()))?;
     cluster.network().limit_bandwidth(roles.source, MEGABITS_PER_SECOND)?;

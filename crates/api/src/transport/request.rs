@@ -75,7 +75,8 @@ pub(crate) struct Request {
     pub(crate) extensions: Extensions,
     /// Whether the connection may become a tunnel to the engine.
     pub(crate) may_upgrade: bool,
-    /// The stream permit, if the response is an open-ended stream.
+    /// The permit that counts this request against the limit on concurrent streams. Set only if the response is an
+    /// open-ended stream.
     pub(crate) stream_permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -239,7 +240,8 @@ impl Request {
         self.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 
-    /// Returns whether the client accepts this manager's local state, without a round trip to the leader.
+    /// Returns whether the client accepts a possibly stale response. This manager can then read its local state without
+    /// a round trip to the leader.
     pub(crate) fn wants_stale(&self) -> bool {
         self.query.is_on("stale") || self.header("x-swarmlite-read").eq_ignore_ascii_case("stale")
     }

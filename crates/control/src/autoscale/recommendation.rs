@@ -42,15 +42,15 @@ pub fn describe_load(snapshot: &Snapshot, service: &Service, load: &Load, now: T
     metrics.map(|metric| format!("current load: {}", metric.reason)).collect()
 }
 
-/// Returns the count at which the tasks would be on target. `total` is the combined load of the `measured` tasks, where
-/// 1.0 is one task's target. `unmeasured` is the number of other running tasks.
+/// Returns the replica count at which each task would carry its target load. `total` is the combined load of the
+/// `measured` tasks, where 1.0 is one task's target. `unmeasured` is the number of other running tasks.
 ///
 /// Missing samples make scaling more conservative. When considering a scale-up, an unmeasured task is assumed to be
 /// idle. When considering a scale-down, it is assumed to be exactly on target.
 fn proportional(current: u64, total: f64, measured: u64, unmeasured: u64) -> u64 {
     let (running, tolerance) = ((measured + unmeasured) as f64, TOLERANCE_PERCENT as f64 / 100.0);
-    // An update can run more tasks than there are replicas. Scale the total down to `current` tasks, so that the extra
-    // tasks cause no scale-up.
+    // An update can run more tasks than there are replicas. Count only the share of the load that `current` tasks
+    // carry, so that the extra tasks cause no scale-up.
     let share = (current as f64 / running).min(1.0);
     let at_most = total + unmeasured as f64;
     if total * share > current as f64 * (1.0 + tolerance) {
@@ -163,8 +163,8 @@ impl<'a> Observation<'a> {
         let started_at = reported.max(task.meta.created_at).min(task.meta.updated_at);
         let is_warm = |at: Timestamp| at.since(started_at) >= WARM_UP;
         let latest = self.load.task_usage(&task.id, self.now).filter(|_| is_warm(self.now))?;
-        // Average only samples newer than `WARM_UP`. An older sample could include load that has since moved to a new
-        // task, and that load would count twice.
+        // Average only the samples whose age is less than `WARM_UP`. An older sample could include load that has since
+        // moved to a new task, and that load would count twice.
         let earlier = self.load.task(&task.id)?.earlier_cpu.iter().flatten();
         let (sum, count) = earlier
             .filter(|sample| is_warm(sample.at) && self.now.since(sample.at) < WARM_UP)

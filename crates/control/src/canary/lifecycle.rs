@@ -17,7 +17,7 @@ pub(crate) const FAILED: &str = "canary failed: ";
 
 // === Validation ===
 
-/// Validates the canary labels, and checks that two tasks of one slot can run at the same time.
+/// Validates the canary labels, and checks that a canary can run alongside an old task.
 pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), CanaryError> {
     if CanaryPolicy::parse(spec)?.is_none() {
         return Ok(());
@@ -33,8 +33,8 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
         return unsupported(format!("canaries and old tasks would both need the host port {}", port.published_port));
     }
-    // A leader of an earlier release would treat the deployment as an ordinary update. `supports_volumes` is used to
-    // detect such releases.
+    // A leader of an earlier release would treat the deployment as an ordinary update. Such releases also lack volume
+    // records, so `supports_volumes` is false for them.
     let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
     match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
         Some(old) => unsupported(format!(
@@ -74,8 +74,8 @@ fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {
 
 // === Transitions ===
 
-/// Applies an update from `old` to `new` to the canary deployment. The spec from before the deployment remains the
-/// stable spec and the rollback target, even after further updates.
+/// Starts, continues or withdraws the canary deployment when a service is updated from `old` to `new`. The spec from
+/// before the deployment remains the stable spec and the rollback target, even after further updates.
 pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     let policy = CanaryPolicy::of(&new.spec);
     let mut canary = match &old.progress.canary {
@@ -97,7 +97,8 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
         return;
     }
     let continues = is_same_release(&new.spec.task, &old.spec.task);
-    // Time without replicas does not count toward the analysis.
+    // `running_since` times the comparison of the canaries with the old tasks. Reset it if the task spec changed or the
+    // service had no replicas.
     canary.running_since = canary.running_since.filter(|_| continues && old.spec.replicas() != Some(0));
     new.spec_version = new.spec_version.max(canary.stable_version + 1);
     // A rollback must not undo plain scaling, so copy the new replica count to the stable spec. If one update changes
@@ -130,8 +131,8 @@ pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
     }
 }
 
-/// Returns the spec that a rollback of the deployment restores. An autoscaled spec keeps the service's current replica
-/// count.
+/// Returns the spec that a rollback of the deployment restores. If that spec enables autoscaling, the rollback keeps
+/// the current replica count.
 pub(crate) fn rollback_target(canary: &CanaryDeployment, service: &Service) -> ServiceSpec {
     let counted =
         if canary.stable.labels.contains_key(model::AUTOSCALE_LABEL) { &service.spec } else { &canary.stable };
@@ -144,8 +145,8 @@ pub(crate) fn on_rollback(old: &Service, new: &mut Service) {
     canary.is_withdrawn = true;
     new.progress.waits = None;
     // Do not keep the rejected spec as `previous_spec`, because a second rollback would deploy it. Instead, store the
-    // restored spec with the rejected secret and config versions. This record prevents those versions from being rolled
-    // out again.
+    // restored spec with the rejected secret and config versions. The orchestrator reads the rejected versions from
+    // `previous_spec`, and does not roll them out again.
     let mut record = new.spec.clone();
     Arc::make_mut(&mut record.task).copy_data_selections(&old.spec.task);
     new.previous_spec = (record != new.spec).then_some(record);
@@ -184,14 +185,15 @@ pub(crate) fn progress_message(policy: &CanaryPolicy, canary: &CanaryDeployment)
     }
 }
 
-/// Sets the update status. An update that has no status yet starts at `now`.
+/// Sets the update status. Keeps the update's start time, or sets it to `now` if there is no status yet.
 pub(crate) fn set_status(service: &mut Service, state: UpdateState, message: String, now: Timestamp) {
     let started_at = service.current_update().map_or(now, |update| update.started_at);
     let spec_version = service.spec_version;
     service.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
 }
 
-/// Returns why the service's canaries were rolled back automatically, unless it has been updated since.
+/// Returns why the service's canaries were rolled back automatically. Returns `None` if the service has been updated
+/// since the rollback.
 pub fn rollback_reason(service: &Service) -> Option<&str> {
     let status = service.current_update().filter(|update| update.state != UpdateState::Paused)?;
     Some(status.message.split_once(FAILED)?.1)

@@ -1,8 +1,8 @@
 //! Dry runs (`--plan`): predicts the effects of a change. The leader's control loops run on a private copy of the
 //! state, with simulated agents and a clock that jumps from one event to the next.
 //!
-//! A dry run changes nothing and is deterministic. It assumes that tasks start successfully (`agents` defines how
-//! quickly), that nodes stay as they are, and that no other change is made meanwhile.
+//! A dry run changes nothing and is deterministic. It assumes that tasks start successfully, that nodes stay as they
+//! are, and that no other change is made meanwhile. The `agents` module defines how long a task takes to start.
 
 mod agents;
 mod describe;
@@ -26,7 +26,8 @@ use store::{Conflict, Snapshot, Transaction};
 pub struct DryRun {
     /// Whether anything would change.
     pub changes: bool,
-    /// Descriptions of the changes to the objects themselves, one per object. They never contain secrets.
+    /// One description for each object that is changed directly, such as a service or a node. The descriptions never
+    /// contain secrets.
     pub objects: Vec<String>,
     /// The events of tasks and updates, in time order.
     pub steps: Vec<DryRunStep>,
@@ -131,7 +132,7 @@ pub enum DryRunOutcome {
     Settled,
     /// Nothing changes anymore, but a task is waiting for capacity or a paused update is waiting for a user.
     Waiting,
-    /// The swarm had not converged by the end of the time horizon.
+    /// The swarm had not converged within the maximum simulated time, [`DryRunOptions::horizon`].
     TimedOut(Duration),
     /// The dry run was aborted after this many task changes.
     TooLarge(usize),
@@ -147,8 +148,9 @@ pub struct DryRunOptions {
     /// The number of task changes after which the dry run is aborted. A dry run shares the CPU with the real control
     /// loops and must not starve them.
     pub task_changes_max: usize,
-    /// The dry run is aborted after the control loops have examined this many tasks in total. This limit covers a large
-    /// service that is updated one task at a time: each pass changes little, but examines every task.
+    /// The dry run is aborted after the control loops have examined this many tasks in total. This limit matters when a
+    /// large service is updated one task at a time. Each pass of the loops then changes few tasks, but examines all of
+    /// them.
     pub task_visits_max: usize,
     /// The maximum number of steps to list.
     pub steps_max: usize,

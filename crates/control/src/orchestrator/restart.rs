@@ -53,14 +53,15 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Returns true if the replacement must use the task's own spec instead of the service's. This applies to a task that
-/// was stopped for a volume operation, such as a backup, while an update is paused. The service's spec is then the one
-/// that failed, and restarting the task must not roll that spec out.
+/// Returns true if the replacement must use the old task's spec instead of the service's. This applies to a task that
+/// was stopped for a volume operation, such as a backup, while an update is paused. The update was paused because the
+/// service's new spec failed, so the restart must not roll that spec out.
 fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
     let state = context.service.current_update().map(|update| update.state);
     item.was_stopped_for_volume()
         && matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
-        // Once the stored task is inactive, the secret and config data that its spec references may be deleted.
+        // The old task must still be active in the store. Otherwise, the secret and config data that its spec
+        // references may be deleted.
         && context.snapshot.task(&item.task.id).is_some_and(|stored| stored.is_active())
         // Both specs must have the same networks, because addresses are allocated from the service's spec.
         && item.task.spec.swarm_networks().eq(context.service.spec.task.swarm_networks())
@@ -109,7 +110,8 @@ fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> boo
     let snapshot = context.snapshot;
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
     let Some(node) = node.filter(|n| n.spec.availability == Availability::Drain) else { return false };
-    // The stored service has the current volume policy, even while the rest of an update is deferred.
+    // Read the service from the store to get the latest volume policy. While an update waits for the service's
+    // dependencies, `context.service` still has the previous spec.
     let service = snapshot.service(&task.service_id).map_or(context.service, AsRef::as_ref);
     let stays = awaits_move(snapshot, service, task, &node.id, context.now);
     if stays {
@@ -146,8 +148,8 @@ pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
     slot.present().filter(counts).count() as u64 <= max_attempts
 }
 
-/// Returns how many of the slot's tasks must be kept to apply the restart policy: the dead ones that may still count as
-/// attempts, plus their replacement.
+/// Returns how many tasks the slot must keep so that `max_attempts` can be enforced. This is the number of ended tasks
+/// that may still count as attempts, plus one for the replacement.
 pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize {
     let policy = context.service.spec.task.restart_policy();
     let Some(attempts) = policy.max_attempts.filter(|n| *n > 0) else { return 0 };
@@ -174,8 +176,8 @@ pub(crate) fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> Rest
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
-/// Returns the slot's consecutive failures, including this task. The count is reset if the task ran for at least a
-/// minute and at least as long as its own restart delay.
+/// Returns the slot's consecutive failures, including this task. Earlier failures no longer count if the task ran long
+/// enough: at least a minute, and at least as long as the restart delay that preceded it.
 fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     let (task, status) = (&item.task, &item.task.status);
     let ran = status.running_at.map_or(Duration::ZERO, |since| status.at.since(since));
@@ -246,8 +248,8 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     if !is_down(Some(node)) {
         return ShutdownState::Stopping;
     }
-    // The node may have received the stop request only if the request was stored before the node went down. Compare
-    // with `down_since`, not the node's `updated_at`, because users can edit a node while it is down.
+    // The node cannot have received a stop request that was stored after the node went down. Compare with `down_since`,
+    // not the node's `updated_at`, because users can edit a node while it is down.
     let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
     match snapshot.task(&task.id).filter(was_notified) {
         Some(stored) => {
@@ -279,14 +281,15 @@ pub(crate) fn is_free(context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
     slot.present().filter(|i| !i.is_wanted()).all(|i| has_ended(context, &i.task))
 }
 
-/// Returns the slots of a job's runs in which a task is still stopping.
+/// Returns the job's slots that have a task that is still stopping. The slots can belong to any run of the job.
 fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
     if !context.service.spec.mode.is_job() {
         return Vec::new();
     }
     let mut stopping: Vec<SlotKey> = Vec::new();
     for slot in slots.values() {
-        // For a replicated job, one slot represents its whole run.
+        // For a replicated job, one slot per run is enough, because `must_precede` makes other runs wait for any slot
+        // of this run.
         let is_covered = stopping.last().is_some_and(|k| k.run == slot.key.run && k.node().is_none());
         if !is_covered && !is_free(context, slot) {
             stopping.push(slot.key.clone());

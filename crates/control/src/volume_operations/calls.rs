@@ -126,8 +126,9 @@ impl Attempt<'_> {
         self.stage(usage, result).await
     }
 
-    /// Creates the staging volumes and pulls the services' images. Each request checks the free space against the total
-    /// size of all volumes, because the staging volumes created before it do not take up their space yet.
+    /// Creates the staging volumes and pulls the services' images. Each `Stage` request requires enough free space for
+    /// all volumes together. Checking each volume's size separately would not suffice, because the staging volumes are
+    /// still empty.
     async fn stage(&self, mut usage: BTreeMap<VolumeName, VolumeUsage>, result: &mut PhaseResult) -> Outcome {
         let target = self.target()?;
         let required_bytes = usage.values().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
@@ -209,8 +210,9 @@ impl Attempt<'_> {
                 let directory_id = progress.staging.as_ref().map(|staging| staging.directory_id.clone());
                 VolumeRequest::Discard { volume, staging: staging_name(self.operation, name), directory_id }
             };
-            // Once an in-place restore has replaced one volume's data, treat every error as retryable. Giving up would
-            // leave only some of the linked volumes restored.
+            // In an in-place restore, the source and target are the same node. Once such a restore has replaced one
+            // volume's data, treat every error as retryable. Giving up would leave only some of the linked volumes
+            // restored.
             let must_continue =
                 activates && self.operation.source == self.operation.target && !result.activated.is_empty();
             let response = self.call(self.target()?, request).await;
@@ -298,7 +300,7 @@ impl Attempt<'_> {
     }
 
     /// Returns a volume that may have lost its data recently, for example because a task started with an empty copy.
-    /// The retention policy would replace its last good backups with useless ones.
+    /// Applying the retention policy would delete the volume's last good backups and keep the newer, useless ones.
     async fn shrunk_volume(&self) -> Outcome<Option<&VolumeName>> {
         for name in self.operation.volumes.keys() {
             let backups = self.own_backups(name).await?;

@@ -1,4 +1,4 @@
-//! Repairs the line for a container's own address in its `/etc/hosts`.
+//! Repairs the line in a container's `/etc/hosts` that holds the container's own address.
 //!
 //! Docker Engine 28 writes an address from an IPAM plugin as `::ffff:10.0.1.5`, so `hostname -i` returns an IPv6
 //! address. The engine writes the line after its `Join` request to the network driver. It then sends `EndpointOperInfo`
@@ -27,8 +27,8 @@ const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct HostsFiles(Mutex<BTreeMap<String, Option<(PathBuf, Ipv4Addr)>>>);
 
 impl HostsFiles {
-    /// Repairs the hosts file line of an endpoint that has joined. Further calls for the same endpoint do nothing.
-    /// `containers` is the engine's directory of containers.
+    /// Repairs the hosts file line of an endpoint that has joined its network. Further calls for the same endpoint do
+    /// nothing. `containers` is the engine's directory of containers.
     pub(super) async fn repair(&self, containers: PathBuf, state: &DriverState, id: &str) {
         let joined = state.endpoints.get(id).filter(|endpoint| endpoint.sandbox.is_some());
         let Some(address) = joined.and_then(|endpoint| Some(endpoint.ingress_container()?.address)) else { return };
@@ -56,7 +56,7 @@ async fn run<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 's
 }
 
 /// Replaces `::ffff:ADDRESS` with the plain address in the newest hosts file that has it, and returns that file's path.
-/// All containers are searched, because the engine does not tell the driver which one is joining.
+/// All containers are searched, because the engine does not tell the driver which container is joining.
 fn unmap(containers: &Path, address: Ipv4Addr) -> io::Result<Option<PathBuf>> {
     let paths = containers.read_dir()?.filter_map(|entry| Some(entry.ok()?.path().join("hosts")));
     let mut files: Vec<_> = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path))).collect();

@@ -29,8 +29,8 @@ const NETWORK: &str = "swarmlite.network";
 const VNI: &str = "swarmlite.vni";
 /// The option that marks the ingress network.
 const INGRESS: &str = "swarmlite.ingress";
-/// The endpoint option that marks a container with custom DNS servers, which the engine queries if Swarmlite's server
-/// fails.
+/// The endpoint option that marks a container with custom DNS servers. The engine queries those servers if Swarmlite's
+/// DNS server fails.
 pub const CUSTOM_DNS_OPTION: &str = "swarmlite.own-resolvers";
 /// Docker's MTU option.
 pub(crate) const MTU: &str = "com.docker.network.driver.mtu";

@@ -1,6 +1,6 @@
 //! The flush thread, the only writer of the Raft log. It drains the queue, syncs once, and runs all callbacks in order.
-//! It also updates the fence file, which records how many votes have been written and the last durable log index (the
-//! floor). At startup, the log is compared with the fence to detect data loss.
+//! It also updates the fence file, which records two numbers: the count of votes written, and the last durable log
+//! index (the floor). At startup, the log is compared with the fence to detect data loss.
 
 use super::Shared;
 use super::fence::{Fence, FenceFile};
@@ -70,7 +70,7 @@ impl Flusher {
         if self.failed.is_some() {
             return;
         }
-        // Syncs lazy writes, which have no callback.
+        // Sync once more before exiting, because lazy writes do not trigger a sync.
         match self.writer.sync() {
             Ok(()) => self.raise_fence(),
             Err(e) => tracing::warn!(error = %e, "failed to sync the Raft log at shutdown"),
@@ -191,7 +191,7 @@ impl Flusher {
         }
         if let Err(e) = self.write_fence(self.durable) {
             tracing::warn!(error = %e, "failed to update the Raft log's integrity check file (FENCE); retrying at the next change");
-            // The next change retries the write.
+            // Treat the fence as up to date, so that the write is not retried until the next change.
             self.fence = self.durable;
         }
     }

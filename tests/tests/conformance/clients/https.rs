@@ -50,8 +50,8 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let outside = cluster.network().namespace_path(cluster.nodes.len());
     let acme_address = cluster.external_address();
-    // The ACME server resolves every hostname to a worker. Workers do not run Traefik, so the power cut below does not
-    // affect this address.
+    // The ACME server resolves every hostname to a worker. The test later cuts the power of Traefik's host. The worker
+    // stays reachable, because Traefik runs only on managers.
     let hosts = cluster.network().address(cluster.nodes.len() - 1);
     let _acme_server =
         AcmeSetup { namespace: &outside, address: &acme_address, host_address: &hosts, ports: [80, 443] }

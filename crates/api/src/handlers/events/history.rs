@@ -72,8 +72,8 @@ pub(super) struct HistoryEntry {
     index: u64,
 }
 
-/// One `/events` request's cursor into the history. It returns every live event. It returns a past event only if
-/// `since_unix_ns` is set and the event is not older than that time.
+/// One `/events` request's cursor into the history. It returns every live event, that is, every event that occurs after
+/// the request. It returns a past event only if `since_unix_ns` is set and the event is not older than that time.
 pub(super) struct HistoryReader {
     history: EventHistory,
     next: u64,
@@ -160,8 +160,9 @@ impl EventHistory {
             (ring.cluster, ring.latest_unix_ns) = (cluster, 0);
         }
         ring.epoch += 1;
-        // On managers that were already recording, no new event can be older than the latest object update. Apply the
-        // same lower bound here, so that all managers give an event the same timestamp.
+        // Event timestamps never decrease. A manager that recorded the latest object update therefore gives later
+        // events at least that update's timestamp. Apply the same lower bound here, so that all managers give an event
+        // the same timestamp.
         ring.latest_unix_ns = tracked.latest_unix_ns().max(ring.latest_unix_ns);
         drop(ring);
         self.0.recording.send_replace(true);

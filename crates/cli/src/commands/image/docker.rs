@@ -30,7 +30,7 @@ pub(super) async fn output(args: &[&str]) -> io::Result<String> {
     run(args, Stdio::piped()).await
 }
 
-/// Like [`output`], but sends the output to `stdout`.
+/// Like [`output`], but the `stdout` argument selects where the command's output goes.
 pub(super) async fn run(args: &[&str], stdout: Stdio) -> io::Result<String> {
     let child = command().args(args).stdout(stdout).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
     let failed = |reason: &str| io::Error::other(format!("`docker {}` failed: {reason}", args.join(" ")));

@@ -77,8 +77,8 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
     let is_locked = Host::Local.get::<ClusterInfo>("/swarm").await?.spec.encryption_config.auto_lock_managers;
     let unlock_key = if is_locked { Some(ask_unlock_key().await?) } else { None };
     let mut swarm = Host::Local.read_swarm(&info.state_directory(), unlock_key.as_ref()).await?;
-    // Reject unhealthy nodes now. Otherwise, the import could require a replacement for a lost node. At that point, it
-    // is too late to remove the node from the Docker swarm.
+    // Reject unhealthy nodes now. If the export included a lost node that a service needs, the import would require a
+    // replacement for that node. By then, it would be too late to remove the node from the Docker swarm.
     prepare::require_healthy(&swarm.nodes).map_err(with_advice("No file was written."))?;
     let mut findings = report::check(ctx, &mut swarm);
     findings
@@ -189,7 +189,8 @@ async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Find
     let mut existing: Vec<_> =
         networks.filter(|n| n.driver == "overlay" && !n.ingress).map(|n| ("network", n.id, n.name)).collect();
     for kind in ["secret", "config", "service"] {
-        // Services, secrets and configs have their ID and name in the same fields.
+        // Services, secrets and configs have their ID and name in the same fields, so `SecretOrConfig` can decode all
+        // three.
         let objects: Vec<SecretOrConfig> = ctx.client.get(&format!("/{kind}s"), &[]).await?;
         existing.extend(objects.into_iter().map(|object| (kind, object.id, object.spec.name)));
     }
@@ -210,7 +211,8 @@ async fn apply_settings(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliErr
     if swarm.cluster.spec.encryption_config.auto_lock_managers { unlock::show(ctx).await } else { Ok(()) }
 }
 
-/// Runs `migrate save-tasks`. The tasks in the copy are reset, so that they start again after an undo.
+/// Runs `migrate save-tasks`. The saved copy of `tasks.db` has its tasks reset to `assigned`, so that Docker starts
+/// them again after `migrate --undo`.
 pub(super) async fn save_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
     let key = ask_key("the encryption key for the copy of Docker's tasks.db", KeyFormat::Backup).await?;
     let mut database = Vec::from(read(ctx, &args.source).await?);

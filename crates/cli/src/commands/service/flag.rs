@@ -14,7 +14,7 @@ type ApplyFn = dyn Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), Cli
 
 /// A service flag. The free functions in this module construct the common kinds.
 pub(super) struct Flag {
-    /// The argument in its `create` form.
+    /// The clap argument as `service create` defines it.
     arg: Arg,
     /// The value parser of `--…-rm`. Set only for list flags, which `service update` offers as a pair, such as
     /// `--env-add` and `--env-rm`.
@@ -119,7 +119,7 @@ impl Flag {
         Flag { arg: self.arg.help(help), ..self }
     }
 
-    /// Makes the flag repeatable, with the same name in both commands.
+    /// Makes the flag repeatable, with the same name in `service create` and `service update`.
     pub(super) fn repeated(self) -> Flag {
         Flag { arg: self.arg.action(ArgAction::Append), ..self }
     }

@@ -45,8 +45,8 @@ pub struct BoundProxy {
     socket: PathBuf,
 }
 
-/// Opens the host's proxy. An existing proxy with a different build or different ports hands its ports over. Returns
-/// `None` if a matching proxy is already running.
+/// Binds the sockets for a new proxy on this host. If a proxy with a different build or different ports is running,
+/// takes over its listening sockets. Returns `None` if a matching proxy is already running.
 ///
 /// # Errors
 /// Fails if the ports or the control socket cannot be bound.
@@ -167,8 +167,8 @@ mod tests {
         let second = Tasks::new().spawn_graceful("the second one", serving);
         let (mut third, _) = handshake(&socket).await.unwrap();
         take_over(&mut third).await.unwrap();
-        // The second proxy must exit as soon as the first does, without waiting for the drain timeout. Half of that
-        // timeout tells the two cases apart and still allows for scheduling delays.
+        // The second proxy must exit as soon as the first does, without waiting for the drain timeout. Allow half of
+        // that timeout. This tolerates scheduling delays, but fails a proxy that waits for the full timeout.
         let limit = TAKEOVER_DRAIN_TIMEOUT / 2;
         // The second proxy is idle, but must keep running to forward all of these updates to the first.
         for number in 1..=100 {
