@@ -13,8 +13,8 @@ pub struct TrafficInbox(watch::Sender<TrafficSample>);
 // === impl TrafficInbox ===
 
 impl TrafficInbox {
-    /// Adds the traffic since the previous sample. If the proxy is holding a request because its service has no ready
-    /// task, the agent reports the traffic immediately.
+    /// Adds a sample, which covers the traffic since the previous sample. If the proxy is holding a request because its
+    /// service has no ready task, the agent reports the traffic immediately.
     pub fn record(&self, sample: TrafficSample) {
         self.0.send_modify(|pending| {
             if pending.services.is_empty() || pending.interval_micros >= MAX_PENDING_MICROS {

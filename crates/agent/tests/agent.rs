@@ -126,7 +126,7 @@ async fn unassigned_task_is_removed_at_any_stage() {
             w.engine.containers().is_empty() && w.agent.as_ref().unwrap().tasks().is_empty()
         })
         .await;
-    // The ten-minute pull was canceled.
+    // Task 2's image pull would take ten minutes, so the agent must have canceled it.
     fixture.until_state(2, TaskState::Shutdown).await;
     assert!(started_at.elapsed() < Duration::from_secs(5));
 }
@@ -245,7 +245,7 @@ async fn agent_backs_off_from_overloaded_manager() {
     fixture.start().await;
     tokio::time::sleep(Duration::from_secs(600)).await;
     let attempts = fixture.manager().state.lock().unanswered_sessions.take().unwrap();
-    // Each attempt takes 5 s, followed by a random delay of up to 2 s.
+    // Each attempt times out after 5 s. The agent then backs off for a random delay of up to 2 s.
     let delays: Vec<Duration> = attempts.windows(2).map(|two| two[1] - two[0] - Duration::from_secs(5)).collect();
     assert!(delays[0] < Duration::from_millis(200), "{delays:?}");
     assert!(delays.iter().any(|delay| *delay > Duration::from_secs(1)), "{delays:?}");
@@ -404,7 +404,8 @@ async fn engine_restart_fails_only_killed_tasks() {
 async fn engine_shutdown_does_not_complete_a_task() {
     let mut fixture = Fixture::started(1).await;
     let job = |n| with_desired(Task { job_iteration: Some(0), ..task(n, "web") }, TaskState::Complete);
-    // The first round restarts only the engine. The second reboots the host, so the agent starts after the engine.
+    // The first round restarts only the engine. The second round simulates a host reboot: the agent stops too, and
+    // starts again after the engine.
     for (first, is_reboot) in [(1, false), (3, true)] {
         fixture.manager().assign(1, vec![task(first, "web"), job(first + 1)]);
         fixture.until_state(first, TaskState::Running).await;

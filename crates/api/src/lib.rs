@@ -46,7 +46,7 @@ pub struct ApiDeps {
     pub swarm: Arc<dyn Swarm>,
     /// The I/O traits. Only the clock and the random number generator are used.
     pub env: Env,
-    /// The local engine, used for its description and its networks.
+    /// The local container engine. The API asks it for its system information and its list of networks.
     pub engine: Arc<dyn engine::Engine>,
     /// Connects to the local engine's API, which receives all requests that the swarm does not handle. `None` for the
     /// embedded engine, which has no API.

@@ -167,8 +167,8 @@ async fn members_accept_not_yet_valid_certificates() {
     let year = 24 * 365 * HOUR;
     for (client, server) in [
         (identity_of(&before, 'w', Role::Worker), identity_of(&before, 'm', Role::Manager)),
-        // During a rotation, the chain includes a cross-signed certificate. With the clock set back, that certificate
-        // and the root are not valid yet either.
+        // During a rotation, the chain includes a cross-signed certificate. When the test sets the clock back, the node
+        // certificate, the cross-signed certificate and the root are all not yet valid.
         (identity_of(&before, 'o', Role::Manager), identity_of(&during, 'n', Role::Manager)),
         (identity_of(&during, 'n', Role::Manager), identity_of(&before, 'o', Role::Manager)),
     ] {

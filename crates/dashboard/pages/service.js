@@ -96,7 +96,7 @@ export function service(main, id) {
     /** @type {Map<string, any[]>} */
     const bySlot = new Map();
     for (const task of allTasks.sort((a, b) => isRetired(a) - isRetired(b) || Date.parse(b.CreatedAt) - Date.parse(a.CreatedAt))) {
-      // A canary shares the slot of a task that keeps running, so it needs its own row.
+      // The table has one row per slot. A canary runs alongside the old task of its slot, so give it a separate row.
       const slot = `${task.Slot ?? task.NodeID ?? ""}${canaries.has(task.ID) ? " canary" : ""}`;
       bySlot.set(slot, [...(bySlot.get(slot) ?? []), task]);
     }

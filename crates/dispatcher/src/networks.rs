@@ -40,8 +40,9 @@ struct NetworkMembers {
     /// The IDs of recently added, changed or removed records. An agent whose version predates this history gets all
     /// records.
     changes: ChangeHistory<ObjectId>,
-    /// Up to this log index, the history may lack changes that other managers sent to their agents. If an agent got its
-    /// version from another manager and that version predates this index, it needs all records.
+    /// The log index at which the records were last rebuilt from a snapshot. A rebuild does not see individual commits,
+    /// so the history may lack earlier changes that other managers sent to their agents. If an agent got its version
+    /// from another manager and that version predates this index, it needs all records.
     incomplete_up_to: u64,
     /// The number of records per node. These nodes are notified when the network changes.
     nodes: BTreeMap<NodeId, usize>,
@@ -62,7 +63,7 @@ pub(crate) struct NetworkVersion {
     pub(crate) index: u64,
     /// The digest of all its records.
     pub(crate) digest: u64,
-    /// Whether this manager sent the version. If so, the agent has no record that this manager has never seen.
+    /// Whether this manager sent the version. If so, this manager has seen every record that the agent has.
     pub(crate) is_from_this_manager: bool,
 }
 
@@ -89,8 +90,9 @@ impl NetworkMembership {
     pub(crate) fn commit(&mut self, commit: &Commit, snapshot: &Snapshot) -> BTreeSet<NodeId> {
         // Records are built from the snapshot, which can be newer than the commit (`is_late`). An object that the
         // commit adds may already be gone from the snapshot, so this manager never builds its record. But another
-        // manager may have sent that record to an agent, which needs the removal if it reconnects here. A late commit
-        // therefore adds its objects to the change history even if their records are unchanged.
+        // manager may have sent that record to an agent. If that agent reconnects to this manager, it must be told to
+        // remove the record. A late commit therefore adds its objects to the change history even if their records are
+        // unchanged.
         let at = snapshot.index();
         let is_late = at > commit.index;
         let (mut changed, mut affects_all) = (BTreeSet::new(), false);
@@ -141,7 +143,7 @@ impl NetworkMembership {
     }
 
     /// Returns the changes that an agent with the `known` version lacks, or `None` if there are none. If the agent is
-    /// up to date, advances `known` to `index`, the last applied commit.
+    /// up to date, advances `known` to `index`, which is the log index of the last applied commit.
     pub(crate) fn delta_for(
         &self,
         network: &NetworkId,
@@ -321,8 +323,8 @@ impl MemberRecord {
         Some(MemberRecord { bytes, node })
     }
 
-    /// Returns a digest that is the same on all managers of one release. If another release hashes differently, an
-    /// agent receives the complete state once.
+    /// Returns a digest that is the same on all managers of one release. Another release may hash differently. An agent
+    /// that switches to a manager of that release may then receive the complete state once.
     fn digest(&self, id: &ObjectId) -> u64 {
         let mut hasher = DefaultHasher::new();
         (id.as_str(), &self.bytes).hash(&mut hasher);

@@ -114,8 +114,8 @@ async fn node_gets_only_payloads_of_its_active_tasks() {
     assert_eq!((first[0].kind(), granted(&first)), (Kind::Complete, vec![secret(50, 1), config(53)]));
     tokio::time::sleep(Duration::from_secs(1)).await;
 
-    // A new task is sent with the payloads that the node lacks. An in-place secret update resends the task with the new
-    // version.
+    // A new task is sent with the payloads that the node lacks. When a secret is updated in place, the manager resends
+    // the task and grants the secret's new version.
     manager.put([with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)])]).await;
     let second = next(&mut stream).await;
     assert_eq!((granted(&second), revoked(&second)), (vec![secret(51, 1)], vec![]));
@@ -153,7 +153,7 @@ async fn resuming_agent_gets_missing_payloads() {
     // The agent restarted and lost its payloads.
     let mut stream = follow(&mut client, &session, have, &[]).await;
     assert_eq!(granted(&next(&mut stream).await), [secret(50, 1), secret(51, 1)]);
-    // The agent's list may contain invalid IDs.
+    // The manager ignores invalid IDs in the agent's list of granted payloads.
     let request = AssignmentsRequest {
         session_id: session.id.clone(),
         have,

@@ -74,14 +74,16 @@ pub struct GossipConfig {
 pub struct GossipTimings {
     /// The time between gossip rounds. Each round contacts three live nodes.
     pub interval: Duration,
-    /// A node is suspected once the time since its last heartbeat exceeds this multiple of its mean heartbeat interval.
+    /// A node is suspected of failure if no heartbeat arrives from it for `phi_threshold * mean`, where `mean` is the
+    /// node's mean heartbeat interval.
     pub phi_threshold: f64,
-    /// The assumed heartbeat interval before any is measured. It is always included in the mean, with the weight of
-    /// five samples.
+    /// The initial estimate of a node's heartbeat interval. The estimate always stays part of the mean, where it counts
+    /// as five measured intervals.
     pub initial_interval: Duration,
     /// The number of heartbeat intervals (samples) kept per node. In a small cluster, a node's heartbeats arrive many
-    /// times per round. With many such short samples, the mean would be so low that a half-second stall would look like
-    /// a failure. With few samples, `initial_interval` keeps the mean high enough.
+    /// times per round. The samples are then very short. In a large window, they would lower the mean so much that a
+    /// half-second stall would look like a failure. In a small window, `initial_interval` has enough weight to prevent
+    /// this.
     pub sampling_window: usize,
     /// The longest heartbeat interval that is recorded as a sample.
     pub max_interval: Duration,
@@ -103,11 +105,11 @@ impl Default for GossipTimings {
             initial_interval: Duration::from_millis(500),
             sampling_window: 5,
             max_interval: Duration::from_secs(10),
-            // A dead node adds up to 78 bytes to every message for the first half of this period, and counts toward the
-            // member limit for the whole period.
+            // During the first half of this period, every message still lists the dead node, which takes at most 78
+            // bytes. The node counts toward the limit on known nodes (`KNOWN_MAX`) for the whole period.
             dead_node_grace: Duration::from_secs(60),
             tombstone_grace: Duration::from_secs(3600),
-            // The number of nodes that fit in a message, times the maximum entries per node.
+            // Enough for the maximum number of known nodes (`KNOWN_MAX`), each with `METADATA_ENTRIES_MAX` entries.
             state_entries_max: 60_000,
         }
     }

@@ -20,14 +20,15 @@ enum Holder<'a> {
 /// An address on a network.
 type NetworkAddress<'a> = (&'a NetworkId, IpNet);
 
-/// Each address belongs to one unfinished task, service or standalone container. It lies in the network's subnet and is
-/// not the gateway.
+/// Each address has a single owner: a service, a standalone container or an unfinished task. The address lies in the
+/// network's subnet and is not the gateway.
 // Promise: S32
 pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     let of_services =
         snapshot.services().flat_map(|s| service_addresses(s).into_iter().map(|entry| (entry, Holder::Service(&s.id))));
     let of_tasks = snapshot.tasks().flat_map(|t| {
-        // A stopping task, or one whose service is gone, does not prevent a network's removal.
+        // A task may have an address on a removed network if the task is stopping or its service is gone. Such tasks do
+        // not prevent a network's removal.
         let should_run = t.is_active() && snapshot.service(&t.service_id).is_some();
         // A service can stop needing the ingress network while its old tasks are still attached. The network may be
         // removed before the updater replaces those tasks.
@@ -126,10 +127,11 @@ struct AddressHistory {
 // === impl AddressReuseChecker ===
 
 impl AddressReuseChecker {
-    /// S33: the addresses of a subnet are allocated round-robin, because a peer may still have a freed address cached.
-    /// Between two allocations of the same address, at least half of the subnet's other addresses must have been in
-    /// use. Requiring all of them would be too strict, because the leader skips an address if it fails to schedule the
-    /// task that was to get it. `after` is the state after the commit.
+    /// S33: the addresses of a subnet are allocated round-robin. This delays the reuse of a freed address, which a peer
+    /// may still have cached. Between two allocations of the same address, at least half of the subnet's other
+    /// addresses must have been in use. Requiring all of them would be too strict, because addresses can be skipped:
+    /// the leader may pick an address for a task and then fail to schedule that task. `after` is the state after the
+    /// commit.
     // Promise: S33
     pub fn observe(&mut self, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut allocated = Vec::new();

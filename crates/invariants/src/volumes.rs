@@ -64,7 +64,8 @@ impl VolumeChecker {
         violations
     }
 
-    /// Follows the data to the target of a move or a restore, and forgets the copies that a removal deleted.
+    /// Updates the history after a volume operation has succeeded. After a move or a restore, the data is on the target
+    /// node. After a removal, the deleted copies are forgotten.
     fn on_succeeded(&mut self, after: &Snapshot, operation: &VolumeOperation) {
         for name in operation.volumes.keys() {
             let history = self.volumes.entry(name.clone()).or_default();
@@ -87,8 +88,8 @@ impl VolumeChecker {
         }
     }
 
-    /// Forgets where a service's data is if its replicas all use the same volume name. The replicas can run on
-    /// different nodes, so the data has no single location.
+    /// If several replicas of a service use the same volume name, forgets the location of the service's data. The
+    /// replicas can run on different nodes, so the data has no single location.
     fn forget_shared(&mut self, service: &Service) {
         let has_slots = service.local_mounts(1).all(|mount| mount.per_slot) && service.spec.task.has_local_volumes();
         if !service.spec.mode.has_single_slot() && !has_slots {
@@ -100,7 +101,8 @@ impl VolumeChecker {
         let (Some(node), Some(service)) = (&task.node_id, before.service(&task.service_id)) else { return Vec::new() };
         let waits = OnNodeLoss::of(&service.spec, before.cluster().map(AsRef::as_ref)) != OnNodeLoss::StartEmpty;
         // If a task's volumes are on different nodes, no node has all of them. With `start-empty`, such a task has to
-        // start without the data of at least one volume.
+        // start without the data of at least one volume. A `start-empty` task is therefore checked only if it has a
+        // single volume.
         let has_one_volume = task.local_mounts().count() == 1;
         let mut violations = Vec::new();
         for mount in task.local_mounts() {
@@ -128,8 +130,8 @@ impl VolumeChecker {
                     format!("task {id} was placed on node {node}, but its volume {volume} is on node {location}");
                 violations.push(Violation::new("S37", message));
             }
-            // Forget the locations on other nodes, because a failover can also move the other services that use the
-            // volume.
+            // If this task has failed over, the other services that use the volume may follow it to this node. Their
+            // locations on other nodes are no longer certain, so forget them.
             history.locations.retain(|_, location| location.node == *node);
         }
         violations
@@ -138,7 +140,8 @@ impl VolumeChecker {
     fn on_started(&mut self, after: &Snapshot, task: &Task) {
         let node = task.node_id.as_ref().and_then(|id| after.node(id));
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
-        // The swarm writes no volume records while any manager runs a release that cannot read them.
+        // The swarm writes no volume records while any manager runs a release that cannot read them. The swarm cannot
+        // be expected to remember the location in that case, so the checker does not remember it either.
         let is_recorded =
             after.nodes().all(|n| n.supports_volumes() || n.manager.is_none() && n.spec.role == Role::Worker);
         for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {

@@ -18,15 +18,16 @@ pub const FORMAT_WITH_STANDBY_TASKS: u32 = 3;
 /// The first format in which a published port can be bound to host addresses ([`crate::PortConfig::host_ips`]).
 pub const FORMAT_WITH_HOST_IPS: u32 = 3;
 
-/// An agent that supports at least this format can start tasks in subnets that were added to the ingress network.
+/// The first format in which the ingress network can gain subnets. Older agents cannot start tasks in an added subnet.
 pub const FORMAT_WITH_INGRESS_GROWTH: u32 = 3;
 
 /// The first format with records of volumes and pushed images. These records are written only if all managers can read
 /// them ([`crate::Node::supports_volumes`]).
 pub const FORMAT_WITH_VOLUMES: u32 = 3;
 
-/// The maximum nesting depth of arrays and maps. The deepest object has about 15 levels. The decoder is recursive, so
-/// with the library's own limit of 1024, a 2 KB message from a worker could overflow a manager's stack.
+/// The maximum nesting depth of arrays and maps. The deepest object in the model has about 15 levels. The decoder is
+/// recursive, and `rmp_serde` allows 1024 levels by default. With that default, a 2 KB message from a worker could
+/// overflow a manager's stack.
 pub const DEPTH_MAX: usize = 64;
 
 /// Decodes a value from the persisted format.
@@ -68,9 +69,10 @@ mod tests {
         assert_eq!(decode::<TaskStatus>(&valid).expect("a valid status decodes"), TaskStatus::default());
     }
 
-    /// These types run the same validation for user input and for stored data. Stricter validation would stop managers
-    /// from loading their existing state, snapshots and log, so a string that any release accepted must be accepted
-    /// forever. Never remove an entry from this table. To restrict user input, add a check to the API instead.
+    /// The types in this test run the same validation for user input and for stored data. Stricter validation would
+    /// stop managers from loading their existing state, snapshots and log, so a string that any release accepted must
+    /// be accepted forever. Never remove an entry from the lists below. To restrict user input, add a check to the API
+    /// instead.
     // Promise: store-old
     #[test]
     fn strings_accepted_by_any_release_still_decode() {

@@ -1,8 +1,9 @@
 //! A running node, assembled from all components.
 //!
-//! **Owns** the composition: a node's parts, their start and stop order, joining and leaving a swarm, and the
-//! surrounding daemon with its child processes. It also owns the data directory, backups and recovery from quorum loss,
-//! because each of these involves several components: the store, Raft, the keys and the node's identity.
+//! **Owns** how a node is assembled: which components it has, the order in which they start and stop, and how it joins
+//! and leaves a swarm. This includes the daemon that runs the node, and the daemon's child processes. The crate also
+//! owns the data directory, backups and recovery from quorum loss, because each of these involves several components:
+//! the store, Raft, the keys and the node's identity.
 //!
 //! **Must never** contain logic that a single component could own, such as a decision about tasks.
 

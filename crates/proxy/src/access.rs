@@ -55,8 +55,9 @@ impl Forwarder {
         let middlewares = &route.middlewares;
         let by_default =
             (!middlewares.requires_https() && has_tls()).then(|| middlewares.to_https.unwrap_or(Redirect::Temporary));
-        // Plain HTTP must not bypass a restriction, so also redirect if the matching HTTPS route is stricter. Backends
-        // decode paths in different ways, so check each possible decoding of the path.
+        // Also redirect if the request matches an HTTPS route that is stricter than this route. Otherwise, a client
+        // could bypass the restrictions by using plain HTTP. Backends decode paths in different ways, so check each
+        // possible decoding of the path.
         let is_stricter = |path: &str| snapshot.is_stricter_with_tls(route, &RouteRequest { path, ..*route_request });
         let is_bypass = || is_stricter(route_request.path) || !target.is_unambiguous(is_stricter);
         let kind = by_default.or_else(|| is_bypass().then_some(Redirect::Temporary))?;
@@ -190,7 +191,7 @@ fn redirect_by_pattern(
     )
 }
 
-/// Replaces a header with the user name that basic authentication has accepted.
+/// Sets the header `name` to the user name that basic authentication has accepted.
 fn set_user_header(headers: &mut HeaderMap, name: &str) {
     let Ok(name) = name.parse::<HeaderName>() else { return };
     let user = headers.get(AUTHORIZATION).and_then(credentials);

@@ -1,10 +1,10 @@
-//! The path to a value in a Compose file, such as `services.web.ports[2]`. Paths appear in messages, and select the
-//! values that a rule applies to.
+//! The path to a value in a Compose file, such as `services.web.ports[2]`. A path can be printed in a message, or
+//! matched against a pattern to decide how its value is handled.
 
 use std::borrow::Cow;
 use std::fmt;
 
-/// The most characters of a key that messages show.
+/// The maximum length of a key in a message, in characters.
 const MAX_KEY_CHARS: usize = 80;
 
 /// Shortens a key for messages. The length must be bounded, because the key is repeated in the path of every value

@@ -81,8 +81,9 @@ impl Object {
         }
     }
 
-    /// Computes [`Meta::user_change_index`] for a write that replaces `before` with this object. Returns 0 if the write
-    /// changes a user-specified field. Otherwise returns the version at which such a field last changed.
+    /// Computes [`Meta::user_change_index`] for a write that replaces `before` with this object. If the write changes a
+    /// user-specified field, returns 0, which stands for the object's new version. Otherwise returns the version at
+    /// which such a field last changed.
     pub(crate) fn user_version_after(&self, before: &Object) -> u64 {
         if self.has_same_user_state(before) { before.meta().last_user_change() } else { 0 }
     }
@@ -112,8 +113,9 @@ impl Object {
 
     /// Returns the objects that this object references. A service references everything that its spec names. A task
     /// references its secret and config data and its networks while it runs or may still run. A standalone container's
-    /// attachment references its network and node. Services and assigned tasks, including stopped ones, also reference
-    /// their local volumes, even those that have no [`Volume`] object. A volume operation references its volumes.
+    /// attachment references its network and node. Services and assigned tasks also reference their local volumes. This
+    /// holds even if the task has stopped, or if the volume has no [`Volume`] object. A volume operation references its
+    /// volumes.
     pub(crate) fn references(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {
@@ -173,8 +175,8 @@ impl From<Dependency> for Object {
 /// not count.
 fn has_same_keys(cluster: &Cluster, before: &Cluster) -> bool {
     let (new, old) = (&cluster.security, &before.security);
-    // Completing a CA rotation installs the requested root CA and also replaces the join tokens. That replacement is
-    // automatic, so it does not count.
+    // Completing a CA rotation installs the requested root CA and also replaces the join tokens. No user requested
+    // these tokens, so ignore the change.
     let is_rotation_complete = cluster.root_ca.cert_pem != before.root_ca.cert_pem;
     cluster.signing_root() == before.signing_root()
         && new.force_rotate == old.force_rotate

@@ -1,5 +1,6 @@
-//! Simulated nodes that subscribe to network membership updates, to measure their traffic. A thousand member lists do
-//! not fit in one host's memory, so these nodes count the bytes of each update and discard it.
+//! Simulated nodes that subscribe to network membership updates, to measure how much traffic the updates cause. A real
+//! node keeps its own list of a network's members. The lists of a thousand nodes would not fit in one host's memory, so
+//! a simulated node only counts the bytes of each update.
 
 use agent::{ManagerConnector, SessionInfo};
 use bytes::Bytes;

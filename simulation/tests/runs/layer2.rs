@@ -44,8 +44,9 @@ fn plans_travel_bug_is_caught() {
 // Promise: raft-patience
 #[test]
 fn rotating_stalls_do_not_prevent_writes() {
-    // The three managers take turns: each runs for 0.5 s while the other two are stalled. Every message must wait for
-    // its receiver's turn. A read therefore takes two periods, and the following write takes two more.
+    // The three managers take turns: each runs for 0.5 s while the other two are stalled. One round of turns is a
+    // period of 1.5 s. A client repeatedly reads and then writes. Each of these operations takes two periods, because
+    // each of its messages must wait for the receiver's turn.
     let schedule = StallSchedule { stall: Duration::from_secs(1), period: Duration::from_millis(1500) };
     let duration = Duration::from_secs(60);
     let run = |seed| cpu_starvation::run(seed, schedule, duration).unwrap_or_else(|f| panic!("seed {seed}: {f}"));
@@ -78,8 +79,9 @@ fn leader_survives_a_short_stall_of_all_followers() {
     }
 }
 
-/// The old leader has the longest log and its vote is needed for a majority. No election can succeed until it has
-/// replicated that log to the returning follower.
+/// Both followers crash, and the leader accepts a write that it cannot replicate. Then one follower returns. A majority
+/// needs the vote of the old leader, which now has the longer log. No election can succeed until the old leader has
+/// replicated that log to the follower.
 #[test]
 fn paused_leader_recovers_when_one_follower_returns() {
     for outage in 4..12 {

@@ -39,7 +39,7 @@ pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, Process
         .arg(node.socket())
         .args(["--listen-addr", &node.remote(), "--advertise-addr", &node.address, "--hostname", &node.name])
         .args(["--engine", cluster.engine.as_str(), "--docker-host", &cluster.docker_host])
-        // All nodes share the engine's single network driver.
+        // All nodes use the same network directory, because they share the engine's single network driver.
         .arg("--network-dir")
         .arg(node.network_dir())
         // The daemon must not notify the systemd unit, if any, that runs this command.

@@ -6,8 +6,8 @@ use model::{Node, NodeState, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// If any node runs an older release, rejects a spec that adds ports bound to host addresses. An older manager would
-/// drop the addresses from its state, and an older worker would keep the ports closed. Workers that are down are
+/// Rejects a spec that adds ports bound to host addresses, unless the nodes all support this feature. An older manager
+/// would drop the addresses from its state, and an older worker would keep the ports closed. Workers that are down are
 /// ignored, because they hold no state that could be lost.
 pub(super) fn check_supported(
     state: &Snapshot,

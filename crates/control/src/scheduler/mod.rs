@@ -1,12 +1,13 @@
 //! The scheduler: selects a node for each task. It filters and ranks nodes as Docker does (SwarmKit manager/scheduler),
 //! using only a snapshot.
 //!
-//! A node *fits* if no [`Filter`] rejects it. Each placement preference groups the nodes that fit into branches by
-//! label value, and at each level the scheduler picks the branch with the fewest tasks of the service.
+//! A node *fits* if no [`Filter`] rejects it. The scheduler arranges the fitting nodes in a tree. Each placement
+//! preference adds a level, with one branch per label value. At each level, the scheduler picks the branch with the
+//! fewest tasks of the service.
 //!
-//! Within that branch, the scheduler picks the node with the fewest recent failures of this service version. Failures
-//! are ignored until a node has five. Ties go to the node with the fewest tasks of this service, and then to the node
-//! with the fewest tasks overall.
+//! Within the last branch, the scheduler picks the node with the fewest recent task failures for the service's current
+//! spec version. A failure count below five is treated as zero. Ties go to the node with the fewest tasks of this
+//! service, and then to the node with the fewest tasks overall.
 
 mod explain;
 mod filter;
@@ -68,8 +69,8 @@ impl ClusterView {
         ScheduleResult { assignments, unplaced_reason }
     }
 
-    /// Places one task that starts after its predecessors in the slot have stopped, and can therefore reuse their
-    /// resources.
+    /// Places one task that starts only after the earlier tasks of its slot have stopped. The task can therefore reuse
+    /// their resources, which `old` lists.
     pub fn place_successor(
         &mut self,
         request: &TaskRequirements<'_>,
@@ -110,7 +111,7 @@ impl ClusterView {
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
-    /// Like [`ClusterView::place_on`], but for a ready, drained node that still has the task's volumes.
+    /// Like [`ClusterView::place_on`], but for a drained node that is still up and has the task's volumes.
     pub(crate) fn place_on_drained(
         &mut self,
         node: &NodeId,

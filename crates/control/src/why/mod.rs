@@ -95,7 +95,7 @@ const NODES_NAMED_MAX: usize = 5;
 pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> ServiceExplanation {
     let slots = slot::load(snapshot, &service.id);
     let mut explainer = Explainer::new(snapshot, service, &slots, now);
-    // Skip the slots of finished runs, unless they still hold resources.
+    // For a job, skip the slots of finished runs, unless they still hold resources.
     let counts = |explainer: &Explainer<'_>, slot: &Slot| {
         !explainer.is_of_old_run(slot) || slot.present().any(|i| i.task.holds_resources())
     };
@@ -211,8 +211,8 @@ impl<'a> Explainer<'a> {
         route_faults: &[RouteFault],
     ) -> Vec<String> {
         let summary = self.summary(slots);
-        // A stopped task on a lost node is listed until the node returns, but does not explain the state of its
-        // replacement. Prefer any other task for the summary.
+        // The first line mentions one task. Choose a stopped task on a lost node only as a last resort. Such a task
+        // stays in `tasks` until the node returns, but says nothing about the task that replaced it.
         let is_lost = |t: &TaskExplanation| {
             t.desired >= TaskState::Shutdown && is_down(t.node.as_ref().and_then(|id| self.snapshot.node(id)))
         };
@@ -317,8 +317,8 @@ impl<'a> Explainer<'a> {
             unmet.filter(|_| counts).unwrap_or_else(|| crate::scheduler::unavailable(n))
         };
         let mut ineligible: Vec<_> = ineligible.collect();
-        // Only a few reasons are listed. Start with the nodes that are down but meet the constraints, because users and
-        // the CLI wait for their tasks.
+        // Only a few reasons are listed. Start with the nodes that are down but meet the constraints, because they will
+        // run a task when they return. Users and the CLI need to know this to keep waiting.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
         ineligible.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();

@@ -12,9 +12,9 @@ use store::Snapshot;
 
 /// The maximum number of nodes, tasks or ports that one message lists.
 const NAMED_MAX: usize = 3;
-/// How long a task may take to open a route's port while it listens on another port.
+/// How long a task counts as starting if it has opened a port, but is not reachable on the route's port.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
-/// How long a task may take to open its first port.
+/// How long a task counts as starting if it has not opened any port.
 const STARTUP_TIME_WITHOUT_PORTS: Duration = Duration::from_secs(300);
 
 /// A reason why requests for a service's routes fail.
@@ -91,8 +91,8 @@ impl<'a> RouteHealth<'a> {
             listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
         closed.sort_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
-        // A closed port is a fault only if a route forwards requests to it. Check the labels of all services, because a
-        // route can use another service's middleware, such as a redirect.
+        // A closed port is a fault only if a route forwards requests to it. A route may redirect requests instead,
+        // using a middleware that another service defines. This check therefore needs the labels of all services.
         if !self.forwarded_ports.get_or_init(|| forwarded_ports(self.snapshot)).get(&service.id)?.contains(&port) {
             return None;
         }
@@ -194,9 +194,9 @@ fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
         .collect()
 }
 
-/// Returns whether the route is expected to forward requests to a task. A route that is blocked, is a no-op or might
-/// redirect does not count. Traefik requires a port even for such routes, so stack files often set a dummy port. It is
-/// not a fault if no task listens on that port.
+/// Returns whether the route is expected to forward requests to a task. Returns false for blocked routes, routes
+/// without a backend, and routes that might redirect. Traefik requires a port even for such routes, so stack files
+/// often set a dummy port. It is not a fault if no task listens on that port.
 pub(super) fn forwards(route: &Route) -> bool {
     let may_redirect = route.middlewares.steps.iter().any(|step| matches!(step, routes::MiddlewareStep::Redirect(..)));
     !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect

@@ -1,7 +1,7 @@
 //! Raw HTTP requests to the engine, each on its own connection, for the cases that bollard cannot handle.
 //!
 //! bollard, the Docker client library, misparses terminal output that resembles a stream frame header. It also treats
-//! the engine's log errors as output, drops unknown fields of inspect responses, and has no plugin API.
+//! engine errors in a log stream as container output, drops unknown fields of inspect responses, and has no plugin API.
 
 use super::{DockerEngine, Endpoint};
 use crate::EngineError;
@@ -75,7 +75,7 @@ impl DockerEngine {
         self.send_with_progress(call, stall, total, build_request(call, request, body)?).await
     }
 
-    /// Like [`DockerEngine::raw_progress`], for a complete request whose body may be a stream.
+    /// Like [`DockerEngine::raw_progress`], but takes a request that is already built. Its body may be a stream.
     pub(super) async fn send_with_progress(
         &self,
         call: &'static str,

@@ -14,11 +14,11 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 /// The row of this benchmark.
 pub(crate) const ROW: u8 = 27;
 const TASKS: u64 = 100;
-/// The delay before each measurement: one sampling interval. Within this time, the worker receives its reporting
-/// interval from the manager.
+/// The delay before each measurement. The worker sends a usage report within this time. The manager's response tells it
+/// how often to report from then on.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// Measures the row on a swarm of a manager and a worker.
+/// Runs the benchmark on a swarm with one manager and one worker.
 pub(crate) async fn measure(rounds: &Rounds, table: &mut ResultTable) {
     let time = Duration::from_secs(2 * rounds.idle_seconds);
     eprintln!("{}: row {ROW} …", Product::Lite);

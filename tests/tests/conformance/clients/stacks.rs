@@ -7,8 +7,8 @@ use std::path::Path;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Cli, Cluster, Engine, Node, Outcome, engine::TASK_LABEL, wait};
 
-/// The blog's stacks. The test corrects two errors that `docker` itself rejects: `web` starts with two extra spaces,
-/// and `traefik` sets `replicas` for a global service.
+/// The blog's stacks. The test corrects two errors that `docker` itself rejects: `web.yml` starts with two extra
+/// spaces, and `traefik.yml` sets `replicas` for a global service.
 const BLOG_STACKS: [(&str, &str); 3] = [
     ("proxy", include_str!("traefik.yml")),
     ("portainer", include_str!("portainer.yml")),

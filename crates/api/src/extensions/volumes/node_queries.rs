@@ -109,8 +109,9 @@ async fn done_bytes(api: &Api, state: &Snapshot, operation: &VolumeOperation) ->
     else {
         return None;
     };
-    // A pass handles the volumes one after another, in the order of their names. During a restore, the node reports the
-    // name of the staging volume, which is the temporary volume that receives the data.
+    // The node reports progress only for the volume that it is copying. It copies the volumes in the order of their
+    // names, so add the sizes of the earlier volumes. During a restore, the node reports the name of the staging
+    // volume, which is the temporary volume that receives the data.
     let current = progress.volume.as_ref();
     let position = operation.volumes.iter().position(|(name, volume)| {
         current == Some(name) || volume.staging.as_ref().is_some_and(|staging| current == Some(&staging.name))

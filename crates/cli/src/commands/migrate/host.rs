@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const STEPS: &str = include_str!("steps.sh");
-/// The amount of a file that one command reads.
+/// The number of bytes that one `read` step reads from a file.
 const BLOCK_BYTES: usize = 4 << 20;
 /// The size limit for reading one of Docker's state files, or a file that the migration wrote.
 pub(super) const MAX_FILE_BYTES: usize = 1 << 30;

@@ -16,8 +16,8 @@ pub(super) fn requested(facts: &Facts, value: &str) -> Result<IpAddr, String> {
 }
 
 /// Chooses the address of a swarm's first node. IPv4 is preferred to IPv6. Within an address family, private addresses
-/// are preferred to public addresses. An interface's secondary addresses are ignored, because cloud providers add
-/// provider-internal addresses to the public interface.
+/// are preferred to public addresses. Only the first IPv4 and the first IPv6 address of each interface are considered,
+/// because cloud providers add their own internal addresses to the public interface.
 pub(super) fn of_first_node(facts: &Facts) -> Result<IpAddr, String> {
     let mut seen = BTreeSet::new();
     let candidates: Vec<&(String, IpAddr)> = (facts.addresses.iter())

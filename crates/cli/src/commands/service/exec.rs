@@ -117,7 +117,7 @@ async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
     }
     let not_running =
         || CliError::text(format!("task {name} is not running; run `swarmlite task why {name}` for the reason"));
-    // Try a task name such as `web.2`. The service lookup comes first, because service names can also contain dots.
+    // No service has this name, so try it as a task name such as `web.2`.
     if let Some((service_name, slot)) = name.rsplit_once('.')
         && let Some(service) = find_service(ctx, service_name).await?
     {

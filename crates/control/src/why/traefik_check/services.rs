@@ -12,7 +12,8 @@ use routes::{LabelError, Labels, ParsedLabels, Resolution, RouteTable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns the number of routes, and the findings that tell the user how to activate those routes in the proxy.
+/// Reports the differences for all services to `comparison`. Returns the number of routes, and the findings that tell
+/// the user how to activate those routes in the proxy.
 pub(super) fn compare(
     comparison: &mut Comparison<'_>,
     traefik: Option<&Service>,

@@ -38,7 +38,7 @@ const SERVICES: [(&str, &str); 6] = [
         ",
     ),
     // Keep the TLS routers out of `app`. Once a service has a TLS router, the proxy serves its non-TLS routers only on
-    // port 80. This test sends every request over HTTPS.
+    // port 80. This test sends every request over HTTPS, so it could not reach those routers.
     (
         "secure",
         "enable=true

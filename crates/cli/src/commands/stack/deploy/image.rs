@@ -45,9 +45,9 @@ impl Deployment<'_> {
         })
     }
 
-    /// Returns whether the manager's Docker Engine runs containers of the service from an earlier build of its image
-    /// tag. Comparing specs cannot detect a rebuild, because a locally built image has no digest. Returns `None` if the
-    /// check cannot be completed.
+    /// Returns whether the service's image was rebuilt under the same tag, and a container of the service still runs
+    /// the earlier build. Only the manager's Docker Engine is checked. Comparing specs cannot detect a rebuild, because
+    /// a locally built image has no digest. Returns `None` if the check cannot be completed.
     pub(super) async fn is_rebuilt_locally(&self, existing: &Service, spec: &ServiceSpec) -> Option<bool> {
         let [old, new] = [&existing.spec, spec].map(|spec| spec.task_template.container_spec.as_ref());
         let image = &new?.image;
