@@ -88,7 +88,7 @@ async fn attack_24_secret_files_live_only_with_their_task() {
     fixture.manager().set_alive(true);
     fixture.until("the data is back in memory", |w| w.agent.as_ref().unwrap().payload_ids().len() == 2).await;
 
-    // After shutdown, the container is kept for its logs, but its files are removed.
+    // After the task shuts down, the container is kept for its logs, but its files are removed.
     set_payloads(&fixture, &[]);
     let stop = with_desired(with_secret(task(1, "web"), 1), TaskState::Shutdown);
     fixture.manager().assign(1, vec![stop, task(2, "web")]);
@@ -211,7 +211,7 @@ async fn attack_24_files_of_deleted_tasks_are_removed() {
     fixture.start().await;
     fixture.until("only the files of task 1 are left", |w| files(w) == expected(1)).await;
     assert_eq!(fixture.engine.files().note(&other).await.unwrap().as_deref(), Some("theirs"));
-    // Leaving removes all of this node's files.
+    // Leaving the swarm removes all of this node's files.
     fixture.stop().await;
     swarmlite_agent::remove_everything(&fixture.config, &fixture.env, &fixture.engine).await.unwrap();
     assert!(files(&fixture).is_empty());

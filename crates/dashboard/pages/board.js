@@ -11,7 +11,7 @@ import { plural, hue, compareNames, formatTime, taskTone } from "./words.js";
 
 /** The maximum number of problems listed. */
 const MAX_PROBLEMS = 5;
-/** Above these counts, the overview switches to a dense layout without task names. */
+/** With more nodes or tasks than these limits, the overview switches to a dense layout without task names. */
 const DENSE_NODES = 40;
 const DENSE_TASKS = 600;
 /** A placeholder node for unassigned tasks. */

@@ -1,4 +1,4 @@
-//! Relays a request from any manager to a node's agent, and the responses back.
+//! Relays requests and responses between any manager and a node's agent.
 //!
 //! Agents only make outgoing connections. Each agent therefore keeps a `Listen` stream open to one manager. The manager
 //! announces each request on that stream, and the agent opens a separate gRPC call to send the response. A request that
@@ -72,8 +72,8 @@ pub trait RelayProtocol: Clone + Send + Sync + 'static {
     /// Builds the notification that cancels a request, or `None` if the agent detects the cancellation without one.
     fn close(id: &str) -> Option<Self::Notification>;
     /// Builds the argument of a `Relay` call to another manager, and an optional first input message. The `Relay` call
-    /// goes to all other managers, and several may accept it. Only the first to accept receives the input message,
-    /// which prevents a command from running twice.
+    /// goes to all other managers, and several may accept it. Only the first manager that accepts receives the input
+    /// message. The exec protocol puts its command in that message, so that the command cannot run twice.
     fn relayed(
         node: &NodeId,
         request: Self::Request,
@@ -183,8 +183,8 @@ impl From<RelayError> for Status {
 
 impl<P: RelayProtocol> RelayState<P> {
     /// Sends a notification to the node's agent. Returns `false` if the agent does not listen on this manager, or if
-    /// its buffer is full. A full buffer does not unregister the agent, because an agent does not register again while
-    /// its stream is open.
+    /// its buffer is full. An agent with a full buffer stays in `listeners`. Removing it would make it unreachable,
+    /// because it does not register again while its stream is open.
     fn notify(&self, node: &NodeId, message: P::Notification) -> bool {
         self.listeners.get(node).is_some_and(|listener| listener.try_send(Ok(message)).is_ok())
     }
@@ -327,7 +327,7 @@ impl<P: RelayProtocol> Relay<P> {
         let dispatcher = self.dispatcher.shared();
         dispatcher.check_member(&node).await?;
         let ended = dispatcher.sessions.lock().end_token(&node, session_id).ok_or_else(session_invalid)?;
-        // One agent's unread notifications may use only a quarter of the in-flight limit.
+        // Limit the queue, so that requests that one agent has not read take up at most a quarter of `MAX_IN_FLIGHT`.
         let (sender, receiver) = mpsc::channel(P::MAX_IN_FLIGHT / 4);
         self.state.lock().listeners.insert(node.clone(), sender.clone());
         let state = self.state.clone();

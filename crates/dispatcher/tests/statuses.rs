@@ -84,7 +84,7 @@ async fn invalid_status_reports_are_rejected() {
     let other = UpdateTaskStatusRequest { session_id: "x".into(), updates: Vec::new() };
     assert_eq!(client.update_task_status(other).await.unwrap_err().code(), Code::FailedPrecondition);
     assert_eq!((observed(&manager, 10), observed(&manager, 20)), (TaskState::Assigned, TaskState::Assigned));
-    // A deleted task is not an error. The agent learns of the removal from its assignments.
+    // Reporting the status of a deleted task is not an error. The agent learns of the removal from its assignments.
     report(&mut client, &session, &[(99, status(TaskState::Running))]).await.unwrap();
 }
 

@@ -30,7 +30,7 @@ impl Default for Probes {
 }
 
 impl Probes {
-    /// Consumes the datagram and returns true if it is a probe.
+    /// If the datagram is a probe, consumes it and returns true.
     pub(crate) fn try_consume(&self, datagram: &[u8]) -> bool {
         let Some(payload) = datagram.strip_prefix(MAGIC) else { return false };
         if payload.len() <= PAYLOAD_BYTES_MAX {

@@ -1,5 +1,5 @@
-//! Determines a caller's role from this manager's replica of the cluster state. See docs/internals/adr/0003, and 0009
-//! for external CAs.
+//! Determines a caller's role from this manager's replica of the cluster state. See docs/internals/adr/0003 for the
+//! design. docs/internals/adr/0009 covers external CAs.
 //!
 //! A certificate carries the Raft log index at which a manager approved it. Once this replica has applied that index,
 //! its own record of the node is authoritative. Until then, the replica cannot evaluate the certificate, because the
@@ -32,12 +32,13 @@ impl Admission for StoreAdmission {
     }
 }
 
-/// Returns the log index of the state that approved a certificate, or `None` if the swarm never approved it.
+/// Returns the Raft log index at which a certificate was approved, or `None` if the swarm never approved it.
 fn approved_at(state: &Snapshot, issued: &IssuanceClaim) -> Option<u64> {
     issued.verified_index(state.cluster().and_then(|c| c.security.attestation.as_ref()))
 }
 
-/// Returns the highest role that a caller may act in.
+/// Returns the highest role that a caller may act in. `issued_from` is the log index at which the caller's certificate
+/// was approved.
 fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Role> {
     if was_removed(state, node) {
         return None;
@@ -48,7 +49,8 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
         // removal.
         Some(node) if node.manager.is_some() => Some(Role::Manager),
         Some(node) => Some(node.spec.role),
-        // This replica has applied the state that issued the certificate, so a missing node must have been removed.
+        // The node existed at index `issued_from`, and this replica has applied that index. The node must therefore
+        // have been removed since.
         None if has_applied(state, issued_from) => None,
         // The node may have just joined through another manager. Grant the least privilege, and leave further checks to
         // each RPC service.
@@ -58,7 +60,7 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
 
 /// Returns true if the holder of a manager certificate may send Raft messages. A lagging replica may still see a
 /// current manager as a worker, or not know it at all. If the replica rejected that manager's messages, it would never
-/// catch up. The role is therefore checked only once the replica has applied the state that approved the certificate.
+/// catch up. The role is therefore checked only once the replica has applied the log up to `issued_from`.
 fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     if was_removed(state, node) {
         return false;
@@ -66,8 +68,8 @@ fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     !has_applied(state, issued_from) || current_role(state, node, issued_from) == Some(Role::Manager)
 }
 
-/// Returns true if this state is at least as recent as the one that approved a certificate. Always returns false for a
-/// state without a cluster object.
+/// Returns true if `state` includes all log entries up to `issued_from`. Always returns false for a state without a
+/// cluster object.
 fn has_applied(state: &Snapshot, issued_from: u64) -> bool {
     state.cluster().is_some() && issued_from <= state.index()
 }
@@ -76,8 +78,8 @@ fn was_removed(state: &Snapshot, node: &NodeId) -> bool {
     state.cluster().is_some_and(|c| c.removed_nodes.contains_key(node))
 }
 
-/// Returns true if the certificate predates the node's latest promotion. A manager certificate from before a demotion
-/// stays invalid even if the node is promoted again.
+/// Returns true if the certificate predates the node's latest promotion. Such a certificate grants only worker access.
+/// If a manager is demoted and promoted again, its old certificate therefore does not regain manager access.
 fn is_from_before_promotion(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     let promoted = state.cluster().and_then(|c| c.security.certificates.promoted_after.get(node));
     promoted.is_some_and(|after| issued_from <= *after)

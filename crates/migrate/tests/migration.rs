@@ -2,7 +2,7 @@
 //!
 //! Docker Engine 20.10 wrote the files in `data`, for a throwaway swarm with one running task. The `plain.*` files
 //! contain the secret `first`. The `locked.*` files were saved later, after enabling autolock and adding the secret
-//! `second`. The logs' trailing zeros are cut off.
+//! `second`. The zero bytes at the end of the Raft logs (`*.wal`) were removed.
 
 use seal::{Key, KeyFormat};
 use serde_json::{Value, json};

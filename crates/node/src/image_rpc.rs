@@ -35,7 +35,7 @@ struct ImageClient {
     channel: Arc<OnceLock<Channel>>,
 }
 
-/// Returns a client for the manager at `addr`, whose connection runs on `runtime`.
+/// Returns a client for the manager at `addr`. The client's connection runs on `runtime`.
 pub(crate) fn client(addr: SocketAddr, channels: &Channels, runtime: &DedicatedRuntime) -> Arc<dyn ImagePeer> {
     Arc::new(ImageClient { addr, channels: channels.clone(), runtime: runtime.clone(), channel: Arc::default() })
 }

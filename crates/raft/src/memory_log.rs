@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// An in-memory log that reports every write as durable immediately. Clones share the data, so a test simulates a
-/// restart by passing a clone to the next member.
+/// restart by passing a clone to a new Raft instance.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryLog {
     state: Arc<Mutex<State>>,

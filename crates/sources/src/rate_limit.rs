@@ -5,9 +5,9 @@ use std::time::Duration;
 
 /// A sustained rate with a burst allowance.
 ///
-/// The caller stores `refilled_at` for each source: the time at which the source regains its full burst. If that time
-/// has passed, the full burst is available and the caller can drop the entry. The methods accept timestamps (`T`) from
-/// any monotonic clock.
+/// The caller stores one timestamp, `refilled_at`, for each source of requests. It is the time at which the source can
+/// make `burst` attempts again. If that time has passed, the full burst is available and the caller can drop the entry.
+/// The methods accept timestamps (`T`) from any monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimit {
     /// The time in which a source regains one attempt.

@@ -1,5 +1,5 @@
-//! Checks that `docs/reference/compatibility.md` has a row for every listed Docker Swarm feature, and that each row has
-//! a status and cites a test.
+//! Checks that `docs/reference/compatibility.md` has a row for every Docker Swarm feature ID in `ROWS`, and that each
+//! row has a status and cites a test.
 
 use crate::cited_tests::{CitedTest, code_spans};
 use crate::run;
@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::fs;
 
 const DOCUMENT: &str = "docs/reference/compatibility.md";
-/// The ID prefix and the number of rows for cluster, node and service features.
+/// The expected feature IDs, as (prefix, count): `('C', 10)` means C1 to C10. The prefixes stand for cluster, node and
+/// service.
 const ROWS: [(char, u32); 3] = [('C', 10), ('N', 6), ('S', 20)];
 /// The statuses that the third column may start with.
 const STATES: [&str; 3] = ["works", "refused", "kept"];
@@ -71,7 +72,7 @@ mod tests {
             check_replacing(('C', 1), unknown_state),
             ["docs/reference/compatibility.md:36: the status of C1 must start with one of: works, refused, kept"]
         );
-        // The simulation's invariants have similar IDs, which must be ignored.
+        // S21 is the ID of a simulation invariant, not of a feature, so its row is ignored.
         assert_eq!(check_replacing(('x', 0), "| S21 | something | 1, 2 | no test |"), Vec::<String>::new());
     }
 }

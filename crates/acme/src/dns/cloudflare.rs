@@ -15,7 +15,8 @@ pub(super) async fn apply(
     let ChallengeRecord { name, zone, value, .. } = record;
     let request = Request::get(format!("{}/zones?name={zone}", config.endpoint));
     let zones = call(solver, &config.zone_headers, request, String::new()).await?;
-    // Another account of the same user can have a pending or moved zone with this name.
+    // Prefer the active zone. The user's other Cloudflare accounts can have a zone with the same name and the status
+    // `pending` or `moved`.
     let zone_id = find_id(&zones, |zone| zone["status"] == "active").or(zones[0]["id"].as_str()).ok_or_else(|| {
         format!("Cloudflare lists no zone {zone}: give the API token Zone:Read and DNS:Edit for it; {ZONE_REMEDY}")
     })?;

@@ -1,5 +1,5 @@
-//! Reports the ports on which a task's container listens, if its service has HTTP routes. Managers use them to choose
-//! the default port and to detect a broken route.
+//! Reports the ports on which a task's container listens, if its service has HTTP routes. Managers use these ports to
+//! choose a route's default port and to detect a broken route.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Bounds for the interval between checks. It grows with the task's age, so that a container whose ports keep changing
-/// causes few Raft writes.
+/// Bounds for the interval between checks. The interval grows with the task's age, so that a container whose ports keep
+/// changing causes few Raft writes.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest interval while the container listens on no port.

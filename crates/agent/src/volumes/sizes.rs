@@ -1,7 +1,7 @@
 //! Measures volumes in the background and caches the results.
 //!
-//! Measuring a large volume can take longer than a caller waits. The measurement then continues, and later callers
-//! share it, so at most one measurement runs for each volume.
+//! Measuring a large volume can take so long that the caller times out. The measurement continues anyway, and later
+//! callers share it, so at most one measurement runs for each volume.
 
 use engine::{Engine, VolumeSize, VolumeWork};
 use model::{VolumeFailure, VolumeName};

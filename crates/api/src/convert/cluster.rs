@@ -32,8 +32,8 @@ pub(crate) fn cluster_info(c: &Cluster, tls: &TlsInfo) -> ClusterInfo {
         spec: SwarmSpec { ca_config: ca_config(c), ..spec_out(&c.spec) },
         tls_info: tls.clone(),
         root_rotation_in_progress: c.security.root_rotation.is_some(),
-        // Return each pool in canonical form, as the allocator parses it. Earlier releases also stored prefix lengths
-        // such as `/08` and `/+8`, which make a client reject the whole response.
+        // Return each pool in canonical form, as the allocator parses it. A pool that an earlier release stored can
+        // have a prefix length such as `/08` or `/+8`. A client would reject the whole response if it contained one.
         default_addr_pool: c
             .default_addr_pool
             .iter()
@@ -143,8 +143,9 @@ fn spec_out(s: &ClusterSpec) -> SwarmSpec {
     }
 }
 
-/// Applies a client's spec to the current one. As in SwarmKit, omitted or zero numbers and durations keep their value.
-/// The labels, the external CAs and the autolock setting are always replaced.
+/// Applies a client's spec to the current one. As in SwarmKit, a number or duration stays unchanged if the client omits
+/// it or sends 0. The task history limit and `keep_old_snapshots` are exceptions: they can be set to 0. The labels, the
+/// external CAs and the autolock setting are always replaced.
 pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<ClusterSpec, Failure> {
     if !matches!(sent.name.as_str(), "" | "default") {
         return Err(Failure::bad_request("swarm spec must be named \"default\""));

@@ -117,7 +117,7 @@ pub(super) fn extensions(
         has_traefik_routes,
         route_limits: Limits {
             body_bytes: labels.parsed(BODY_LABEL, "a size such as 512k or 10m", size)?,
-            // The timeout is stored in milliseconds.
+            // The timeout is stored in whole milliseconds, so anything below 1 ms would become zero.
             timeout: labels.duration(TIMEOUT_LABEL)?.map(|limit| limit.max(Duration::from_millis(1))),
         },
     })

@@ -14,7 +14,8 @@ use tokio::time::Sleep;
 /// How long a write may make no progress.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the client may stop reading indefinitely, as when a user pauses the output. Set for each request.
+/// Whether the client may stop reading indefinitely, as when a user pauses the output. Each request on the connection
+/// sets this according to its route.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StallPolicy(Arc<AtomicBool>);
 
@@ -22,7 +23,7 @@ pub(crate) struct StallPolicy(Arc<AtomicBool>);
 pub(crate) struct TimeoutStream {
     stream: BoxStream,
     stall_policy: StallPolicy,
-    /// Runs while a write is blocked.
+    /// The timer for `STALL_TIMEOUT`. It runs only while a write is blocked.
     timeout: Option<Pin<Box<Sleep>>>,
     /// Fires when the client's certificate expires.
     expiry: Option<Pin<Box<Sleep>>>,

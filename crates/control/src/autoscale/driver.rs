@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// The interval between evaluations. Nodes sample the resource usage of autoscaled services at the same interval.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum time between two passes of the loop. A proxy triggers an early pass when it holds a request for a
-/// service with zero replicas, and this pause limits the rate of such passes.
+/// The minimum time between two passes of the loop. A pass starts early when a request is waiting in a proxy for a
+/// service with zero replicas. This pause limits the rate of such passes.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Scales services until the future is dropped. `store` must accept proposals only in the leader's current term.

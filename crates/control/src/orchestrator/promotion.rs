@@ -44,8 +44,8 @@ pub fn evaluate(service: &Service, load: &Load, now: Timestamp) -> Option<Analys
     let running_since = service.active_canary()?.running_since?;
     let policy = CanaryPolicy::of(&service.spec)?;
     let auto = policy.auto_promotion.filter(|_| policy.count > 0)?;
-    // After a restart, this manager has no statistics for earlier requests. Count only the time during which it has
-    // been collecting them.
+    // After a restart, this manager has no statistics for earlier requests. The analysis period therefore starts no
+    // earlier than the first report that this manager received.
     let since = running_since.max(load.started_at().unwrap_or(now));
     let (traffic, elapsed) = (load.canaries.of(service), now.since(since));
     check_served(&auto, &traffic, policy.traffic_percent, elapsed).or_else(|| Some(analyze(&auto, &traffic, elapsed)))

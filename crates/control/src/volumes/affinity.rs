@@ -1,8 +1,8 @@
 //! Turns the location of a task's volumes into a request to the scheduler.
 //!
 //! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
-//! otherwise. A pinned volume ties its task to the node with the current copy. A service's volume policy
-//! ([`OnNodeLoss`]) decides what happens when that node is lost.
+//! otherwise. A volume is pinned if only one of the service's slots uses it. That slot's task must run on the node with
+//! the current copy. A service's volume policy ([`OnNodeLoss`]) decides what happens when that node is lost.
 
 use super::drain;
 use crate::planning::context::ServiceContext;
@@ -17,19 +17,19 @@ use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskSpec, VolumeName}
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
-/// The maximum number of services that [`group_affinity`] visits when it follows shared volumes. It ignores the volumes
-/// and constraints of any further services.
+/// The maximum number of services that [`group_affinity`] considers in a group of services that share volumes. It
+/// ignores the volumes and constraints of any further services.
 const GROUP_MAX: usize = 64;
 
 /// The effect of a task's volumes on its placement.
 pub(crate) enum Affinity {
     /// No effect. The task can be placed in a batch with others.
     None,
-    /// The scheduler tries `nodes` first, and then the nodes that satisfy each of `specs` in turn. If no node fits and
-    /// `otherwise` is set, the task stays pending with that reason. If `otherwise` is `None`, the task may run on any
-    /// node.
+    /// The scheduler tries `nodes` first. It then tries `specs` in order. These are copies of the task's spec with
+    /// extra constraints. If no node fits and `otherwise` is set, the task stays pending with that reason. If
+    /// `otherwise` is `None`, the task may run on any node.
     Preferred { nodes: Vec<NodeId>, specs: Vec<TaskSpec>, otherwise: Option<String> },
-    /// The task runs only on this drained node, which has its data until a move succeeds.
+    /// The task runs only on this drained node, because its volumes have not been moved off the node yet.
     Drained(NodeId),
     /// The task runs only on this node.
     Required(VolumeLocation),
@@ -79,13 +79,14 @@ impl Affinity {
         if task.for_node.is_some() || !task.spec.has_local_volumes() {
             return Affinity::None;
         }
-        // Use the stored service, so that a change to its volume policy label takes effect immediately, even while the
-        // rest of the update waits for other services.
+        // While an update waits for the service's dependencies, `context.service` still has the previous spec. Read the
+        // service from the snapshot instead, so that a new volume policy takes effect immediately.
         let snapshot = context.snapshot;
         let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
         let mode = &service.spec.mode;
         if pinned_volumes(task, mode).next().is_none() {
-            // A service that was scaled up may have lost its task history, so fall back to the volume's record.
+            // Prefer the slot's previous node. That node may be unknown, because a service that was scaled up may have
+            // lost its task history. Slot 1 then prefers the node on which its volume is recorded.
             let recorded = || {
                 let mut records = task.local_mounts().filter_map(|mount| snapshot.volume(&mount.name));
                 records.find_map(|volume| volume.copy_of(&service.spec.name)).map(|copy| &copy.node)
@@ -218,8 +219,8 @@ fn stale_copies(locator: &mut VolumeLocator<'_>, service: &Service, task: &Task)
     stale
 }
 
-/// Adds checks for a plan that places a task away from its data, so that the commit fails if the volume's node returns
-/// or the volume policy changes in the meantime.
+/// Guards a plan that places a task away from its data. The added checks make the commit fail if, in the meantime, the
+/// volume's node comes back or the volume policy changes.
 fn check_failover(planner: &mut Planner<'_>, location: &VolumeLocation) {
     let snapshot = planner.snapshot;
     let services = location.copy.services.iter().filter_map(|name| snapshot.service_named(name));

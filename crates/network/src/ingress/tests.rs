@@ -10,7 +10,8 @@ fn veth_name(id: &str) -> VethName {
     VethName::from_endpoint_id(id).unwrap()
 }
 
-/// A node with one local container, and a peer with one container and a return route.
+/// Returns the ingress state of a node with one container and one peer node. Two routes lead to the peer: one for the
+/// peer's container, and one for replies.
 fn sample() -> Ingress {
     let (peer, mark) = (ip("192.0.2.2"), 0x5300_0202);
     let container = IngressContainer { address: ip("10.0.0.5"), mac: Mac([2, 0x42, 10, 0, 0, 5]) };

@@ -1,5 +1,5 @@
-//! Lock files in the data directory. They ensure that at most one daemon and one data path (networking) process use the
-//! directory at a time.
+//! Lock files in the data directory. One ensures that only one daemon uses the directory at a time. Another does the
+//! same for the networking (data path) process.
 
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;

@@ -1,5 +1,5 @@
-//! The store for all components of a manager: local reads, linearizable reads on request, and proposals that are
-//! forwarded to the leader.
+//! The store that all components of a manager use. Reads are local unless the caller asks for a linearizable read.
+//! Writes (proposals) are forwarded to the leader.
 
 use crate::storage::store_machine::decode_conflict;
 use async_trait::async_trait;
@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 
-/// How long a write or a read waits for a leader. Docker waits 25 s, but its elections take 10 s and ours take about 1
-/// s.
+/// How long a write or a read waits for a leader. This is shorter than Docker's 25 s, because elections are faster:
+/// about 1 s in Swarmlite, and 10 s in Docker.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before retrying a request, unless the leader changes sooner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
@@ -27,7 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval for re-establishing lost connections to other managers.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the leader's list of lagging members stays valid. Every linearizable read refreshes it.
+/// How long this manager caches the leader's list of lagging (unresponsive or stalled) Raft members. Every linearizable
+/// read refreshes it.
 const LAGGING_TTL: Duration = Duration::from_secs(30);
 
 /// [`StoreClient`] over Raft.
@@ -38,7 +39,7 @@ pub(crate) struct RaftStore {
     channels: Channels,
     /// The read index request that has not been sent yet. Readers that arrive in the meantime share it.
     next_read: Arc<Mutex<Option<SharedRead>>>,
-    /// Held by the request in flight.
+    /// Locked while a read index request is in flight, so that only one is sent at a time.
     reading: Arc<tokio::sync::Mutex<()>>,
     /// The lagging members from the leader's last response, and when it arrived.
     lagging: LaggingMembers,
@@ -129,8 +130,8 @@ impl RaftStore {
         }
     }
 
-    /// Waits until this manager has applied a committed proposal, so that the caller reads its own write. A timeout
-    /// does not undo the commit.
+    /// Waits until this manager has applied a committed proposal, so that the caller reads its own write. Returns `Ok`
+    /// even after a timeout, because the proposal is already committed.
     async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<u64, ProposeError> {
         if self.raft.wait_applied(index, time_left(deadline)).await.is_err() {
             tracing::debug!(index, "timed out waiting for this manager to apply a committed change");
@@ -192,8 +193,8 @@ impl RaftStore {
         let started = Instant::now();
         let request = async move {
             let guard = timeout_at(started + LEADER_TIMEOUT, reading.lock()).await;
-            // Later readers must not share this request, because its response may miss writes acknowledged in the
-            // meantime.
+            // The request is about to be sent, so stop sharing it with new readers. Its response may miss writes that
+            // are acknowledged after this point.
             slot.lock().unwrap_or_else(PoisonError::into_inner).take();
             let _guard = guard.map_err(|_| ReadError::NoLeader { waited: started.elapsed() })?;
             Self::read_index(raft, views, channels, lagging, started).await
@@ -229,16 +230,18 @@ impl StoreClient for RaftStore {
     }
 }
 
-/// The store through which the leader of one term makes all of its own decisions: the control loops, failure detection,
-/// key and CA rotation, and manager changes. A proposal is appended to this manager's log in that term, or not at all.
+/// A store that is bound to one Raft term. The leader uses it for all of its own decisions: the control loops, failure
+/// detection, key and CA rotation, and manager changes. A proposal is appended to this manager's log in that term, or
+/// not at all.
 ///
-/// A leader plans from the state that it has seen. If its proposal were committed in a later term, it could combine
-/// with that term's proposals and, for example, replace twice as many tasks as allowed or remove one task slot too
-/// many. A transaction's version checks do not prevent this, because the two proposals may have no object in common.
+/// A leader plans from the state that it has seen. If its proposal could be appended in a later term, the new leader
+/// might make a similar proposal without knowing of the first. Together, the two could replace twice as many tasks as
+/// allowed, or remove one task slot too many. A transaction's version checks do not prevent this, because the two
+/// proposals may have no object in common.
 ///
 /// Restricting proposals to one term does prevent it. An entry of this term precedes the first entry of every later
-/// leader, and a new leader applies its first entry before it decides anything ([`crate::leader`]). Every later leader
-/// therefore sees this term's proposals before making its own, and none of them can be committed afterward.
+/// leader, and a new leader applies its first entry before it decides anything ([`crate::leader`]). By then, each
+/// proposal of this term either is visible to the new leader or can never be committed.
 pub(crate) struct LeaderStore {
     store: Arc<RaftStore>,
     term: u64,
@@ -269,7 +272,7 @@ impl StoreClient for LeaderStore {
             Attempt::Committed(index) => Ok(index),
             Attempt::Unknown(reason) => Err(ProposeError::Unknown { reason }),
             // The leader is rejecting proposals because it is transferring leadership or cannot reach a majority. It
-            // may still remain the leader, so do not return `Deposed`.
+            // might keep its leadership, so do not return `Deposed`.
             Attempt::Retry => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
         }
     }
@@ -367,8 +370,8 @@ fn conflict(bytes: &[u8]) -> ProposeError {
     }
 }
 
-/// Waits until the leadership differs from `seen`, but at most [`RETRY_INTERVAL`]. Waking on any change of the view
-/// would be too frequent, because a rejected request itself changes the view.
+/// Waits up to [`RETRY_INTERVAL`] for the leadership to differ from that in `seen`. Other changes to the view are
+/// ignored: a rejected request itself changes the view, and would trigger its own retry.
 async fn wait_for_leader_change(views: &mut watch::Receiver<RaftView>, seen: &RaftView) {
     let leadership = |v: &RaftView| (v.term, v.role, v.leader, v.stopped.is_some());
     let changed = views.wait_for(|now| leadership(now) != leadership(seen));

@@ -31,8 +31,8 @@ pub enum ProxyCommand {
     #[serde(rename = "Tell")]
     Configure(Config),
     /// Replaces only the set of live containers. Older releases cannot parse this message, but they never receive it. A
-    /// daemon sends it only to a proxy of its own build. A new proxy also sends it to the old proxy after `TakeOver`,
-    /// but an older release has closed the connection by then.
+    /// daemon sends it only to a proxy of its own build. A new proxy also forwards it to the proxy that it replaced,
+    /// but a proxy from an older release closes the connection after `TakeOver`.
     Containers(Option<BTreeSet<IpAddr>>),
     /// Reports that the sending daemon no longer needs the proxy. The proxy exits if no other daemon needs it.
     Leave,

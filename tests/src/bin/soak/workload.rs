@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long clients stream logs and events before they disconnect.
 const STREAM_DURATION: Duration = Duration::from_secs(2);
 const PARTITION_DURATION: Duration = Duration::from_secs(4);
-/// The nodes that are restarted, partitioned and power-cycled in turn. The first manager and the first worker are
-/// excluded: a memory leak shows only in a process that keeps running.
+/// The indexes of the nodes to restart, partition and power-cycle. Each round uses the next one. The first manager and
+/// the first worker are excluded: a memory leak shows only in a process that keeps running.
 const FAULT_TARGETS: [usize; 3] = [1, 2, 4];
 /// The node that leaves the swarm and rejoins it.
 const LEAVING_NODE: usize = 4;

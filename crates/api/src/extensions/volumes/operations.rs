@@ -104,7 +104,7 @@ async fn start(
     let mut shown = None;
     api.change(|state, now| {
         let Started { mut operation, transaction } = build(state, id.clone(), now)?;
-        // The store sets the same time when it commits the transaction.
+        // Fill in the creation time for the response. The store records the same time when it commits the transaction.
         operation.meta.created_at = now;
         shown = Some(convert::volume_operation(state, &operation, now));
         Ok(transaction)

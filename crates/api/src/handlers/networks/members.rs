@@ -13,7 +13,7 @@ use store::{ObjectId, Snapshot};
 
 /// The length of the node ID prefix in the peer list.
 const PEER_NAME_LEN: usize = 12;
-/// How long to wait for the engine's container list. After a timeout, the rest of the response is still returned.
+/// How long to wait for the engine's container list. After a timeout, `inspect` responds without those containers.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The services, tasks and nodes on a network.
@@ -161,7 +161,8 @@ impl Api {
     /// Returns this node's containers on the network, by ID. Empty if the engine does not respond.
     async fn containers_on(&self, network: &Network) -> Containers {
         let mut containers = self.containers_on_backing_network(network, network.spec.name.as_str()).await;
-        // Each subnet that was added to the ingress network has its own network in the engine.
+        // The swarm can add subnets to the ingress network as it fills up. Each added subnet is a separate network in
+        // the engine, named `NAME.2`, `NAME.3` and so on.
         for number in (2..=network.subnets.len()).filter(|_| network.is_growable()) {
             containers
                 .extend(self.containers_on_backing_network(network, &format!("{}.{number}", network.spec.name)).await);

@@ -18,8 +18,8 @@ use std::time::Duration;
 pub(crate) const SSH_LABEL: &str = "swarmlite.ssh";
 /// The maximum number of machines to inspect or set up concurrently.
 pub(crate) const MAX_PARALLEL: usize = 16;
-/// The maximum number of concurrent SSH logins. All logins may pass through one jump host. By default, `sshd` starts
-/// dropping connections when ten are waiting for authentication (`MaxStartups`).
+/// The maximum number of concurrent SSH logins. It is below ten because all logins might go through the same jump host.
+/// By default, that host's `sshd` starts dropping connections when ten are unauthenticated (`MaxStartups`).
 const MAX_PARALLEL_LOGINS: usize = 8;
 /// How long a node may take to become healthy after it has joined or restarted.
 pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,7 +36,7 @@ pub(crate) const COMMON: &str = include_str!("scripts/common.sh");
 pub(super) const PREREQUISITES: &str = include_str!("scripts/prerequisites.sh");
 /// Installs Swarmlite.
 pub(super) const INSTALL: &str = include_str!("scripts/install.sh");
-/// Finds the local address that leads to a manager.
+/// Prints the source address that the machine uses to reach a manager.
 pub(super) const ROUTE: &str = include_str!("scripts/route.sh");
 const INSPECT: &str = include_str!("scripts/inspect.sh");
 const GRANT: &str = include_str!("scripts/grant.sh");
@@ -68,14 +68,14 @@ impl Machine {
         ctx.line(format!("{}: {text}", self.destination))
     }
 
-    /// Collects the machine's facts.
+    /// Inspects the machine and returns the results as [`Facts`].
     pub(crate) async fn inspect(&self, ctx: &Context) -> Result<Facts, CliError> {
         let output = self.run("inspect the machine", INSPECT, &[], b"").await?;
         Ok(Facts::parse(&output, ctx.now()))
     }
 
-    /// Returns the address from which the machine reaches a manager. If `is_running` is set, the manager should already
-    /// be listening, so this also tests the connection.
+    /// Returns the address from which the machine reaches a manager. If the manager is already running (`is_running`),
+    /// this also checks that the machine can connect to it.
     pub(super) async fn source_address(&self, manager: SocketAddr, is_running: bool) -> Result<IpAddr, CliError> {
         let (address, port) = (manager.ip().to_string(), manager.port().to_string());
         let arguments = if is_running { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
@@ -120,7 +120,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Joins the swarm of `ctx` with a single-use token. `flags` are passed to `swarmlite join`.
+    /// Joins the machine to the swarm that `ctx` is connected to, using a single-use token. `flags` are passed to
+    /// `swarmlite join`.
     pub(crate) async fn join(&self, ctx: &Context, role: &str, flags: &[String]) -> Result<(), CliError> {
         let manager = Target::Selected(ctx.client.get("/nodes", &[]).await?).manager_address();
         let manager = manager.ok_or_else(|| self.error("no manager is reachable: see `swarmlite node ls`"))?;
@@ -198,8 +199,8 @@ mod tests {
 
     #[tokio::test]
     async fn package_tools_are_retried_only_while_locked() {
-        // The fake package tool prints the message, and fails until the script calls `sleep` before a retry. A
-        // successful exit therefore shows that the script retried.
+        // The fake package tool prints `message` and fails. The script calls `sleep` before each retry, and the fake
+        // `sleep` makes the tool succeed. A successful exit therefore shows that the script retried.
         let scenario = r#"sleep() { code=0; }; tool() { echo "$1"; return $code; }; code=2; package_tool tool "$1""#;
         let script = format!("{}{scenario}", COMMON.replace("/run/swarmlite-setup.lock", "lock"));
         for (message, is_retried) in [

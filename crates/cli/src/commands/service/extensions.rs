@@ -71,8 +71,8 @@ pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     Ok(())
 }
 
-/// Checks the cron flags. Only a job may have a schedule, and `cron-job` mode and [`SCHEDULE_FLAGS`] require a
-/// schedule.
+/// Checks the cron flags. Only a job may have a schedule. A schedule is required in `cron-job` mode, and with any of
+/// the [`SCHEDULE_FLAGS`].
 pub(super) fn check(flags: &Flags, is_job: bool, spec: &ServiceSpec) -> Result<(), CliError> {
     let scheduled = spec.labels.contains_key(SCHEDULE);
     if flags.text("mode") == "cron-job" && !scheduled {

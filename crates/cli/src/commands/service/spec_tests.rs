@@ -493,7 +493,7 @@ fn swap_and_generic_resources_are_sent_and_changed() {
     );
 }
 
-/// `docker service update` panics on a plugin service.
+/// The Docker CLI offers no reference for this case, because `docker service update` panics on a plugin service.
 // Promise: plugin-api
 #[test]
 fn plugin_service_accepts_non_container_updates() {

@@ -41,8 +41,8 @@ fn fields_follow_cron_rules() {
         ("0 12 * * 7", ["2024-03-03T12:00:00Z", "2024-03-10T12:00:00Z"]),
         ("0 12 * * 5-7", ["2024-03-01T12:00:00Z", "2024-03-02T12:00:00Z"]),
         ("0 0 * Dec 0", ["2024-12-01T00:00:00Z", "2024-12-08T00:00:00Z"]),
-        // A date must match either the day of the month or the day of the week. If one of these two fields starts with
-        // `*`, the date must match both.
+        // There are two day fields: day of the month and day of the week. If either starts with `*`, a date must match
+        // both. Otherwise, matching one is enough.
         ("0 0 13 * 5", ["2024-03-08T00:00:00Z", "2024-03-13T00:00:00Z"]),
         ("0 0 */2 * 5", ["2024-03-15T00:00:00Z", "2024-03-29T00:00:00Z"]),
         ("@hourly", ["2024-03-01T11:00:00Z", "2024-03-01T12:00:00Z"]),
