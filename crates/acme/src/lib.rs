@@ -3,8 +3,8 @@
 //! **Owns** the exchange with the ACME server and the DNS provider, and the persistence of its progress. Each step is
 //! stored before the next one starts, so a new leader resumes its predecessor's certificate orders.
 //!
-//! **Must never** decide which hosts need a certificate or respond to HTTP and TLS challenges. `control::certificates`
-//! selects the hosts, and the nodes that serve the routes respond to the challenges.
+//! **Must never** decide which hosts need a certificate, and must never respond to HTTP or TLS challenges.
+//! `control::certificates` selects the hosts, and the nodes that serve the routes respond to the challenges.
 
 #![forbid(unsafe_code)]
 
@@ -68,14 +68,15 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         let existing: Vec<_> = cache.values().cloned().collect();
         let orders = OrderDriver { store, seams, existing: &existing, dns_lock: Default::default() };
         let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
-        // Do not prune the stored orders while a query for a certificate's renewal window is pending. The response may
-        // show that an order is still needed.
+        // A renewal query asks the CA when to renew a certificate. The response may show that a stored order is still
+        // needed, so do not prune the orders while a query is pending.
         if renewal_queries.is_empty()
             && let Some(change) = prune(&state, &existing, now)
         {
             let _retried_next_pass = store.propose(change).await;
         }
-        // No order is running now, so none can start to use a record that is being removed.
+        // Remove unused DNS-01 challenge records. No order is running now, so no order can start to use a record during
+        // its removal.
         let idle_max = cleanup.run(&orders, now).await.unwrap_or(IDLE_INTERVAL_MAX);
         let mut interval = PASS_INTERVAL;
         if hosts.is_empty() && !renewal_queries.is_empty() {
@@ -97,8 +98,8 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
     }
 }
 
-/// Returns a value for detecting changes to the settings for DNS-01 and external account binding (EAB). It also covers
-/// the data of the secrets that those settings name.
+/// Returns a value for detecting changes to the settings for DNS-01 and external account binding (EAB). The value also
+/// changes when a secret named in those settings gets new data.
 fn settings_version(state: &Snapshot) -> (AcmeSettings, Vec<PayloadId>) {
     let settings = AcmeSettings::of(state);
     let secrets = settings.secrets().filter_map(|(name, _)| state.named(Kind::Secret, name)?.dependency());

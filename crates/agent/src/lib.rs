@@ -19,7 +19,7 @@
 //! - `watcher` follows the engine's events.
 //! - `volumes` serves the managers' requests to move, back up, restore and remove volumes.
 //! - `images` removes unused images that the swarm pulled, and `disk` watches the free disk space.
-//! - `usage` reports the resource usage of the node and its tasks, and the proxy's `traffic`.
+//! - `usage` reports the resource usage of the node and its tasks, and the HTTP proxy's traffic samples.
 //! - `session` communicates with the managers while the engine is available.
 
 #![forbid(unsafe_code)]
@@ -88,7 +88,7 @@ pub struct AgentConfig {
     /// cluster's data path port. If `None`, the node receives no network state and its containers cannot join swarm
     /// networks.
     pub data_path: Option<SocketAddr>,
-    /// The reason why this node's containers cannot join swarm networks.
+    /// The reason why this node's containers cannot join swarm networks, or `None` if there is no known problem.
     pub no_networks: Option<String>,
     /// This node's API socket, at a path that the engine can mount. Containers that mount Docker's socket get this one
     /// instead. If `None`, they get the engine's socket.
@@ -124,7 +124,7 @@ pub(crate) struct AgentContext {
     pub(crate) engine: Arc<dyn Engine>,
     /// Set by the watcher when the engine has been unreachable for so long that the node is unusable.
     pub(crate) engine_unavailable: watch::Sender<bool>,
-    /// How many times the watcher lost or failed to reach the engine.
+    /// How many times the watcher lost its connection to the engine or failed to connect.
     pub(crate) engine_losses: AtomicU64,
     /// Whether the engine's disk is nearly full.
     pub(crate) disk_full: watch::Sender<bool>,
@@ -281,9 +281,9 @@ impl Agent {
 /// Returns the first engine error, after removing as much as possible.
 pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Engine) -> Result<(), EngineError> {
     let (disk, file) = (&*env.disk, config.state_file.as_path());
-    // Only the state file records which plugins the agent installed. Keep those records until the plugins are removed,
-    // so that an interrupted cleanup can be repeated. Read errors are ignored, because they were already reported when
-    // the agent started.
+    // The state file holds the only list of the plugins that the agent installed. Keep that list until the plugins are
+    // removed, so that an interrupted cleanup can be repeated. Read errors are ignored, because they were already
+    // reported when the agent started.
     let plugins = state_file::read(disk, file).await.map(|saved| saved.plugins).unwrap_or_default();
     let cleared = if plugins.0.is_empty() {
         disk.remove(file).await

@@ -86,7 +86,8 @@ pub trait Swarm: Send + Sync + 'static {
     fn gossip(&self) -> Option<GossipView> {
         None
     }
-    /// Returns the swarm networks that this node's containers use or can join. A worker knows no others.
+    /// Returns the swarm networks that this node's containers use or can join. These are the only swarm networks that a
+    /// worker knows.
     fn networks(&self) -> Vec<NetworkView> {
         Vec::new()
     }
@@ -106,8 +107,8 @@ pub trait Swarm: Send + Sync + 'static {
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         Err(ExecError { status: 503, message: format!("node {} is not available", request.node) })
     }
-    /// Sends a standalone volume request to a node, outside any volume operation such as a move or a backup. The caller
-    /// sets the timeout: dropping the future abandons the request.
+    /// Sends a single volume request to a node. The request is not part of a volume operation such as a move or a
+    /// backup. The caller must apply its own timeout. Dropping the future abandons the request.
     async fn call_volume(&self, _node: &NodeId, _request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
         Err(VolumeFailure::transient("the node is not available"))
     }

@@ -14,7 +14,7 @@ async fn send(world: &World, path: &str, spec: &Value, auth: &str) -> support::T
     world.send(request.body(Full::from(spec.to_string())).expect("a request")).await
 }
 
-/// Opens `/events`, then creates a service with the given name. Returns the stream's text up to that service's event.
+/// Opens `/events`, then creates a service named `until`. Returns the stream's text up to that service's event.
 async fn events(world: &World, until: &str) -> String {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(world.connect())).await.expect("a connection");

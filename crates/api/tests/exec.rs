@@ -234,8 +234,8 @@ async fn invalid_exec_requests_return_docker_errors() {
     world.swarm.engines.lock().remove(&node_id(3));
     let unavailable = format!("node {} is not available", node_id(3));
     world.post(&path(&two), &attached(&["true"])).await.is(503, &unavailable);
-    // The test's random number generator starts at 16 times the node's number, which is 0x20 for node 2. Both container
-    // IDs on that node therefore start with `2`.
+    // Start a second container on node 2 to get an ambiguous ID prefix. The bytes of container IDs come from
+    // `CountingRng`, which counts up from 0x20 on this node, so both IDs start with `2`.
     let (other, _) = container(&world, 3, 2).await;
     let shared: String = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
     world

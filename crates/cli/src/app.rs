@@ -139,7 +139,7 @@ pub(crate) fn command() -> clap::Command {
 /// Makes flags behave like Docker's: a boolean flag accepts a value (`--detach=false`), and the last occurrence of a
 /// repeated flag wins.
 fn with_go_flag_rules(command: clap::Command) -> clap::Command {
-    // With equal display order, the help sorts flags by name, as Docker's does.
+    // Give all flags the same display order, so that `--help` sorts them by name, as in Docker.
     let command =
         command.args_override_self(true).mut_args(|arg| arg.display_order(0)).mut_args(|arg| match arg.get_action() {
             ArgAction::SetTrue => arg
@@ -202,8 +202,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let Cli { global, command } = cli;
     let target = global.target.clone().or_env(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
     match &command {
-        // These commands act on the local host, so they reject a remote target. `daemon` and `dev` check only the
-        // flags. They therefore still work if environment variables select a remote swarm.
+        // These commands act on the local host, so they reject a remote target. `daemon` and `dev` reject it only if a
+        // flag selects it. They ignore a target that is set in the environment.
         Command::Daemon(_) => global.target.require_local("daemon")?,
         Command::Dev(_) => global.target.require_local("dev")?,
         Command::Restore(_) => target.require_local("restore")?,

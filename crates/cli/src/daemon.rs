@@ -387,8 +387,8 @@ pub(crate) async fn run(args: DaemonArgs, debug: bool) -> ExitCode {
 /// Runs the host's data path until it is signaled or no longer needed.
 pub(crate) async fn run_data_path(args: DataPathArgs, debug: bool) -> ExitCode {
     match start_data_path(args, debug, || notify_systemd(sd_notify::NotifyState::Ready)).await {
-        // swarmlite-network.service tells systemd to restart the process on this exit code, which starts the new
-        // binary.
+        // A daemon from a different build asked this process to exit. This exit code makes systemd restart the process
+        // from the new binary (see swarmlite-network.service).
         Ok(DataPathExit::Replaced) => ExitCode::from(EXIT_REPLACED),
         ended => exit_code("data-path", ended.map(drop)),
     }

@@ -4,9 +4,9 @@
 //! restart supervisor, the task reaper, the scheduler, the constraint enforcer and the rollout of new secret and config
 //! data. Together they form one pure function of a snapshot, [`reconcile`]. It is level-triggered: it acts on the
 //! current state, not on events, and reads all progress (updates, schedules, restart delays, failure counts) from the
-//! store. A single commit takes a service from its spec to assigned tasks. The `driver` module runs the function on the
-//! leader. Other pure functions turn user requests into transactions (`change`), decide which nodes are managers
-//! (`autopilot`, `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
+//! store. A single commit both creates a service's tasks and assigns them to nodes. The `driver` module runs the
+//! function on the leader. Other pure functions turn user requests into transactions (`change`), decide which nodes are
+//! managers (`autopilot`, `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
 //!
 //! This crate must never do I/O outside the driver, read a clock, use randomness that the caller did not supply, or
 //! keep progress in memory.
@@ -14,9 +14,9 @@
 //! A *plan* is the transaction that [`reconcile`] returns. It can enter the Raft log only during the term of the leader
 //! that computed it (see `driver::run`). Each leader therefore sees the effects of all earlier leaders' plans. However,
 //! a proposal with an unknown outcome may be applied late, and other writers can commit at any time. Every plan must be
-//! safe even if it is lost or proposed twice. To ensure this, it checks the version of the service, of each node that
-//! it assigns a task to, and of each task that it changes. A new task's ID is derived from its predecessor
-//! ([`next_task_id`]), so the same replacement is never created twice.
+//! safe even if it is lost or proposed twice. To ensure this, the plan checks the version of the service, of each node
+//! that it assigns a task to, and of each task that it changes. A new task's ID is derived from the task that it
+//! replaces ([`next_task_id`]), so the same replacement is never created twice.
 
 #![forbid(unsafe_code)]
 
@@ -76,14 +76,16 @@ pub use volumes::anonymous_volumes;
 use model::{ServiceId, Timestamp};
 use store::Snapshot;
 
-/// Moves the services identified by `key` toward their desired state, as far as one transaction allows. Once the
-/// transaction is applied, or if it is empty, there is nothing to do before [`Plan::wake_at`] unless the state changes.
+/// Moves the services identified by `key` toward their desired state, as far as one transaction allows. The caller
+/// applies the transaction unless it is empty. After that, there is nothing to do until [`Plan::wake_at`] or the next
+/// state change.
 pub fn reconcile(snapshot: &Snapshot, key: &ReconcileKey, now: Timestamp) -> Plan {
     let batch = reconcile_services(snapshot, expand(snapshot, [key]), now, Budget::default());
     Plan { wake_at: batch.wakes.values().copied().min(), transaction: batch.transaction }
 }
 
-/// Reconciles several services in one transaction, within `budget`. Services that did not fit get a wake-up at `now`.
+/// Reconciles several services in one transaction, within `budget`. If a service does not fit, its wake-up time is
+/// `now`, so that it is reconciled again immediately.
 pub fn reconcile_services(
     snapshot: &Snapshot,
     services: impl IntoIterator<Item = ServiceId>,

@@ -63,7 +63,7 @@ impl Filters {
         self.0.keys().map(String::as_str)
     }
 
-    /// Returns the values of one filter, which are empty if it is not set.
+    /// Returns the values of one filter. The iterator is empty if the filter is not set.
     pub fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.get(name).into_iter().flatten().map(String::as_str)
     }

@@ -59,7 +59,7 @@ fn base_overlay(desired: &DesiredNetworks, known: &DriverNetwork, uplink: Uplink
     }
 }
 
-/// Returns the network's MTU option, or else the uplink's MTU minus the overhead.
+/// Returns the network's MTU option if it is set. Otherwise returns the uplink's MTU minus the encapsulation overhead.
 fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
     let overhead = match (known.is_encrypted, uplink.local.is_ipv6()) {
         (false, false) => OVERHEAD_V4,

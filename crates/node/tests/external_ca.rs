@@ -1,7 +1,7 @@
 //! External CAs, which sign node certificates instead of the managers. The tests run whole nodes in one process on
 //! loopback addresses, with a scriptable signing service.
 //!
-//! An attestation is a value in a certificate that proves that a manager requested the certificate.
+//! An attestation is a value embedded in a certificate. It proves that a manager requested the certificate.
 
 use crate::support::cfssl::{CaBehavior, Cfssl, new_root, sign};
 use crate::support::{self, Host, OffsetClock, all_ready, ip, new_net, state, until};
@@ -460,14 +460,15 @@ async fn root_rotates_to_an_external_ca_and_back() {
         .await
         .expect("one CA is reachable");
     assert!(!cluster_of(&hosts[0]).await.root_ca.has_key());
-    // The current external CA cannot be removed or replaced by another, and a rotation needs it to be reachable.
+    // The swarm lacks the root's key, so it must keep a reachable external CA for that root, even to start a rotation.
+    // It also cannot rotate directly to another external root.
     let without = with_external_cas(cluster_of(&hosts[0]).await, std::slice::from_ref(&unreachable));
     let Err(SwarmError::Invalid(reason)) = hosts[0].node().check_external_cas(&without).await else {
         panic!("an unreachable CA should be rejected")
     };
     assert_eq!(reason, no_ca_error("current"));
     assert_eq!(rejection(&[], NewRoot::Generated).await, no_ca_error("current"));
-    // An unresponsive CA does not hide a working one.
+    // The check passes if one CA responds, even if an unresponsive CA is listed first.
     let silent = hosts[0].env().net.listen(format!("{}:0", hosts[0].ip).parse().expect("an address")).await;
     let silent = silent.expect("a port");
     let mute = ExternalCa { url: format!("https://{}/sign", silent.local_addr().expect("an address")), ..ca.spec() };

@@ -34,8 +34,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// are idle only briefly.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the rest of an upload may take after the response has ended. If the backend stops reading, the upload never
-/// completes. That would block the connection, and also any client that finishes its upload before reading the
-/// response. For comparison, nginx closes the connection immediately, and Go's `ReverseProxy` waits 50 ms.
+/// completes. Without a timeout, the connection would stay blocked. A client that reads the response only after it has
+/// sent the whole body would hang too. For comparison, nginx closes the connection immediately, and Go's `ReverseProxy`
+/// waits 50 ms.
 const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_IDLE_CONNECTIONS: usize = 1024;
 /// The length of the backend ID in a sticky-session cookie.
@@ -169,7 +170,8 @@ impl Backend {
         self.last_request.load(Ordering::Relaxed)
     }
 
-    /// Sends a request with its HTTP version, and returns the response once its head has arrived.
+    /// Sends a request over HTTP/1 or HTTP/2, according to `request.version()`. Returns as soon as the response head
+    /// has arrived.
     pub(crate) async fn send(
         self: &Arc<Self>,
         mut request: Request<Upload>,
@@ -327,7 +329,7 @@ impl Backend {
     }
 }
 
-/// Copies a request that can be retried: it has a safe method and no body.
+/// Copies the request for a retry. Returns `None` unless the request has a safe method and no body.
 fn clone_for_retry(request: &Request<Upload>) -> Option<Request<Upload>> {
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if !is_safe || !request.body().is_end_stream() {

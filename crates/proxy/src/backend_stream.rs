@@ -12,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a container must be missing before its connections fail. The daemon can briefly report a running container
-/// as missing. After a restart, it may not know yet that the container's node is reachable again. Also, if several
-/// daemons share this proxy, one of them may have stale state.
+/// How long a container must be missing before its connections fail. The delay is needed because the daemon can briefly
+/// report a running container as missing. A daemon that has just restarted may not know yet that the container's node
+/// is reachable. Also, if several daemons share this proxy, one of them may have stale state.
 const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// A backend connection that fails once the task's container is gone. Data already received is still delivered; only a
@@ -44,7 +44,7 @@ impl BackendStream {
 async fn wait_until_gone(mut missing: watch::Receiver<Option<Instant>>) {
     loop {
         let since = missing.wait_for(Option::is_some).await.map(|since| *since);
-        // The backend was dropped, so it has no requests in flight.
+        // If the channel is closed, the `Backend` was dropped, so there are no requests in flight to abort.
         let Ok(Some(since)) = since else { return pending().await };
         let back = timeout_at(since + MISSING_GRACE_PERIOD, missing.wait_for(Option::is_none)).await;
         if !matches!(back, Ok(Ok(_))) {

@@ -1,6 +1,7 @@
 //! Power-cut tests. A child process writes to a Raft log on a dedicated ext4 image, and records each acknowledged write
-//! in a notes file on another disk. The test suspends the child and copies the image. As after a power cut, the copy
-//! lacks any data that the kernel has not written yet. The copy must contain everything that was acknowledged.
+//! in a notes file on another disk. The test suspends the child and copies the image. The copy lacks any data that the
+//! kernel has not written yet, just like a disk after a power cut. The copy must contain everything that was
+//! acknowledged.
 //!
 //! Requires root and loop devices. `POWER_CUTS` sets the number of cuts for the mixed workload (default 3). The
 //! compaction, truncation and reopening tests run `1 + POWER_CUTS / 10` times.
@@ -217,7 +218,7 @@ async fn truncate(dir: &Path) {
 async fn reopen(dir: &Path) {
     for round in 1_u64.. {
         let log = SledLog::open(&dir.join("raft")).await.unwrap();
-        // The first round is long, so that there are segments to reuse.
+        // The first round is long, so that sled has disk segments to reuse in later rounds.
         let last = 5_000 + 40 * round;
         fill(&log, Workload::Reopening, last).await;
         purge(&log, last - 60).await;
@@ -436,7 +437,8 @@ async fn nothing_is_lost_while_a_log_is_opened() {
     cut_after(Workload::Reopening).await;
 }
 
-/// Validates the test method: sled without our sync must lose data that it reported as flushed.
+/// Validates the test method: plain sled must lose data that it reported as flushed, because it lacks the extra sync
+/// that `SledLog` performs.
 // Promise: raft-method
 #[tokio::test]
 #[ignore = "requires root"]

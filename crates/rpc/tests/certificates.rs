@@ -222,8 +222,8 @@ impl Admission for CountingAdmission {
 }
 
 /// Holds a unary call open until the server has made `checks` admission checks. The first check is for the headers, and
-/// the second is for the message. If `removed` is true, the caller is then removed from the swarm. Finally completes
-/// the call, and returns its result and the number of times that the handler ran.
+/// the second is for the message. If `removed` is true, the caller is then removed from the swarm. Finally, this
+/// function completes the call. Returns the call's result and the number of times that the handler ran.
 #[allow(clippy::disallowed_methods)] // the call runs concurrently with the test
 async fn hold_call_open(checks: u32, removed: bool) -> (Result<(), Status>, u32) {
     let (world, reached) = (TestCluster::new(), CountingCa::default());
@@ -314,15 +314,15 @@ async fn expiry_and_clock_skew_are_reported() {
         Code::Unimplemented
     );
 
-    // Only the manager's certificate has expired, by the caller's clock.
+    // According to the caller's clock, the manager's certificate has expired but the caller's has not.
     let long = fixture.world.identity('w', Role::Worker, 'c', &fixture.world.root, 1000 * HOUR);
     let status = renew_error(&channels_at(&fixture.world, long.clone(), START + 25 * HOUR)).await;
     let message =
         "cannot secure the connection to 10.0.0.1:2377: the certificate of the manager at 10.0.0.1:2377 has expired at";
     assert!(describe(&status).starts_with(message), "{}", describe(&status));
 
-    // The caller's certificate has expired only by the manager's clock. The manager rejects it, and the caller reports
-    // the reason.
+    // The manager's clock is ahead, so only the manager considers the caller's certificate expired. The manager rejects
+    // the certificate, and the caller reports the reason.
     let short = fixture.world.identity('w', Role::Worker, 'c', &fixture.world.root, 2 * HOUR);
     fixture.world.clock.set(START + 5 * HOUR);
     let status = renew_error(&channels_at(&fixture.world, short, START)).await;

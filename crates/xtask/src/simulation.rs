@@ -11,7 +11,7 @@ pub(crate) const SIMULATOR: &str = "swarmlite-sim";
 pub(crate) const FUZZER: &str = "swarmlite-fuzz";
 
 /// The number of seeds per simulation layer. Layer 2 simulates Raft, the store and the control loops, and layer 3
-/// simulates complete nodes. `cargo xtask sim` accepts any range.
+/// simulates complete nodes. To run other seeds, use `cargo xtask sim --seeds A..B`.
 const LAYER_2_SEEDS: u64 = 200;
 const LAYER_3_SEEDS: u64 = 12;
 /// How many inputs each fuzz target gets. The limit is a count rather than a duration, so that every host tests the
@@ -30,7 +30,7 @@ pub(crate) fn layer_3(context: Context) -> StepResult {
     run_seeds(context, "3", 0, LAYER_3_SEEDS)
 }
 
-/// Simulates seeds that the other steps do not cover, starting at the seed of this run.
+/// Simulates seeds that the other steps do not cover. The range starts at `context.seed` if that is set.
 pub(crate) fn random_seeds(context: Context) -> StepResult {
     let first = context.seed.unwrap_or(LAYER_2_SEEDS);
     let layer_2 = run_seeds(context.logging_to("sim-random-2"), "2", first, LAYER_2_SEEDS / 2)?;
@@ -49,8 +49,8 @@ pub(crate) fn double_run(context: Context) -> StepResult {
     for (layer, seed) in [("2", "1"), ("2", "2"), ("3", "1")] {
         let trace = || {
             let simulator = context.binary_command(SIMULATOR)?;
-            // Only standard output is compared, which rules out `run::logged` because it mixes in standard error.
-            // `run::output` has no time limit, so wrap the simulator in `timeout(1)`.
+            // Compare only standard output. `run::logged` would mix in standard error, so use `run::output`. It has no
+            // time limit, so wrap the simulator in `timeout(1)`.
             let mut command = Command::new("timeout");
             command.arg(context.timeout.as_secs().to_string()).arg(simulator.get_program());
             run::output(command.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)

@@ -258,8 +258,8 @@ impl FaultInjector {
                 true
             }
             FaultKind::SlowDisk => {
-                // Sometimes slow down the disks of all managers instead of just one. This delays the moment when a
-                // write is durable on a majority. Only before that moment can a power loss destroy the write.
+                // Sometimes slow down the disks of all managers instead of just one. A power loss can destroy a write
+                // only until it is durable on a majority of the managers. Slowing all their disks widens that window.
                 let targets = if self.rand.chance(500) { 0..self.managers } else { i..i + 1 };
                 for i in targets {
                     let times = self.rand.between(5, 100) as u32;

@@ -1,5 +1,5 @@
 //! The `swarmlite dashboard` command, which serves the dashboard on the loopback interface. A daemon can also serve the
-//! dashboard, on its `--dashboard-addr`. The `login` subcommand manages the logins for that dashboard.
+//! dashboard, on its `--dashboard-addr`. The `login` subcommand manages the logins for the daemon's dashboard.
 
 use super::ShowArgs;
 use super::join_token::ttl;

@@ -60,8 +60,7 @@ pub(crate) async fn show(
     for (name, path) in paths {
         match ctx.client.get_raw(path, &[]).await {
             Ok(bytes) => found.push(bytes),
-            // The Docker CLI has its own "not found" message only for services. For nodes, it prints the daemon's
-            // error.
+            // The Docker CLI has its own "not found" message for services. For nodes, it prints the daemon's error.
             Err(ClientError::Daemon { status: 404, .. }) if kind == "service" => {
                 failures.push(format!("Error: no such service: {name}"));
             }
@@ -95,7 +94,8 @@ pub(crate) async fn show(
 }
 
 /// Renders a template. Templates are written for Docker's Go structs, which have more fields than the JSON. If
-/// rendering fails, it is retried with those fields added: first `ID` (a network's `Id`), and then [`OPTIONAL_FIELDS`].
+/// rendering fails, it is retried with those fields added: first `ID`, which a network's JSON spells `Id`, and then
+/// [`OPTIONAL_FIELDS`].
 fn render_template(template: &GoTemplate, kind: &str, mut object: Value) -> Result<String, TemplateError> {
     let rendered = match (template.render(&object), object.get("Id").cloned()) {
         (Err(_), Some(id)) => {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
 
-/// The margin by which a removed node stays blocked after its certificate expires, to allow for clock skew.
-/// Certificates are backdated by the same amount.
+/// How long a removed node stays blocked after its certificate expires. This allows for clock skew. Certificates are
+/// backdated by the same amount.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// A request to update a node.
@@ -20,11 +20,10 @@ pub struct NodeUpdate {
     pub spec: NodeSpec,
 }
 
-/// Updates a node's spec. `group` is the Raft group if the node is a member.
+/// Updates a node's spec. `group` is `None` unless the node is a member of the Raft group.
 ///
 /// # Errors
-/// Fails if a user changed the node after the requested version, or if the swarm would lose its last manager or its
-/// quorum.
+/// Fails if a user changed the node since `request.version`, or if the swarm would lose its last manager or its quorum.
 pub fn update(
     state: &Snapshot,
     node: &Node,
@@ -94,7 +93,8 @@ pub(crate) fn invalidate_old_manager_certs(state: &Snapshot, node: &Node, tx: &m
     tx.update(cluster);
 }
 
-/// Removes a node. `force` allows the removal of a ready node. `group` is the Raft group if the node is a member.
+/// Removes a node. `force` allows the removal of a ready node. `group` is `None` unless the node is a member of the
+/// Raft group.
 ///
 /// # Errors
 /// Fails if the node is a manager, or if it is ready and `force` is not set.
@@ -127,8 +127,9 @@ fn block_removed_node(cluster: &Arc<Cluster>, node: &Node, tx: &mut Transaction)
     cluster.removed_nodes.retain(|_, until| *until > now);
     cluster.removed_nodes.insert(node.id.clone(), cluster.certificates_expire_by(now).plus(CLOCK_SKEW));
     cluster.security.certificates.promoted_after.remove(&node.id);
-    // Rotate the keys, because the removed node still has the gossip key and the keys of its encrypted networks. The
-    // gossip key does not identify the sender, so blocking the certificate is not enough.
+    // Rotate the keys, because the removed node still has the gossip key and the keys of its encrypted networks.
+    // Blocking its certificate does not stop it from gossiping: all nodes share the gossip key, so the key does not
+    // identify the sender.
     cluster.request_key_rotation();
     while cluster.removed_nodes.len() > limits::REMOVED_NODES_MAX {
         let first = cluster.removed_nodes.iter().min_by_key(|(_, until)| **until).map(|(id, _)| id.clone());

@@ -23,9 +23,9 @@ pub(super) struct RunRecord {
 pub(super) struct Recorder {
     base: Snapshot,
     names: BTreeMap<NodeId, String>,
-    /// The newest task of each slot, other than a canary.
+    /// The newest task of each slot. Canary tasks are ignored.
     newest: BTreeMap<SlotId, Arc<Task>>,
-    /// The predecessor of each task that is waiting for a node.
+    /// Maps each task that is waiting for a node to the previous task in its slot.
     predecessors: BTreeMap<TaskId, Option<Arc<Task>>>,
     records: RunRecord,
     steps_max: usize,

@@ -10,8 +10,8 @@ use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
 
-/// Returns the next transaction that attaches a needed authenticator to the ingress network, or clears
-/// `is_authenticator` on a service that no middleware calls anymore. Returns `None` if there is nothing to do.
+/// Returns a transaction that updates one service. It either attaches a needed authenticator to the ingress network, or
+/// clears `is_authenticator` on a service that no middleware calls anymore. Returns `None` if there is nothing to do.
 pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let resolver = AuthenticatorResolver::new(snapshot);
     let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);
@@ -42,7 +42,7 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
 }
 
 /// Returns true if the service's tasks must be replaced to join the ingress network. Returns false while an update or
-/// rollback is deferred, running or paused.
+/// rollback is running, paused or waiting for dependencies.
 fn needs_new_tasks(snapshot: &Snapshot, service: &Service) -> bool {
     let is_finished = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let is_idle = service.revision_before_pending_change().is_none()

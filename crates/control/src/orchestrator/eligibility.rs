@@ -31,9 +31,9 @@ pub(crate) fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> 
     }
 }
 
-/// Returns true if the node is removed or down, so that none of its tasks count as running. Returns false for a node
-/// whose daemon disconnected gracefully: its containers keep running, and most daemons return quickly. If the daemon
-/// does not return, the node is soon marked down.
+/// Returns true if the node is removed or down. The tasks of such a node do not count as running. Returns false for a
+/// node whose daemon disconnected gracefully: its containers keep running, and most daemons return quickly. If the
+/// daemon does not return, the node is soon marked down.
 pub(crate) fn is_down(node: Option<&Arc<Node>>) -> bool {
     node.is_none_or(|n| n.status.state == NodeState::Down)
 }

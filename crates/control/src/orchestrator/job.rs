@@ -23,8 +23,8 @@ enum SlotState {
     InProgress,
 }
 
-/// Creates the slots of active runs, stops the tasks of other runs, and prunes old runs. Returns true if more slots are
-/// missing than one pass may create.
+/// Creates the slots of active runs, stops the tasks of other runs, and prunes old runs. One pass creates at most
+/// `context.slot_budget` slots. Returns true if more are needed.
 pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     stop_other_runs(context, slots);
     let mut more = false;
@@ -55,8 +55,8 @@ pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots)
     let Some(last) = state.started else { return BTreeSet::new() };
     let mut runs = BTreeSet::from([last]);
     if cron.concurrency != Concurrency::Replace {
-        // `state.open` lists the runs that were unfinished when the latest run started. All other runs stay finished,
-        // even if the nodes or the service change later.
+        // An earlier run is in `state.open` if it was unfinished when the latest run started. All other earlier runs
+        // stay finished, even if the nodes or the service change later.
         let was_open = |r: &u64| state.open.contains_key(r);
         let is_active =
             |r: &u64| was_open(r) && !is_finished(snapshot, service, slots, *r) && !is_being_pruned(slots, *r);
@@ -82,8 +82,8 @@ pub(crate) fn is_finished(snapshot: &Snapshot, service: &Service, slots: &Slots,
     }
 }
 
-/// Returns true if the run is partly pruned, which happens when pruning takes several transactions. The lowest slots
-/// are created first and pruned first, so such a run has no slot 0.
+/// Returns true if the run is partly pruned, which happens when pruning takes several transactions. Slot 0 is created
+/// first and pruned first. A run is therefore partly pruned if it has higher slots but no slot 0.
 fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     let numbers =
         slots.values().filter(|s| s.key.run == Some(run) && s.is_occupied()).filter_map(|s| match s.key.slot {
@@ -93,8 +93,9 @@ fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     numbers.min().is_some_and(|lowest| lowest > 0)
 }
 
-/// Returns true if a global job may still create tasks for this run. With a schedule, a node that joins or returns late
-/// waits for the next run.
+/// Returns true if a global job may still create tasks for this run. A scheduled job creates tasks only for its latest
+/// run, and only within `missed_run_window` of the run's start. A node that joins or returns after that waits for the
+/// next run.
 fn may_start(context: &ServiceContext<'_>, run: u64) -> bool {
     let (Some(cron), Some(job)) = (&context.service.spec.cron, context.service.progress.job) else { return true };
     run == job.iteration && context.now.since(job.last_execution) <= cron.missed_run_window
@@ -150,8 +151,8 @@ fn fill_slots(
     missing > to_create as u64
 }
 
-/// Stops the active tasks of runs that are no longer active. Docker deletes such tasks, but a scheduled job keeps them
-/// in its history.
+/// Stops the active tasks of runs that are no longer active. A job without a schedule deletes these tasks, as Docker
+/// does. A scheduled job keeps them in its history.
 fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let stop = if context.service.spec.cron.is_some() { StopMode::Shutdown } else { StopMode::Remove };
     for slot in slots.values_mut().filter(|s| s.key.run.is_none_or(|run| !context.runs.contains(&run))) {

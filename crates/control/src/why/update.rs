@@ -26,7 +26,7 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
     let operation = if rollback { "rollback" } else { "update" };
     match status.state {
         UpdateState::Completed | UpdateState::RollbackCompleted => return String::new(),
-        // Docker's status message gives the reason.
+        // The status message already says why the update is paused.
         UpdateState::Paused | UpdateState::RollbackPaused => {
             return format!("{}; it resumes with the next update of the service", status.message);
         }

@@ -110,8 +110,8 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `autopilot`: prints the advice of autopilot, which replaces failed managers, and applies the advised action.
-    /// Every manager in the `Ready` state is treated as reachable.
+    /// `autopilot`: prints autopilot's advice and applies the advised action. Autopilot replaces failed managers. Every
+    /// manager in the `Ready` state is treated as reachable.
     pub(super) fn autopilot(&mut self) -> Result<String, String> {
         let snapshot = self.world.snapshot();
         let managers = || snapshot.nodes().filter(|n| n.spec.role == Role::Manager);

@@ -199,8 +199,8 @@ fn date(text: &str) -> Result<Timestamp, String> {
     let &[year, month, day, hour, minute, second] = fields.as_slice() else {
         return Err(format!("invalid date {text:?}"));
     };
-    // Count the days since 1970-01-01. Treat March as the first month, so that a leap day ends its year. 719,468 is the
-    // number of days from 0000-03-01 to 1970-01-01.
+    // Count the days since 1970-01-01. Treat March as the first month, so that a leap day is the last day of the year.
+    // 719,468 is the number of days from 0000-03-01 to 1970-01-01.
     let (y, m) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
     let days = y * 365 + y / 4 - y / 100 + y / 400 + (m * 153 + 2) / 5 + day - 1 - 719_468;
     let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;

@@ -1,6 +1,6 @@
 //! Firewall rules that prevent a task with published ports from reaching containers on the engine's bridge networks.
 //!
-//! Such a task sends all its outbound traffic through the host, and the engine's firewall has no rules for its
+//! Such a task sends all its outbound traffic through the host, and the engine's firewall has no rules for the task's
 //! interface. Swarmlite therefore drops the packets in its own nftables tables. The engine cannot override such a drop,
 //! regardless of its version, firewall backend or rule order.
 //!
@@ -23,7 +23,7 @@ const GUEST_BRIDGES: [&str; 4] = ["vmbr", "lxcbr", "lxdbr", "incusbr"];
 /// The nftables commands that remove the bridge table, if there is one.
 pub(super) const REMOVAL: &str = "table bridge swarmlite_mesh\ndelete table bridge swarmlite_mesh\n";
 
-/// Returns the rules. Replies pass, and so do connections to ports that the engine publishes.
+/// Returns the nftables rules. They allow reply packets, and connections to ports that the engine publishes.
 pub(super) fn rules() -> String {
     let guests = GUEST_BRIDGES.map(|prefix| format!("  oifname \"{prefix}*\" accept\n")).concat();
     let other_bits = !MASK;

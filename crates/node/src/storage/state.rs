@@ -36,8 +36,8 @@ pub struct Membership {
     /// The data path address, if the user specified one. Otherwise the advertised address is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path_addr: Option<IpAddr>,
-    /// The interface of the advertised address, if that was detected automatically. A worker that loses the address
-    /// looks for a new one there.
+    /// The network interface that has the advertised address. Set only if the address was detected automatically. If a
+    /// worker loses the address, it looks for a new one on this interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "found_on")]
     pub advertise_interface: Option<String>,
@@ -136,7 +136,8 @@ impl Layout {
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.raft().join("snapshots")
     }
-    /// The recorded intent of `init --force-new-cluster`.
+    /// The file that records an unfinished `init --force-new-cluster`, so that the daemon can complete it after a
+    /// crash.
     pub(crate) fn force_new(&self) -> PathBuf {
         self.0.join("force-new.json")
     }
@@ -169,12 +170,13 @@ impl Layout {
     pub fn agent(&self) -> PathBuf {
         self.0.join("agent")
     }
-    /// The directory in which restic caches the metadata of the backup repository. The agent uses the same one.
+    /// The directory in which restic, the backup tool, caches repository metadata. The agent uses the same directory
+    /// for its restic cache.
     pub(crate) fn backup_cache(&self) -> PathBuf {
         self.agent().join("restic-cache")
     }
 
-    /// Deletes the membership: first its file, then the data keys, then everything else that belongs to it.
+    /// Deletes the node's swarm state: first the membership file, then the data keys, then the rest.
     pub async fn wipe(&self, disk: &dyn Disk) -> Result<(), StateError> {
         let io = |path: PathBuf| move |source| StateError::Io { verb: "remove", path, source };
         // Without the data keys the rest is unreadable, even if its removal fails.
@@ -194,7 +196,7 @@ impl Layout {
 // === impl Membership ===
 
 impl Membership {
-    /// Returns whether the file exists, valid or not, which means that this node is in a swarm.
+    /// Returns whether the membership file exists. If it does, this node is in a swarm, even if the file is invalid.
     pub(crate) async fn exists(layout: &Layout, disk: &dyn Disk) -> Result<bool, StateError> {
         let path = layout.membership();
         let read = disk.read(&path).await;
@@ -220,7 +222,7 @@ impl Membership {
         Ok(Some(membership))
     }
 
-    /// Writes the file through the encrypted disk. It contains the gossip keys, so only the owner may read it.
+    /// Writes the file through the encrypted disk. The file contains the gossip keys, so only its owner may read it.
     pub async fn save(&self, layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
         let path = layout.membership();
         let bytes = serde_json::to_vec_pretty(self).expect("a membership is plain data, which always encodes");

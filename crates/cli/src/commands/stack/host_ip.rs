@@ -11,12 +11,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const ALL_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// Checks that the swarm supports host IPs if a service starts to use one. `existing` holds the stack's current
+/// If a service starts to use a host IP, checks that the swarm supports host IPs. `existing` holds the stack's current
 /// services.
 ///
 /// Earlier releases do not support host IPs and publish every port on all IPv4 addresses. If a node runs such a
-/// release, the host IP `0.0.0.0` is removed from `stack`. Any other host IP fails the deployment before it changes
-/// anything. Docker ignores host IPs, so for a Docker daemon this only prints a note.
+/// release, this function removes the host IP `0.0.0.0` from `stack`. With any other host IP, the deployment fails
+/// before it changes anything. Docker ignores host IPs, so for a Docker daemon this only prints a note.
 pub(super) async fn adapt(
     ctx: &Context,
     stack: &mut Stack,
