@@ -20,7 +20,7 @@ pub enum Invocation {
     Create(WriteId),
     /// Replace the write ID, provided that the object has not changed since the client read it.
     Update {
-        /// The write ID at the version that the client specified.
+        /// The write ID that the client read before the update.
         seen: WriteId,
         /// The new write ID.
         new: WriteId,
@@ -173,7 +173,8 @@ fn is_linearizable(operations: &[Operation]) -> bool {
         if !visited.insert((done, state)) {
             continue;
         }
-        // An operation can be next only if it was called before any other pending operation returned.
+        // An operation is pending until the search has placed it in the order. If A returned before B was called, B
+        // cannot be placed while A is pending.
         let pending = || operations.iter().enumerate().filter(|(i, _)| done & (1 << i) == 0);
         let first_return = pending().filter(|(_, o)| o.outcome != Outcome::Unknown).map(|(_, o)| o.returned).min();
         for (i, operation) in pending() {

@@ -5,7 +5,8 @@ use raft::MetaKey;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The entries and metadata of one log: either the visible state, or the state that would survive a crash.
+/// The entries and metadata of one log. A value holds either the content that readers see, or the content that would
+/// survive a crash.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct LogContent {
     entries: BTreeMap<u64, Bytes>,

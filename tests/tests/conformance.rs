@@ -38,8 +38,8 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
-/// Both CLIs keep watching a converged service for its monitor period. The default of five seconds would only slow the
-/// tests down.
+/// After a service converges, both CLIs wait for its update monitor period before they exit. The default of five
+/// seconds would only slow the tests down.
 const SHORT_MONITOR: &str = "--update-monitor=500ms";
 
 fn three_daemons() -> ClusterOptions {
@@ -84,7 +84,8 @@ async fn run_on_cluster(
     options: ClusterOptions,
     scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>,
 ) -> Outcome<()> {
-    // Only the membership scenario has these options. It creates the swarm itself, so only the daemons are started.
+    // The membership scenario creates the swarm itself, so it needs daemons that are not in a swarm yet. It is the only
+    // scenario with three managers and a shared engine.
     let fresh = options.managers == 3 && !options.private_engines;
     let cluster = if fresh { Cluster::start_daemons(options).await? } else { Cluster::start(options).await? };
     cluster.run_scenario(async |cluster| scenario(&cli, cluster).await).await

@@ -68,7 +68,7 @@ async fn exec_is_created_started_and_inspected() {
     assert!(matches!(replies.recv().await, Some(Body::Started(_))));
     let mut output = Vec::new();
     for n in 0..200_u8 {
-        // The total exceeds every buffer, so this exercises backpressure.
+        // The loop sends more data than any buffer holds, which exercises backpressure.
         to.send(input(&[n; 1000])).await.expect("the call is open");
         while output.len() < usize::from(n) * 1000 {
             match replies.recv().await {
@@ -134,7 +134,7 @@ async fn attack_07_foreign_containers_are_not_found() {
             assert_eq!(failure_of(&response), (none.0, none.1.as_str()));
         }
     }
-    // An exec instance that another client created in such a container is not found either.
+    // An exec instance that another client created in a foreign container is not found either.
     let exec = NewExec { command: vec!["cat".into()], ..NewExec::default() };
     for container in [&users, &other_nodes] {
         let foreign = fixture.engine.exec_create(container, &exec).await.unwrap();

@@ -96,8 +96,8 @@ fn global_service_never_has_two_tasks_per_node() {
         world.control();
         world.agents();
         let wanted = world.active(&id);
-        // During an update, a node may also have a replacement task that is held back from starting. Check held-back
-        // tasks separately: a node has at most one task of each kind.
+        // During an update, a node may also have a replacement task that is held back from starting. So each node has
+        // at most one held-back task, and at most one task that may run.
         let (held_back, may_run): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|t| t.is_held_back());
         for tasks in [held_back, may_run] {
             assert_eq!(nodes_of(&tasks).len(), tasks.len(), "round {round}");

@@ -200,7 +200,8 @@ impl Sessions {
         SessionReportBatch { reports, at: Some(now) }
     }
 
-    /// Marks a batch as received by the leader, except for the descriptions of the nodes in `needs_description`.
+    /// Marks a batch as received by the leader. `needs_description` lists the nodes whose descriptions the leader still
+    /// needs. Those descriptions are sent again.
     pub(crate) fn acknowledge(&mut self, batch: &SessionReportBatch, needs_description: &[String]) {
         let Some(at) = batch.at else { return };
         let needs_description: BTreeSet<&String> = needs_description.iter().collect();

@@ -24,14 +24,16 @@ const CONNECTIONS_MAX: usize = 256;
 const PER_SOURCE_MAX: usize = 64;
 /// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of a request head, and its number of headers.
+/// The maximum total size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 8 << 10;
+/// The maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
-/// The timeout for the leader check. It must be shorter than the 2 s timeout of AWS health checks.
+/// How long `/health/manager` waits for the leader to respond. It must be shorter than the 2 s timeout of AWS health
+/// checks.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long the result of the leader check is cached. Metrics are cached longer, because computing them visits every
-/// task.
+/// How long the result of the leader check is cached.
 const LEADER_CHECK_TTL: Duration = Duration::from_secs(1);
+/// Metrics are cached longer than the leader check, because they require a scan of all tasks.
 const METRICS_TTL: Duration = Duration::from_secs(5);
 /// The content type of the Prometheus text format.
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The maximum response size (SwarmKit `CertificateMaxSize`).
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-/// The maximum number of a host's addresses to try.
+/// The maximum number of IP addresses to try for one host name.
 const ADDRS_MAX: usize = 4;
 /// The connect timeout for each of a host's addresses except the last. It is short, because the next address may work.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ impl WebClient {
     /// Sends a request and returns the full response. A user and password in the URL are sent as basic authentication.
     ///
     /// # Errors
-    /// Returns the reason if there is no response in time. The reason omits the URL, which may be a secret.
+    /// Returns an error message if the request fails or times out. The message omits the URL, which may be a secret.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
         let response = async {
             if request.uri().scheme_str() != Some("http") {
@@ -186,8 +186,8 @@ async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>) -> Result<Re
     }
 }
 
-/// Formats an error with its causes. If the server rejected the client certificate, the rejection surfaces here and not
-/// in the handshake.
+/// Formats an error with its causes. One possible cause is that the server rejected the client certificate. The client
+/// sees that rejection only after its side of the TLS handshake has succeeded.
 fn describe_error(error: &hyper::Error) -> String {
     let mut text = format!("no response: {error}");
     let mut source = std::error::Error::source(error);
@@ -217,7 +217,7 @@ impl Target {
         if host.is_empty() {
             return Err("the URL has no host name".into());
         }
-        // `Uri` reports an invalid port as `None`, so check whether the URL's text contains a port.
+        // `Uri` returns `None` for both a missing and an invalid port. Check the URL's text to tell them apart.
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let written = authority.rsplit(['@', ']']).next().and_then(|rest| rest.split_once(':'));
         if uri.port_u16().is_none() && written.is_some_and(|(_, port)| !port.is_empty()) {

@@ -14,8 +14,8 @@ use tonic::Status;
 pub(crate) const ATTEMPTS: u32 = 24;
 /// The maximum delay before a retry.
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
-/// The minimum length of a joining node's secret. This is the length of an object ID, whose 25 base-36 digits hold 128
-/// bits.
+/// The minimum length of the secret that a joining node generates to identify its join across retries. The minimum is
+/// the length of an object ID, whose 25 base-36 digits hold 128 bits.
 const SECRET_BYTES_MIN: usize = 25;
 const SECRET_BYTES_MAX: usize = 128;
 
@@ -38,9 +38,10 @@ impl JoinTokenVerifier {
         result.map_err(|e| Status::resource_exhausted(e.to_string()))
     }
 
-    /// Validates a token and returns what it grants. The lock makes the rate check and the recording of a failure
-    /// atomic. `existing` is the node that an earlier attempt of this join created. If it is set, a token with no uses
-    /// left is accepted, because the earlier attempt already consumed a use.
+    /// Validates a token and returns what it grants. The limiter stays locked throughout, so that checking the rate
+    /// limit and recording a failure are one atomic step. `existing` is the node that an earlier attempt of this join
+    /// created. If it is set, a token with no uses left is accepted, because the earlier attempt already consumed a
+    /// use.
     pub(crate) fn admit(
         &self,
         remote: IpAddr,
@@ -92,8 +93,8 @@ pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<N
     Ok(ca::node_id_from_secret(secret).filter(|id| !removed(id) && !joined(id)))
 }
 
-/// Builds the transaction for a retried join. It changes the node's version, which prevents a rollback of the first
-/// admission.
+/// Builds the transaction for a retried join. It changes the node's version. A rollback of the earlier attempt requires
+/// the old version, so it can no longer remove the node.
 pub(crate) fn readmission_transaction(node: &Node, availability: Availability, now: Timestamp) -> Transaction {
     let mut node = node.clone();
     node.spec.availability = availability;
@@ -108,8 +109,8 @@ pub(crate) fn source<T>(request: &tonic::Request<T>) -> IpAddr {
 }
 
 /// Builds the transaction that creates a node from a grant. The same transaction consumes one use of the token, so that
-/// two nodes cannot join on a single use. The transaction commits only if the cluster object is unchanged. The join
-/// therefore fails if the token was revoked or rotated after validation.
+/// two nodes cannot share one use. The transaction commits only if the cluster object is unchanged. The join therefore
+/// fails if the token was revoked or rotated after validation.
 pub(crate) fn admission_transaction(
     state: &Snapshot,
     cluster: &Cluster,
@@ -149,8 +150,8 @@ pub(crate) fn admission_transaction(
     Ok(tx)
 }
 
-/// Builds the transaction that rolls back the admission at `admitted_at` and refunds the token use. Returns `None` if
-/// the node is gone or has changed since.
+/// Builds the transaction that rolls back a join: it removes the node and refunds the token use. `admitted_at` is the
+/// node's version after the join. Returns `None` if the node is gone or has a different version.
 pub(crate) fn rollback_transaction(
     state: &Snapshot,
     token_id: Option<&String>,
@@ -445,7 +446,7 @@ mod tests {
         let left = fixture.cluster().security.tokens;
         assert_eq!(left["zone"].uses_left, Some(1));
         assert!(!left.contains_key("over"), "expired tokens are pruned when the cluster is written");
-        // A token with unlimited uses does not write the cluster object.
+        // If the token has unlimited uses, a join does not write the cluster object.
         let any = fixture.token("any", |_| {}).await;
         let version = fixture.cluster().meta.version;
         fixture.join(1, &any).await.expect("the node joins");

@@ -4,7 +4,7 @@ use crate::Violation;
 use model::PayloadId;
 use store::{ObjectId, Snapshot};
 
-/// S23: every secret and config that a service references exists, and so does the current data of each.
+/// S23: services reference only existing secrets and configs. Every secret and config has data for its current version.
 // Promise: S23
 pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services() {

@@ -1,11 +1,11 @@
 //! Reads secrets and registry logins, which Docker's API never returns, from a manager's Raft snapshot and log.
 //!
-//! The file formats are etcd's (`snap` and `wal`). The field numbers of their content are those in SwarmKit's
-//! `api/snapshot.proto`, `raft.proto`, `objects.proto` and `specs.proto`.
+//! The file formats are etcd's (`snap` and `wal`). The files contain protobuf messages, whose field numbers are defined
+//! in SwarmKit's `api/snapshot.proto`, `raft.proto`, `objects.proto` and `specs.proto`.
 //!
-//! The reader does not apply removals, because the caller gets the list of existing objects from Docker's API. It also
-//! reads past the stored commit index, which is often out of date: a running manager writes that index to disk only
-//! when it appends the next entry.
+//! The reader does not apply removals, because the caller gets the list of existing objects from Docker's API. The
+//! reader also reads past the stored commit index, which is often out of date: a running manager writes that index to
+//! disk only when it appends the next entry.
 
 use crate::protobuf::{bytes, number, repeated, text};
 use crate::{DataKeys, ReadError};
@@ -18,7 +18,7 @@ const ENTRY_RECORD: u64 = 2;
 const CRC_RECORD: u64 = 4;
 /// The type of an entry that changes the store. Other entry types change the Raft membership.
 const NORMAL_ENTRY: u64 = 0;
-/// The path from a service spec to its login: task, container, pull options, registry auth.
+/// The field numbers that lead from a service spec to its registry login: task, container, pull options, registry auth.
 const REGISTRY_AUTH: [u64; 4] = [2, 1, 10, 64];
 
 /// The confidential parts of a swarm's objects, by object ID. It may include objects that have been removed.
@@ -35,7 +35,7 @@ pub struct Credentials {
 pub struct Reader {
     keys: DataKeys,
     snapshot_index: u64,
-    /// The changes of the snapshot and of each later entry, by log index.
+    /// The credentials found in the snapshot and in each later entry, by log index.
     changes: BTreeMap<u64, Credentials>,
 }
 
@@ -92,7 +92,7 @@ impl Reader {
 
     fn read_entry(&mut self, entry: &[u8]) -> Result<(), ReadError> {
         let index = number(entry, &[3])?;
-        // Entries that the snapshot covers may be encrypted with a key that has since been replaced.
+        // Skip the entries that the snapshot covers. They may be encrypted with a key that has since been replaced.
         if index <= self.snapshot_index {
             return Ok(());
         }
@@ -128,8 +128,8 @@ fn verify<'a>(record: &'a [u8], crc: &mut u32) -> Option<(u64, &'a [u8])> {
     (*crc == expected).then_some((kind, data))
 }
 
-/// Returns `encoded`, or an empty string if it has no credentials. `--with-registry-auth` stores a login without
-/// credentials for each public image.
+/// Returns `encoded`, or an empty string if it has no credentials. For a public image, `--with-registry-auth` stores a
+/// login that contains no credentials.
 fn login(encoded: String) -> Secret {
     let json =
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded.trim_end_matches('=')).unwrap_or_default();

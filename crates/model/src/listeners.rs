@@ -17,9 +17,9 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// The maximum number of stored ports of each kind. The lowest are kept.
+    /// The maximum size of `ports`, and of `loopback_ports`. The lowest port numbers are kept.
     pub const PORTS_MAX: usize = 32;
-    /// The first choice for a route without an explicit or published port.
+    /// The preferred container port if a route sets no port and its service publishes none.
     pub const HTTP_PORT: u16 = 80;
 
     /// Drops the ports beyond [`Listeners::PORTS_MAX`].
@@ -37,15 +37,16 @@ impl Listeners {
         !self.ports.contains(&port) && !may_be_truncated
     }
 
-    /// Returns the port for a route without an explicit or published port. This is 80 if the container listens on it,
-    /// and otherwise the image's only exposed port. Returns `None` if the container listens on neither.
+    /// Returns the container port to use if a route sets no port and its service publishes none. This is 80 if the
+    /// container listens on it, and otherwise the image's only exposed port. Returns `None` if the container listens on
+    /// neither.
     pub fn default_route_port(&self) -> Option<u16> {
         [Self::HTTP_PORT].into_iter().chain(self.exposed_port).find(|port| !self.lacks(*port))
     }
 }
 
-/// Returns the most common of the tasks' default route ports, or 80 if there are none. The tasks' ports differ while an
-/// update changes the port.
+/// Returns the most common of the tasks' default route ports, or 80 if there are none. During an update, the old and
+/// new tasks may listen on different ports.
 pub fn most_common_route_port(ports: impl IntoIterator<Item = u16>) -> u16 {
     let mut counts = BTreeMap::<u16, usize>::new();
     ports.into_iter().for_each(|port| *counts.entry(port).or_default() += 1);

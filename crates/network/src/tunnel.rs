@@ -297,7 +297,8 @@ impl EncryptedTunnel {
         }
     }
 
-    /// Delivers a partly reassembled frame when no more datagrams are waiting.
+    /// Delivers a partly reassembled frame. Called when the socket has no more datagrams, or the next datagram belongs
+    /// to another network.
     fn flush(&self) {
         self.incoming.lock().reassembler.flush(|frame| self.tap.write(frame));
     }

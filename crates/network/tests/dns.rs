@@ -243,7 +243,7 @@ fn unknown_type_is_forwarded_or_empty() {
         let QueryOutcome::Reply(reply) = respond_raw(&message) else { panic!("{kind}: no reply") };
         assert_eq!((reply[3] & 0xf, &reply[4..12]), (0, &[0, 1, 0, 0, 0, 0, 0, 0][..]), "{kind}: no error, no records");
         assert_eq!(reply[12..], message[12..], "{kind}: the question is unchanged");
-        // Two questions are a format error.
+        // A query with two questions gets a format error.
         let mut two = [&message[..], &message[12..]].concat();
         two[5] = 2;
         let QueryOutcome::Reply(reply) = respond_raw(&two) else { panic!("{kind}: no reply") };

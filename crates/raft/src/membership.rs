@@ -14,7 +14,7 @@ use std::time::Duration;
 type ChangeResult<RT> =
     Result<ClientWriteResponse<TypeConfig<RT>>, RaftError<TypeConfig<RT>, ClientWriteError<TypeConfig<RT>>>>;
 
-/// The interval for polling the progress of a learner or of another change.
+/// The polling interval while waiting for a learner to catch up, or for a membership change to complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a committed change to appear in openraft's metrics. The wait is limited because a stopped
 /// member publishes no metrics. A timeout is not an error, because the change is already committed.
@@ -64,8 +64,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     /// Removes a member, and returns a log index at which the change is in effect. Succeeds if the member is already
-    /// gone. A leader that removes itself steps down once the removal is committed; call [`Raft::transfer_leadership`]
-    /// first for the shortest interruption.
+    /// gone. A leader that removes itself steps down once the removal is committed; to minimize the time without a
+    /// leader, call [`Raft::transfer_leadership`] first.
     ///
     /// # Errors
     /// [`MembershipError::QuorumWouldBeLost`] if the remaining voters would have no reachable majority.
@@ -88,7 +88,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// Changes a member's address, and returns a log index at which the change is in effect.
     ///
     /// # Errors
-    /// Fails if there is no such member, or this member is not the leader.
+    /// Fails if `id` is not a member, or the local node is not the leader.
     pub async fn set_addr(&self, id: u64, addr: String, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         let Some(known) = view.nodes.get(&id) else { return Err(MembershipError::NotFound { id }) };
@@ -216,13 +216,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
         retain: bool,
         limit: Duration,
     ) -> Result<u64, MembershipError> {
-        // A leader that has been removed from the voters leaves further changes to the next leader, because openraft
-        // does not expect changes from a non-voter.
+        // openraft does not expect changes from a non-voter. If this leader is no longer a voter, the next leader must
+        // make the change.
         if !self.view().voters.contains(&self.raft_id()) {
             return Err(MembershipError::InProgress);
         }
-        // A joint configuration means that an earlier leader failed in the middle of a change. Complete that change
-        // first. Otherwise, the first step of the new change might remove the current leader from the voters.
+        // Raft changes the voters in two steps, with a joint configuration in between. Finding one here means that an
+        // earlier leader failed between the steps. Complete its change first, by submitting an empty change. Otherwise,
+        // the first step of the new change might remove the current leader from the voters.
         if self.is_joint() {
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
             let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;

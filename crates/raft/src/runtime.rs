@@ -43,7 +43,7 @@ pub(crate) struct Elapsed;
 pub(crate) struct Timeout<F> {
     future: Pin<Box<F>>,
     end: BoxFuture<'static, ()>,
-    /// The clock, start and limit of the wait, for reporting how long the response took.
+    /// The clock, the start time and the time limit. They are used to tell the clock how long the future took.
     wait: Option<(Arc<ClockHandle>, AdaptiveInstant, Duration)>,
 }
 

@@ -1,6 +1,6 @@
 //! Records which variable defaults apply to each `env_file` entry. Every included Compose file can have its own
-//! defaults, from its `.env`. An `env_file` must use the defaults of the Compose file that lists it, but is read only
-//! after all files are merged. Each entry is therefore tagged with its defaults before the merge.
+//! defaults, from its `.env`. An `env_file` must use the defaults of the Compose file that lists it. However, it is not
+//! read until all Compose files have been merged. Each entry is therefore tagged with its defaults before the merge.
 
 use crate::budget::weight_of_pairs;
 use crate::loader::Loader;

@@ -65,7 +65,7 @@ struct Connectivity {
 // === impl User ===
 
 impl User {
-    /// Performs random operations until the fault phase ends.
+    /// Performs random operations for as long as faults are injected (`Phase::Storm`).
     pub(super) async fn run(self: Arc<Self>, world: Arc<World>) {
         while world.phase() == Phase::Storm {
             let names: Vec<&str> =
@@ -177,7 +177,7 @@ impl User {
             let (value, _) = self.rand.pick(&OnNodeLoss::VALUES).expect("the list is not empty");
             spec.labels.insert(OnNodeLoss::LABEL.into(), (*value).into());
         }
-        // A rollback request contains no other changes.
+        // Sometimes roll back instead. A rollback sends the previous spec with the new labels, and no other changes.
         let can_roll_back = !spec.mode.is_job() && old.progress.waits.is_none();
         let rollback_to = old.previous_spec.clone().filter(|_| can_roll_back && self.rand.chance(150));
         let is_rollback = rollback_to.is_some();

@@ -58,7 +58,7 @@ fn keys(network: &Network, id: u32) -> KeysRecord {
     KeysRecord { network: network.id.clone(), keys: vec![SharedKey { id, key: [7; 32] }] }
 }
 
-/// Returns a complete network update: the network, its keys, a service and these containers.
+/// Returns a complete network update: the network, its keys, a service, and one endpoint per task in `tasks`.
 fn complete_update(network: &Network, tasks: &[u64]) -> proto::NetworkChange {
     proto::NetworkChange {
         network_id: network.id.to_string(),
@@ -113,7 +113,7 @@ fn delta_changes_only_the_named_records() {
     let known: Vec<_> = state.known().known.into_iter().map(|k| (k.network_id, k.index, k.digest)).collect();
     assert_eq!(known, [(back.id.to_string(), 10, 7), (front.id.to_string(), 11, 8)]);
 
-    // A complete update in two messages, and a new port.
+    // Two messages carry a complete update of `front`. A third removes `back` and changes the data path port.
     let mut parts = delta(vec![complete_update(&front, &[1])]).unwrap();
     parts.extend(delta(vec![proto::NetworkChange { whole: false, ..complete_update(&front, &[2]) }]).unwrap());
     let leave =
@@ -160,7 +160,8 @@ async fn saved_state_is_restored_and_removed_on_leave() {
     write(&*disk, &path, &state).await.unwrap();
     let again = read(&*disk, &path, data_path()).await.unwrap();
     assert_eq!((&again.desired, again.known()), (&state.desired, state.known()));
-    // The node's address may have changed. A node without a data path has no networks.
+    // The state is restored even if the node's data path address has changed. Without such an address, the node cannot
+    // use swarm networks, so nothing is restored.
     let moved = read(&*disk, &path, Some("192.0.2.9:4789".parse().unwrap())).await.unwrap();
     assert_eq!((moved.desired.data_path.to_string(), tasks(&moved)), ("192.0.2.9".into(), vec![id(5)]));
     assert!(read(&*disk, &path, None).await.is_none());

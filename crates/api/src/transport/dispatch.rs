@@ -62,7 +62,7 @@ fn admit(
 ) -> Result<(&'static ApiRoute, Path, Option<OwnedSemaphorePermit>), Failure> {
     let path = Path::parse(parts.uri.path())?;
     let route = access::authorize(caller, &parts.method, &path, api.deps().env.clock.unix_now())?;
-    // Log write requests from remote clients, which are the callers that have an expiry time. Also log connection
+    // Log write requests from remote clients (`expires_at` is `None` on the local socket). Also log connection
     // upgrades: an upgraded connection can make changes even if the method is `GET`.
     if caller.expires_at.is_some() && (route.upgrades || !matches!(parts.method, Method::GET | Method::HEAD)) {
         tracing::info!(
@@ -76,8 +76,8 @@ fn admit(
 
 /// Runs the route's handler. `name` is the value of the route's first path parameter.
 async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name: String) -> Result<Reply, Failure> {
-    // `?plan=1` requests a dry run. Reject it if the route does not support dry runs. Otherwise, the handler would
-    // ignore the parameter and apply a change that the client only wanted to preview.
+    // `?plan=1` requests a dry run. A handler that does not support dry runs would ignore the parameter and apply the
+    // change, so reject the request.
     let may_write = matches!(route.handler, Handler::Write(_)) || !matches!(request.method, Method::GET | Method::HEAD);
     if may_write && !route.plannable && request.query.is_on("plan") {
         return Err(dry_run::not_plannable());

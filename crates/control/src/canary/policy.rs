@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The label with the number of canaries.
 pub const COUNT_LABEL: &str = "swarmlite.update.canary";
-/// The label with the canaries' percentage of routed requests.
+/// The label with the percentage of routed requests that go to the canaries.
 pub const TRAFFIC_LABEL: &str = "swarmlite.update.canary-traffic";
 /// The label with the options of automatic promotion.
 pub const AUTO_PROMOTE_LABEL: &str = "swarmlite.update.canary-auto-promote";
@@ -22,7 +22,7 @@ const COUNT_MAX: u64 = 1000;
 pub struct CanaryPolicy {
     /// The number of canaries, limited to the replica count.
     pub count: u64,
-    /// The canaries' percentage of routed requests. The default is their share of all tasks.
+    /// The percentage of routed requests that go to the canaries. The default is the canaries' share of all tasks.
     pub traffic_percent: u8,
     /// The options of automatic promotion, or `None` if promotion is manual.
     pub auto_promotion: Option<AutoPromotion>,
@@ -31,7 +31,7 @@ pub struct CanaryPolicy {
 /// The conditions for promoting canaries automatically.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AutoPromotion {
-    /// The minimum duration of the analysis.
+    /// The minimum duration of the analysis, which compares the canaries with the stable (old) tasks.
     pub after: Duration,
     /// The number of requests that the canaries and the stable tasks must each have served.
     pub min_requests: u64,
@@ -48,7 +48,7 @@ pub struct AutoPromotion {
 /// The action for an analysis that received too few requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeoutAction {
-    /// Waits for more requests or for a user.
+    /// Waits until more requests arrive, or until a user promotes or rolls back the update.
     Wait,
     /// Promotes the canaries.
     Promote,

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use store::{Change, Check, ObjectId, Snapshot, Transaction};
 
-/// The maximum number of changes per transaction. A later pass handles the rest.
+/// The maximum number of changes per transaction. Further changes are left to a later call.
 const MAX_CHANGES: usize = 100;
 
 /// The reason why a container gets no address. The messages are Docker's, and the engine returns them to the user who

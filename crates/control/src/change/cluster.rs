@@ -30,7 +30,7 @@ pub struct ClusterSettings {
     pub root_cert_pem: String,
     /// The root CA's private key in PEM format. Empty if an external CA holds it.
     pub root_key_pem: String,
-    /// A value that differs from the stored one requests a CA rotation. Zero means unspecified.
+    /// Requests a CA rotation if it differs from the stored value. Zero means unspecified.
     pub force_rotate: u64,
 }
 
@@ -76,7 +76,7 @@ pub enum NewRoot {
 /// Validates an update of the swarm's settings.
 ///
 /// # Errors
-/// Fails if a user changed the settings after the requested version, or if the supplied root CA is invalid.
+/// Fails if a user changed the settings after `request.version`, or if the supplied root CA is invalid.
 pub fn update(
     cluster: &Cluster,
     request: ClusterUpdate,

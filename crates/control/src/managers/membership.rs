@@ -50,8 +50,8 @@ pub enum MembershipChange {
     },
 }
 
-/// Returns the next membership change, if any. Removals come first, so that a shrinking group does not wait for a new
-/// member that cannot catch up. `deferred` contains the learners whose promotion failed recently; they are skipped.
+/// Returns the next membership change, if any. Removals come first, so that they are not delayed by a new member that
+/// cannot catch up. `deferred` contains the learners whose promotion failed recently; they are skipped.
 pub fn next_step(state: &Snapshot, group: &RaftMembers, deferred: &BTreeSet<u64>) -> Option<MembershipChange> {
     // This runs after every commit, so it must not iterate over all nodes.
     let desired: BTreeMap<u64, (&NodeId, &str)> = state

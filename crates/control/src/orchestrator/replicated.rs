@@ -7,8 +7,8 @@ use crate::volume_location::VolumeLocator;
 use model::{SlotId, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Scales the service up or down. New slots get the lowest free numbers. Returns true if more slots are missing than
-/// one pass may create.
+/// Scales the service up or down. New slots get the lowest free numbers. One call creates at most `context.slot_budget`
+/// slots. Returns true if more slots are still needed.
 pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     let desired = usize::try_from(context.service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
     let occupied = slots.values().filter(|s| s.is_occupied()).count();
@@ -36,8 +36,9 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
 /// Removes all but `keep` slots. Slots without a running task are removed first, and then those on the nodes with the
 /// most replicas.
 ///
-/// Two rules take precedence, so that the remaining replicas keep their data. If each slot has its own volume, the
-/// slots with the lowest numbers are kept. When scaling to one replica, the slot on the volume's node is kept.
+/// Two rules override this order, so that the remaining replicas keep their data. If each slot has its own volume, the
+/// slots with the lowest numbers are kept. When scaling to one replica, the slot on the node that holds the service's
+/// volume is kept.
 fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
     let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();

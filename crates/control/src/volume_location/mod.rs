@@ -15,7 +15,7 @@ pub(crate) use observe::{Evidence, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};
 
-/// Returns the volumes that tie a task of a service in this mode to their node.
+/// Returns the volumes of the task's pinned mounts. `mode` is the mode of the task's service.
 pub(crate) fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
     task.local_mounts().filter(|mount| mount.is_pinned_in(mode)).map(|mount| mount.name)
 }

@@ -21,7 +21,7 @@ const FIN_AND_PUSH: u8 = 0x09;
 /// A frame's parsed offload header. It specifies whether the frame still needs a checksum or segmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Offload {
-    /// Whether the checksum covers only the pseudo-header so far.
+    /// Whether the TCP or UDP checksum must still be completed. Until then, it covers only the pseudo-header.
     needs_checksum: bool,
     segmentation: Segmentation,
     /// The offset of the transport header, where the checksummed data begins.
@@ -60,7 +60,7 @@ pub(super) struct Segment<'a> {
 /// `S` identifies a datagram's position in its sender's sequence; a tunnel uses the session ID and datagram number.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler<S> {
-    /// The frame so far, after space for its offload header.
+    /// The frame being reassembled. The first `OFFLOAD_BYTES` bytes are reserved for its offload header.
     frame: Vec<u8>,
     partial: Option<PartialFrame<S>>,
 }
@@ -77,7 +77,7 @@ struct PartialFrame<S> {
 // === impl Offload ===
 
 impl Offload {
-    /// Parses an offload header. Returns `None` for an offload type that was not enabled.
+    /// Parses an offload header. Returns `None` for an offload type that is not enabled on the TAP device.
     fn parse(bytes: &[u8; OFFLOAD_BYTES]) -> Option<Offload> {
         let [flags, kind, _, _, size @ .., s0, s1, c0, c1] = bytes;
         let size = u16::from_ne_bytes(*size);

@@ -17,7 +17,7 @@ use store::{ProposeError, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-/// How long the leader waits for a join or leave to complete before the caller must retry.
+/// How long the leader waits for a join or leave to complete. After this time, the caller must retry.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for confirming a read with a majority.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +62,8 @@ impl ClusterService {
         }
     }
 
-    /// Waits until the Raft group meets a condition. Returns `Ok(None)` if this manager loses leadership first.
+    /// Waits until the Raft group meets a condition. Returns the last applied log index, or `Ok(None)` if this manager
+    /// loses leadership first.
     async fn wait_for_group(&self, met: impl Fn(&RaftView) -> bool) -> Result<Option<u64>, String> {
         let mut views = self.views.clone();
         let waited =
@@ -201,8 +202,8 @@ impl Cluster for ClusterService {
     }
 }
 
-/// Accepts a report as the leader. A partitioned leader still considers itself the leader but cannot commit anything.
-/// It rejects reports, so that the agents on its side of the partition move to a manager with a quorum.
+/// Handles a manager's report about its agents. A leader that is cut off from the majority keeps its role, but cannot
+/// commit anything. Such a leader rejects reports, so that the affected agents move to a manager that has a quorum.
 pub(crate) async fn report_locally(
     raft: &Raft<TokioRuntime>,
     reports: &LeaderReports,

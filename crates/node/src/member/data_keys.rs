@@ -1,4 +1,5 @@
-//! Maintains the data keys, which encrypt the member's disk: applies autolock and rotates them by age.
+//! Maintains the data keys, which encrypt this node's state on disk. The keys are rotated when they reach a maximum
+//! age, and are locked while autolock is on.
 
 use super::Member;
 use crate::manager::Manager;
@@ -22,8 +23,9 @@ fn desired_unlock_key(state: &Snapshot) -> Option<Option<UnlockKey>> {
 // === impl Member ===
 
 impl Member {
-    /// Rotates the data key when it is old, and completes every rotation, including those that a crash interrupted. Not
-    /// cancel safe: dropping the future could interrupt a write of the key file.
+    /// Rotates the data key when it is old. After any rotation, re-encrypts the disk and deletes the older keys. If a
+    /// crash interrupted that work, it is resumed. Not cancel safe: dropping the future could interrupt a write of the
+    /// key file.
     pub(super) async fn maintain_data_keys(self: Arc<Self>) {
         let (mut changes, mut identity) = (self.keys.store().changes(), self.identity.subscribe());
         loop {
@@ -50,7 +52,7 @@ impl Member {
     async fn check_data_keys(&self) -> Result<Duration, String> {
         let (store, now) = (self.keys.store(), self.context.env.clock.unix_now());
         let is_manager = self.identity().role == Role::Manager;
-        // Only managers use autolock, so a worker with locked keys was demoted.
+        // Only managers use autolock. If a worker's keys are locked, it is a demoted manager and must unlock them.
         if !is_manager && !self.keys.matches_lock(None).await {
             self.keys.unlock_worker(now, &self.tasks).await.map_err(|e| e.to_string())?;
             tracing::info!("this node is no longer a manager, so it no longer needs the unlock key to start");
@@ -110,8 +112,8 @@ impl Member {
         if self.keys.matches_lock(local.as_ref()).await {
             return Ok(None);
         }
-        // The local state may be stale, and show an old unlock key or none at all. Acting on it could write the data
-        // keys in plaintext, so confirm the setting with a linearizable read.
+        // The local state may be stale. It may show an old unlock key, or wrongly show that autolock is off. In the
+        // second case, the data keys would be written in plaintext. Confirm the setting with a linearizable read.
         let current = manager.client.current().await.map_err(|e| e.to_string())?;
         Ok(desired_unlock_key(&current))
     }

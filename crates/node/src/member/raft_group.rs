@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout for a request to join or leave the Raft group. It exceeds the 15 s that the leader may spend on one.
+/// The timeout for a request to join or leave the Raft group. It is longer than the leader's own timeout for the
+/// request (`MEMBERSHIP_TIMEOUT`, 15 s).
 const JOIN_GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leaving manager waits for a leader. An election takes several seconds if the swarm is configured with
 /// long Raft timeouts.
@@ -35,9 +36,9 @@ impl From<String> for JoinFailure {
 // === impl Member ===
 
 impl Member {
-    /// Asks to join the Raft group until that succeeds, then repeats the request periodically. A quick demotion and
-    /// promotion can remove this node from the group without its knowledge, because Raft does not notify removed
-    /// members. Without the repeated request, the node would then wait for a leader forever.
+    /// Asks to join the Raft group until that succeeds, then repeats the request periodically. Raft does not notify
+    /// removed members. If this node is demoted and quickly promoted again, it may not notice that the demotion removed
+    /// it from the group. Without the repeated request, it would wait for a leader forever.
     pub(super) async fn stay_in_group(self: Arc<Self>, manager: Arc<Manager>) {
         loop {
             let view = manager.raft.view();
@@ -53,7 +54,8 @@ impl Member {
         }
     }
 
-    /// Tries the known leader first, then every other manager, since one of them knows the leader.
+    /// Sends the join request to the last known leader. If that fails, tries the other managers, which can report the
+    /// current leader's address.
     async fn join_via_any(&self, view: &raft::RaftView) -> Result<(), String> {
         let me = self.membership.borrow().advertise_addr.to_string();
         let mut tried = BTreeSet::from([me]);
@@ -97,8 +99,8 @@ impl Member {
         }
     }
 
-    /// Returns the managers' addresses. This node's own address comes last, because its own manager may be the one that
-    /// is not working.
+    /// Returns the managers' addresses. This node's own address comes last, because the local manager may not be
+    /// working.
     pub(super) fn manager_addrs(&self) -> Vec<String> {
         let membership = self.membership.borrow();
         let mut addrs: Vec<SocketAddr> = membership.managers.iter().map(|m| m.addr).collect();
@@ -128,7 +130,7 @@ impl Member {
         if view.voters.iter().all(|v| *v == view.raft_id) {
             return Ok(());
         }
-        // Another manager must be the leader, because this one is about to leave.
+        // Transfer leadership before leaving.
         if view.role == raft::Role::Leader {
             manager.raft.transfer_leadership(REQUEST_TIMEOUT).await.map_err(|e| e.to_string())?;
         }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The number of clients that write continuously.
 const WRITERS: usize = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
-/// The delay after the swarm has recovered, long enough for a new leader's startup work.
+/// The delay between the swarm's recovery and the next round. It lets the new leader finish its startup work.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The way in which the leader is lost.
@@ -119,13 +119,13 @@ async fn write_continuously<H: BenchCluster>(api: ApiClient, report: UnboundedSe
 }
 
 /// Starts new writes while earlier ones are pending. A write that was forwarded to a suspended leader can hang for much
-/// longer than the election takes.
+/// longer than the election takes. Waiting for that write would overestimate the pause.
 async fn write_without_waiting<H: BenchCluster>(apis: Vec<ApiClient>, report: UnboundedSender<(Instant, Instant)>) {
     let (started, mut writes) = (Instant::now(), tokio::task::JoinSet::new());
     for api in apis.into_iter().cycle() {
         writes.spawn(write::<H>(api, report.clone()));
-        // The interval grows with the elapsed time, which limits the number of pending writes. As a result, a long
-        // pause is overestimated by at most 5%.
+        // Wait for 5% of the elapsed time, to limit the number of pending writes. This wait adds at most 5% to the
+        // measured length of a long pause.
         tokio::time::sleep(WRITE_INTERVAL.max(started.elapsed() / 20)).await;
     }
 }

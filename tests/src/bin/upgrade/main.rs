@@ -17,7 +17,7 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, history, http, image, wait};
 use traffic::Traffic;
 
-/// The web service's port. It is published in host mode, because the first release had no routing mesh.
+/// The web service's port. It is published in host mode, because Swarmlite's first release had no routing mesh.
 const PORT: u16 = 8080;
 /// The port of a service that is published after the upgrade.
 const MESH_PORT: u16 = 8090;

@@ -48,7 +48,7 @@ pub(super) async fn run(ctx: &Context, args: ListArgs) -> Result<(), CliError> {
     routes.sort_by(|a, b| natural_cmp(&a.service_name, &b.service_name).then_with(|| natural_cmp(&a.name, &b.name)));
     let rows: Vec<Row> = routes.iter().map(|route| to_row(route, ctx.now())).collect();
     ctx.out(&VIEW.render(&rows, args.show.format.as_deref(), args.show.quiet)?)?;
-    // Printed to stderr, so that scripts that parse stdout are not affected.
+    // Print the problems to stderr, because scripts may parse stdout.
     if !args.show.quiet && args.show.format.is_none() {
         problem_lines(&routes).iter().for_each(|line| ctx.note(printable(line)));
     }
