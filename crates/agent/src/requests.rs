@@ -74,8 +74,8 @@ impl RequestLimiter {
                 }
                 continue;
             };
-            // Sending an error response also takes a stream, and therefore a permit. If none is left, drop the request:
-            // the manager then reports that this node did not respond.
+            // A rejection also needs a permit, because its error response uses a gRPC stream. If no permit is left,
+            // drop the request: the manager then reports that this node did not respond.
             let Some((permit, over_limit)) = limiter_for(&request).try_acquire() else { continue };
             let response = handler(request, over_limit);
             let task = group.spawn(name, async move {

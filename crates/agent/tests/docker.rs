@@ -59,7 +59,7 @@ async fn tasks_survive_agent_restart_and_clean_up() {
     fixture.manager().assign(1, vec![script_task(1, "sleep 1000"), script_task(4, "sleep 1000")]);
     fixture.until_state(4, TaskState::Running).await;
     assert!(running().await.contains(&was[0]));
-    // A kill is detected through an event.
+    // The agent detects a killed container through a Docker event.
     sh(&format!("docker kill {}", task(4, IMAGE).name()));
     fixture.until_state(4, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(4)).err, "task: non-zero exit (137)");

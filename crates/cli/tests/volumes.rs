@@ -109,7 +109,7 @@ async fn interrupted_move_says_how_to_cancel_it() {
     let daemon = daemon().on(MOVE, moving("copying", "")).on(POLL, moving("copying", ""));
     let mut command = daemon.command(&["volume", "move", "rows", "h2"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // The signal handler is installed before the first line is printed.
+    // Wait for the first line of output. By then, the command has installed its signal handler.
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     lines.next_line().await.unwrap();
     kill_process(Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap(), Signal::INT).unwrap();

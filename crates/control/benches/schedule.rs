@@ -5,7 +5,7 @@
 //! - Place 100,000 tasks within half a second. The time should grow linearly with the number of tasks.
 //! - Reschedule the 20,000 tasks of 100 failed nodes within two seconds.
 //!
-//! The response to a change, such as a node failure, is timed up to the last commit that the change causes. This time
+//! For a change such as a node failure, the benchmark measures the time until the last resulting commit. This time
 //! includes encoding and decoding each resulting transaction, as the Raft log would.
 #![allow(clippy::disallowed_methods)] // a benchmark measures real time
 

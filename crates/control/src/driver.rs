@@ -121,7 +121,8 @@ impl Driver {
     }
 
     async fn run(&mut self) {
-        // Apply the previous leader's commits first, or this driver would repeat that work and conflict with it.
+        // Wait until the previous leader's commits are applied locally. Otherwise this driver would propose the same
+        // changes again, and its proposals would conflict.
         if self.catch_up().await.is_err() {
             return;
         }
@@ -139,7 +140,8 @@ impl Driver {
         }
     }
 
-    /// Commits an empty transaction. Afterward, an earlier proposal with an unknown outcome can no longer be applied.
+    /// Commits an empty transaction. Afterward, every earlier proposal has either been applied or will never be
+    /// applied.
     async fn barrier(&mut self) -> Result<(), Stopped> {
         loop {
             match self.client.propose(Transaction::new(self.now())).await {
@@ -206,8 +208,8 @@ impl Driver {
         self.handle_event(event)
     }
 
-    /// Takes the next batch. After a conflict it takes only one service, so that a service under constant change does
-    /// not block the others.
+    /// Takes the next batch. After a conflict, the batch has only one service. Otherwise a service that changes
+    /// constantly would keep failing the transaction for the whole batch.
     fn take_due(&mut self) -> Vec<ServiceId> {
         let count = if self.failures == 0 { SERVICES_PER_BATCH } else { 1 };
         self.due.drain(..count.min(self.due.len())).collect()
@@ -239,8 +241,8 @@ impl Driver {
         }
     }
 
-    /// Pauses after a slow pass. A change to anything but a task ends the pause, so user requests and node failures are
-    /// not delayed.
+    /// Pauses after a slow pass. The pause ends early if an object other than a task changes, so user requests and node
+    /// failures are not delayed.
     async fn throttle(&mut self, pass_time: Duration) -> Result<(), Stopped> {
         if pass_time < SLOW_PASS {
             return Ok(());

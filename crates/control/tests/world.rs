@@ -157,7 +157,7 @@ fn spec(kind: u8) -> TaskSpec {
     }
 }
 
-/// Returns constraints or preferences for a label that nodes gain and lose.
+/// Returns the placement that `kind` selects. Constraints and preferences use the label that `Op::Label` changes.
 fn placement(kind: u8) -> Option<Placement> {
     let constraint = |text: &str| vec![text.parse().unwrap()];
     let preferences = vec![Preference::Spread("node.labels.disk".into())];
@@ -298,8 +298,8 @@ impl Run {
             Op::ClockJump { back: false } => world.pass(SECOND * 3600),
             Op::ClockJump { back: true } => {
                 world.now = Timestamp(world.now.0 - 3_600_000_000_000);
-                // A backward jump invalidates the leader's timers, so the real leader reconciles every service again. A
-                // leader change has the same effect here.
+                // A backward jump invalidates the leader's timers, so the real leader fires all of them. This test uses
+                // a leader change instead, which reconciles every service.
                 world.change_leader();
             }
             Op::ChangeLeader => world.change_leader(),
@@ -308,10 +308,10 @@ impl Run {
         }
     }
 
-    /// Tries to commit the saved plan. Either the store must reject the plan, or the invariants must still hold. Does
-    /// nothing if any service reserves resources or ports: a stale plan for one service and a newer plan for another
-    /// could then overcommit a node. In production, the Raft log prevents that by rejecting a deposed leader's
-    /// proposals.
+    /// Tries to commit the saved plan. Either the store must reject the plan, or the invariants must still hold. The
+    /// plan is skipped if any service reserves resources or ports, because the plan could then overcommit a node that
+    /// another service has since filled. This cannot happen in production: such a plan would come from a deposed
+    /// leader, and the Raft log rejects that leader's proposals.
     fn apply_stale_plan(&mut self, world: &mut World) {
         let Some(transaction) = self.stale_plan.take() else { return };
         let reserves =
@@ -362,7 +362,8 @@ proptest! {
     }
 }
 
-/// Regression test: a finished run of a scheduled job was treated as active after only some of its tasks were pruned.
+/// Regression test: a finished run of a scheduled job was treated as active again when pruning had removed some, but
+/// not all, of its tasks.
 // Promise: sim-history
 #[test]
 fn partly_pruned_run_does_not_restart() {

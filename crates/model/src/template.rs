@@ -3,7 +3,8 @@
 //!
 //! A template can reference service, node and task values, the container's environment, and the task's other secrets
 //! and configs. It can also use conditionals and a few functions. As in Go, the text between `{{` and `}}` is an
-//! *action*. Loops, variables and definitions are rejected when the object is created, instead of failing a task later.
+//! *action*. Loops, variables and definitions are rejected when the secret, config or service is created, instead of
+//! failing a task later.
 
 mod expr;
 

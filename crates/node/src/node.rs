@@ -73,9 +73,10 @@ struct Inner {
     state: RwLock<State>,
     /// The counts of API responses.
     api_counts: Arc<api::ResponseCounts>,
-    /// The token of a failed join, and the secret that this node used with it.
+    /// The token and the random secret of the last join attempt, kept until a join succeeds. See `join_secret`.
     joining: Mutex<Option<(String, String)>>,
-    /// A join that timed out and continues in the background. `leave` withdraws it.
+    /// A join that timed out and continues in the background. `leave` withdraws the join by asking the manager to
+    /// remove this node.
     unfinished_join: Mutex<Option<UnfinishedJoin>>,
 }
 
@@ -89,8 +90,8 @@ enum State {
     Active(Arc<Member>),
     /// The node has left, and its containers are being stopped.
     Leaving(Arc<Member>),
-    /// The disk holds a membership that failed to start. The text gives the reason and the fix. No other swarm may be
-    /// created or joined in its place.
+    /// The disk holds a membership that failed to start. The text gives the reason and the fix. In this state, the node
+    /// cannot create or join another swarm.
     Broken(String),
 }
 
@@ -98,8 +99,8 @@ enum State {
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which a daemon checks whether Raft has failed.
 const RAFT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long `unlock` waits for the manager to rejoin its Raft group before it returns anyway. Other managers may still
-/// be locked.
+/// How long `unlock` waits for the manager to rejoin its Raft group before it returns anyway. The group may have no
+/// quorum yet, because other managers may still be locked.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for its background tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -339,7 +340,7 @@ impl Node {
         }
     }
 
-    /// Joins a cluster. Waits up to [`JOIN_TIMEOUT`] for admission, and as long again for the node to become ready.
+    /// Joins a cluster. Waits for admission, and then for the node to become ready. [`JOIN_TIMEOUT`] limits each wait.
     pub(crate) async fn join_swarm(&self, options: JoinOptions) -> Result<(), SwarmError> {
         let changing = self.begin_change()?;
         let secret = self.join_secret(&options.join_token);
@@ -382,8 +383,8 @@ impl Node {
     /// Stores the membership that a manager has granted, and starts the member.
     async fn start_admitted(&self, admitted: join::JoinGrant) -> Result<Arc<Member>, SwarmError> {
         let join::JoinGrant { membership, identity, unlock_key, .. } = admitted;
-        // Check the control port before starting the agent. Once the agent has opened a session, a failed join can no
-        // longer be withdrawn.
+        // Check the control port before starting the agent. If the join fails, this node asks the manager to remove it
+        // from the swarm. That works only until the agent opens a session.
         if identity.role == Role::Manager {
             let addr = membership.listen_addr;
             drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);

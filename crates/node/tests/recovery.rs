@@ -112,8 +112,8 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     new.boot().await;
     until_ready(&new, 4).await;
 
-    // Restore the same backup again. The workers must accept the result, although they have since received newer state
-    // from the first restored manager.
+    // Restore the same backup again. The workers have already received newer state from the first restored manager, but
+    // they must still accept the state of the second.
     new.halt().await;
     let mut again = Host::stopped(&new.ip);
     let config = NodeConfig { listen_addr: format!("{}:2377", again.ip), ..NodeConfig::new(again.dir.path()) };

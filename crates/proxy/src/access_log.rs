@@ -18,7 +18,7 @@ const MAX_FIELD_BYTES: usize = 1024;
 pub struct AccessLogEntry {
     /// The position in the log. Entries are numbered consecutively from 0.
     pub sequence: u64,
-    /// The time at which the response started or the TCP connection ended, since the Unix epoch.
+    /// The Unix time at which the response started or the TCP connection ended.
     pub time: Duration,
     /// The client's address.
     pub client: IpAddr,
@@ -57,9 +57,9 @@ pub struct AccessLogQuery {
     /// Continues after an earlier page. If the cursor is from another proxy process, reading begins at the start of the
     /// log.
     pub cursor: Option<AccessLogCursor>,
-    /// Skips entries before this time since the Unix epoch.
+    /// Skips entries older than this Unix time.
     pub since: Option<Duration>,
-    /// Starts this many matching entries before the end. Ignored with a cursor.
+    /// Selects only the last `tail` matching entries. Ignored if `cursor` is set.
     pub tail: Option<usize>,
     /// Selects only the entries of the service with this name.
     pub service: Option<String>,

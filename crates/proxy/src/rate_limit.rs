@@ -11,8 +11,8 @@ use tokio::time::Instant;
 /// The maximum number of tracked clients. Clients with a full token bucket are evicted first.
 const MAX_CLIENTS: usize = 100_000;
 
-/// A rate limiter with one token bucket per route and client network. Each bucket is stored as the time at which it
-/// will be full again.
+/// A rate limiter with one token bucket per route and client. A client is an IPv4 address or an IPv6 /64 network. Each
+/// bucket is stored as the time at which it will be full again.
 #[derive(Default)]
 pub(crate) struct RateLimiter(Mutex<BTreeMap<(String, IpAddr), Instant>>);
 
@@ -57,8 +57,8 @@ impl RateLimiter {
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, refilled_at| *refilled_at > now);
             if clients.len() >= MAX_CLIENTS {
-                // No entry has expired, so forget all clients. This briefly lifts their rate limits, which is better
-                // than unbounded memory use.
+                // No bucket was full, so nothing was evicted. Forget all clients instead. This briefly lifts their rate
+                // limits, which is better than unbounded memory use.
                 clients.clear();
             }
         }

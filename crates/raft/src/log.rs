@@ -33,7 +33,7 @@ pub enum MetaKey {
 /// callers define what an entry means, and implementations define how to make it durable.
 ///
 /// An implementation must preserve order: writes become durable in the order of the calls, and callbacks run in the
-/// order of the appends. After a crash, a prefix of the calls has taken effect.
+/// order of the appends. If a write survives a crash, all earlier writes must survive too.
 #[async_trait]
 pub trait LogStore: Send + Sync + 'static {
     /// Returns the indexes of the first and last entry, or `None` if the log is empty.
@@ -154,7 +154,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for LogAdapter<RT> {
             Some((_, last)) => self.entries(last..last + 1, usize::MAX).await?.pop().map(|e| e.log_id()),
             None => None,
         };
-        // Purged rows may not have been removed yet.
+        // The store may still hold purged entries, so its last entry can be older than `purged`.
         Ok(LogState { last_purged_log_id: purged, last_log_id: last.max(purged) })
     }
 
@@ -189,7 +189,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for LogAdapter<RT> {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        // The entries can enter the cache before the store, because openraft reads them only after this call returns.
+        // It is safe to cache the entries before storing them: openraft reads them only after this call returns.
         self.cache.append(cached);
         let appended = self.store.append(first, rows, Box::new(move |result| callback.io_completed(result))).await;
         if appended.is_err() {

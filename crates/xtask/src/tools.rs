@@ -1,4 +1,4 @@
-//! Installs the programs that the tests, the demo and the benchmarks run, if the host lacks them.
+//! Installs missing programs for the tests, the demo and the benchmarks.
 
 use crate::run;
 use std::fs;

@@ -22,8 +22,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the next frame of a response. It is in virtual time, so it expires as soon as all tasks are idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
-/// The dispatcher RPCs, indexed by an input's first byte. Most other values of that byte select a message type for a
-/// round-trip check.
+/// The dispatcher RPCs, indexed by an input's first byte. The next two byte values are `REPORT` and `RAW`. Any higher
+/// value selects a message type for `check_message`.
 const CALLS: [&str; 3] = [
     "/swarmlite.dispatcher.v1.Dispatcher/Session",
     "/swarmlite.dispatcher.v1.Dispatcher/Assignments",
@@ -169,7 +169,7 @@ fn start() -> InputRunner {
             }
             other => check_message(other, bytes)?,
         }
-        // No input from node 1 may change a task of node 2.
+        // Calls come from node 1, so they must not change node 2's task. A report is exempt: it comes from a manager.
         let state = manager.store.local();
         let foreign = state.task(&id(20)).map(|t| t.status.state);
         ensure(foreign == Some(TaskState::Assigned) || *kind == REPORT, || {

@@ -20,7 +20,7 @@ pub enum Rejection {
         /// The name.
         name: String,
     },
-    /// A service references objects that do not exist, or that have different names.
+    /// A service references objects that do not exist, or references them by the wrong name.
     NotFound {
         /// The kind of the missing objects.
         kind: Kind,
@@ -108,7 +108,7 @@ pub enum Rejection {
     HostIpUnsupported(NodeId),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
-    /// The swarm has the maximum number of additional join tokens. The permanent tokens do not count.
+    /// The swarm has the maximum number of join tokens. The permanent worker and manager tokens do not count.
     TooManyTokens,
     /// A login with this name already exists.
     LoginExists(String),
@@ -188,8 +188,8 @@ pub struct PortTaken {
 
 /// The limit on the total data of all secrets and configs, including old versions that are still in use. Every manager
 /// holds this data in memory. The whole state must also fit in 512 MiB, because a larger Raft snapshot cannot be
-/// installed or restored from a backup. This limit leaves space for the rest of the state. It is not checked again at
-/// commit time, so concurrent requests can exceed it slightly.
+/// installed or restored from a backup. This limit leaves space for the rest of the state. The limit is checked when a
+/// request is validated, not when it is committed, so concurrent requests can exceed it slightly.
 pub(super) const MAX_TOTAL_DATA_BYTES: usize = 128 << 20;
 
 /// The error for data that would exceed the total size limit of secrets and configs.
@@ -214,9 +214,9 @@ pub struct InUse {
     pub services: Vec<String>,
     /// Whether the services use it as the certificate of their routes.
     pub is_certificate: bool,
-    /// Whether the swarm's backup settings name it. `services` is then empty.
+    /// Whether the swarm's backup settings use the secret. `services` is then empty.
     pub is_backup_secret: bool,
-    /// The `swarm update` flag of any other swarm setting that uses the secret. If this is set, `services` is empty.
+    /// If another swarm setting uses the secret, this is that setting's `swarm update` flag. `services` is then empty.
     pub swarm_flag: Option<&'static str>,
 }
 

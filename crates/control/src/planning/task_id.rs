@@ -15,8 +15,8 @@ pub struct TaskIdSeed<'a> {
     pub slot: &'a SlotKey,
     /// For a global service, the version of the slot's node. Otherwise 0.
     ///
-    /// Draining a node deletes its pending task. The slot's next task then has the same predecessor as the deleted
-    /// task. Only the node's version makes their IDs differ.
+    /// Draining the node deletes the slot's task if that task is still pending. The slot's next task then has the same
+    /// predecessor as the deleted task. Only the node's version makes their IDs differ.
     pub node_version: u64,
     /// The slot's last task, or `None` if the slot is empty.
     pub predecessor: Option<&'a TaskId>,
@@ -28,8 +28,9 @@ pub struct TaskIdSeed<'a> {
 /// second transaction then fails because the task already exists.
 ///
 /// An ID is never reused. A slot keeps its last task for as long as the slot exists, so each new task has a new
-/// predecessor. A slot can be removed and created again, but only after its service or node has changed. Both versions
-/// are part of the seed, and the transaction checks them.
+/// predecessor. A slot can be removed and created again, but only after its service or node has changed. The new slot
+/// then gets different IDs, because the seed includes the versions of the service and the node. The transaction checks
+/// both versions.
 pub fn next_task_id(seed: TaskIdSeed<'_>) -> TaskId {
     let mut hash = Sha256::new();
     hash.update(b"swarmlite task\0");

@@ -24,7 +24,7 @@ pub struct Removal {
     pub force: bool,
 }
 
-/// Starts to delete copies of a volume. Copies on removed nodes are only forgotten.
+/// Starts to delete copies of a volume. Copies on removed nodes are forgotten instead of deleted.
 ///
 /// # Errors
 /// Fails if no copy matches, if the volume is busy, if a current copy is selected while a service uses the volume, or
@@ -117,8 +117,8 @@ pub(super) fn commit(
 }
 
 /// Returns the record without the copies in `gone`. If a service loses its current copy, this also deletes the
-/// service's finished tasks that mounted the volume. Locations are derived from tasks, so those tasks would otherwise
-/// add the copy to the record again.
+/// service's finished tasks that mounted the volume. Otherwise `records::read` would infer the copy from those tasks
+/// and add it to the record again.
 fn without(
     snapshot: &Snapshot,
     transaction: &mut Transaction,

@@ -15,7 +15,8 @@ use tokio::sync::Semaphore;
 
 /// Size limit for one response of the stats API. Real ones have a few kilobytes.
 const MAX_STATS_BYTES: usize = 256 << 10;
-/// Maximum number of concurrent calls to the stats API. Docker 20.10 answers all pending calls once a second.
+/// Maximum number of concurrent calls to the stats API. Docker 20.10 answers pending calls in one batch per second, so
+/// sequential calls would be slow.
 const MAX_CONCURRENT_CALLS: usize = 32;
 /// Time limit for measuring all containers through the stats API.
 const API_PASS_TIMEOUT: Duration = Duration::from_secs(8);

@@ -1,4 +1,5 @@
-//! The embedded engine's plugins. They are only records, and each is a volume driver.
+//! The embedded engine's plugins. They are in-memory records and run no code. Each enabled plugin is reported as a
+//! volume driver.
 //!
 //! A plugin's remote reference selects its [`behavior`](super::behavior): `fail:pull` cannot be pulled, `fail:start`
 //! cannot be enabled, and `slow:MS` takes that long to pull.

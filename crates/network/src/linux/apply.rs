@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of attempts to create a VXLAN device. After a namespace is removed, the kernel takes a moment to
-/// remove its VXLAN device, and rejects a replacement until then.
+/// remove its VXLAN device, and rejects a new device with the same VNI and port in the meantime.
 const MAX_TUNNEL_ATTEMPTS: u32 = 40;
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The range of a VXLAN device's UDP source ports. The upper bound is exclusive.
@@ -289,7 +289,7 @@ pub(super) fn address_message(link: u32, address: IpNet) -> AddressMessage {
         IpNet::V6(v6) => {
             let message = AddressMessageBuilder::<Ipv6Addr>::new().index(link).address(v6.addr(), v6.prefix_len());
             let mut message = message.build();
-            // Every node has the gateway address, so duplicate address detection must be off.
+            // Every node uses the same gateway address, so duplicate address detection must be off.
             message.header.flags = AddressHeaderFlags::Nodad;
             message
         }

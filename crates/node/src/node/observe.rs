@@ -11,7 +11,7 @@ use tokio::sync::watch;
 pub struct ManagerWatch {
     /// The replicated state, as far as this manager has applied it.
     pub store: Arc<dyn StoreClient>,
-    /// The Raft member's view. The sender is dropped when this manager stops.
+    /// This manager's view of the Raft group. The channel closes when the manager stops.
     pub raft: watch::Receiver<RaftView>,
     /// The configuration that the Raft member was started with.
     pub config: RaftConfig,
@@ -32,7 +32,7 @@ impl Node {
         self.context().networks.traffic.record(sample);
     }
 
-    /// Watches the node's session, if it is in a swarm.
+    /// Watches the node's session with a manager, if the node is in a swarm.
     pub fn watch_session(&self) -> Option<watch::Receiver<agent::SessionInfo>> {
         Some(self.member()?.session())
     }

@@ -27,8 +27,8 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The maximum size of a backup: the largest snapshot that Raft sends (512 MiB), plus overhead.
 pub const BACKUP_BYTES_MAX: usize = (512 << 20) + (1 << 20);
-/// The AEAD associated data for the header's `key_check`, which is an encrypted empty message. That message is
-/// decrypted before the state, to distinguish a wrong key from a damaged file.
+/// The AEAD associated data for the header's `key_check`, which is an encrypted empty message. If `key_check` fails to
+/// decrypt, the key is wrong. If only the state fails to decrypt, the file is damaged.
 const KEY_CHECK: &[u8] = b"backup key check";
 
 /// The key that encrypts a backup. `Debug` does not print it.

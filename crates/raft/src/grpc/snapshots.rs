@@ -19,8 +19,8 @@ use tonic::{Request, Status, Streaming};
 type Chunks = mpsc::Receiver<proto::SnapshotChunk>;
 
 /// How long to wait for the peer to accept the call. A peer that supports receipts accepts immediately. A peer without
-/// receipts responds only at the end of the transfer. After this timeout, the sender therefore stops waiting for
-/// receipts.
+/// receipts responds only at the end of the transfer. If this timeout expires, the sender assumes that the peer does
+/// not support receipts.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The chunk size for a peer without receipts.

@@ -1,5 +1,6 @@
 //! IDs of exec instances on any node of the swarm. An ID is the hex-encoded node ID followed by the exec ID from that
-//! node's engine. Some clients, such as Portainer's terminal, accept only hexadecimal exec IDs.
+//! node's engine. The node ID is encoded because some clients, such as Portainer's terminal, accept only hexadecimal
+//! exec IDs.
 
 use model::NodeId;
 use std::fmt;

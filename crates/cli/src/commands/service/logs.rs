@@ -99,7 +99,7 @@ pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
         ("follow", flag(args.follow)),
         ("timestamps", flag(args.timestamps)),
         ("tail", args.tail.clone()),
-        // Request the details to identify each line's task, unless the output is printed unchanged (`--raw` or a TTY).
+        // The line prefix needs the IDs in the details. With `--raw` or a container TTY, lines have no prefix.
         ("details", flag(args.details || !args.raw && !tty)),
     ];
     if !since.is_empty() {

@@ -101,7 +101,8 @@ fn compare_middlewares(comparison: &mut Comparison<'_>, served: &[EntryPoint]) {
     }
 }
 
-/// Compares the peers that may report a client's address.
+/// Compares Traefik's trusted peers with the proxy's. A trusted peer, such as a load balancer, may report a client's
+/// address.
 fn compare_trust(comparison: &mut Comparison<'_>, served: &[EntryPoint], section: &str, flag: &str, own: &[IpNet]) {
     let (mut missing, mut trusts_all) = (BTreeSet::new(), false);
     for entry in served {
