@@ -195,7 +195,8 @@ impl Node {
     /// Returns the daemon's process ID, or `None` if the daemon was never started or the test has stopped it.
     pub fn pid(&self) -> Option<u32> {
         let started = self.child.as_ref().map(Child::id)?;
-        // `nsenter` stays outside the PID namespace and waits for its child, which is the daemon.
+        // The spawned process may be `nsenter`, which stays outside the node's PID namespace. In that case, the daemon
+        // is its child.
         let is_nsenter = std::fs::read_to_string(format!("/proc/{started}/comm")).is_ok_and(|n| n.trim() == "nsenter");
         let children = std::fs::read_to_string(format!("/proc/{started}/task/{started}/children")).unwrap_or_default();
         Some(

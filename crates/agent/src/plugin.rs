@@ -267,13 +267,13 @@ async fn install_or_upgrade(
         registry_auth: spec.registry_auth.as_ref().map(|a| a.0.clone()),
     };
     match engine.plugin(name).await? {
-        // The plugin was replaced after the claim.
+        // A different plugin was installed under this name after the task claimed the name.
         Some(plugin) if !worker.plugin(name).is_some_and(|o| o.matches(Some(&plugin))) => return Err(name_taken(name)),
         Some(plugin) => upgrade(context, &plugin, name, &source).await?,
         None => {
             let installed = engine.plugin_install(name, &source).await;
-            // A call that timed out may still have succeeded, so keep the claim on the plugin name until the outcome is
-            // known.
+            // Report the outcome to the worker only if it is known. A call that timed out may still have succeeded, and
+            // reporting a failure would release the task's claim on the plugin name.
             if !installed.as_ref().is_err_and(EngineError::is_unavailable) {
                 // A rejected call installed nothing, so any plugin that exists now was installed manually.
                 let rejected = matches!(installed, Err(EngineError::Rejected(_) | EngineError::Conflict(_)));

@@ -311,7 +311,7 @@ async fn service_references_round_trip() {
     world.post("/services/create", &using("web", secrets.clone(), configs.clone())).await.ok(201);
     let back = world.get("/services/web").await.json()["Spec"]["TaskTemplate"]["ContainerSpec"].clone();
     assert_eq!((&back["Secrets"], &back["Configs"]), (&secrets, &configs));
-    // The returned spec is accepted unchanged, as Portainer and `service update` require.
+    // An update must accept the spec exactly as inspect returned it. Portainer and `service update` rely on this.
     let whole = world.get("/services/web?insertDefaults=true").await.json();
     let version = whole["Version"]["Index"].as_u64().expect("a version");
     world.post(&format!("/services/web/update?version={version}"), &whole["Spec"]).await.ok(200);

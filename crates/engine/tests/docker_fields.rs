@@ -1,5 +1,5 @@
-//! Checks every container field against a real dockerd, both in `docker inspect` and from inside the container. A field
-//! that requires a newer engine must be rejected.
+//! Checks every container field against a real dockerd, both in `docker inspect` and from inside the container. If that
+//! dockerd is too old for a field, creating the container must fail.
 
 use crate::support::{self, Fixture, client, tmpfs, with_fixture};
 use bollard::query_parameters::InspectContainerOptions;
@@ -240,7 +240,7 @@ fn mount_cases() -> Vec<FieldCase> {
             },
             vec![
                 ("/HostConfig/Mounts/0/VolumeOptions/NoCopy", json!(true)),
-                // Newer engines add their own label to an anonymous volume.
+                // Check only this label, because newer engines add their own label to an anonymous volume.
                 ("/HostConfig/Mounts/0/VolumeOptions/Labels/l", json!("1")),
                 ("/HostConfig/Mounts/0/VolumeOptions/DriverConfig/Name", json!("local")),
                 ("/HostConfig/Mounts/0/VolumeOptions/DriverConfig/Options/o", json!("size=1m")),

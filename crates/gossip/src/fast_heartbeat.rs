@@ -146,7 +146,8 @@ impl FastHeartbeat {
 /// receivers drop the heartbeat as a replay. If the clock was set back, the result is therefore `last + 1` until the
 /// clock catches up.
 fn next_timestamp(last: u64, now: u64) -> u64 {
-    // If `last` is ahead by more than the skew limit, receivers never accepted it, so it is safe to go back to `now`.
+    // Receivers reject timestamps that are more than `SKEW_MS_MAX` ahead of their clocks. If `last` is that far ahead
+    // of `now`, assume that they rejected it, and go back to `now`.
     if last.saturating_sub(now) > SKEW_MS_MAX { now } else { now.max(last.saturating_add(1)) }
 }
 

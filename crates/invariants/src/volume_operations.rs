@@ -1,5 +1,6 @@
-//! Checks the invariants of volume operations, such as moves, backups and restores. No task starts while an operation
-//! holds one of its volumes (S38). Operations on the same volume never overlap (S39).
+//! Checks the invariants of volume operations, such as moves, backups and restores. An operation *holds* a volume
+//! during the phases in which no task may use it. No task starts while one of its volumes is held (S38). Operations on
+//! the same volume never overlap (S39). The IDs refer to `docs/internals/specification.md`.
 
 use crate::Violation;
 use model::{
@@ -86,8 +87,8 @@ pub(crate) fn may_await_move(snapshot: &Snapshot, task: &Task, node: &Node) -> b
         && pinned.any(|mount| can_move || snapshot.operations_of(&mount.name).any(|o| is_leaving(o)))
 }
 
-/// Returns true if any service in a group must not start without its data. The group is `service` and all services that
-/// share volumes with it, directly or transitively.
+/// Returns true if `service` or a related service must not start without its data. Services are related if they share
+/// volumes, directly or transitively.
 fn keeps_data(snapshot: &Snapshot, service: &Service, slot: u64) -> bool {
     let (mut pending, mut seen) = (vec![service], BTreeSet::from([&service.id]));
     while let Some(service) = pending.pop() {

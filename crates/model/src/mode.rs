@@ -28,9 +28,9 @@ pub enum Mode {
 /// Identifies a slot of a service. One task at a time fills a slot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotKey {
-    /// The iteration, if the service is a job.
+    /// The run number ([`JobRun::iteration`]), if the service is a job.
     pub run: Option<u64>,
-    /// The slot within the service or iteration.
+    /// The slot within the service, or within the job's run.
     pub slot: SlotId,
 }
 
@@ -51,7 +51,7 @@ pub struct ServiceProgress {
     pub job: Option<JobRun>,
     /// The progress of the schedule, if the service is a scheduled job.
     pub cron: Option<CronState>,
-    /// A rebalance that a user or the policy requested.
+    /// The rebalance that a user requested, or that a joining node triggered.
     pub rebalance: Option<Rebalance>,
     /// A node triggers a rebalance only if it became schedulable after this time.
     pub joins_considered: Timestamp,
@@ -90,7 +90,7 @@ pub struct Rebalance {
     pub asked_at: Timestamp,
     /// The node whose joining triggered the rebalance. `None` if a user requested it.
     pub because_of: Option<NodeId>,
-    /// The move that is in progress or being monitored.
+    /// The current move. It stays set while the new task is monitored for early failure.
     pub moving: Option<TaskMove>,
     /// The task of a failed move. No further tasks move until a rebalance is requested again.
     pub given_up: Option<TaskId>,

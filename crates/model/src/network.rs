@@ -200,7 +200,7 @@ pub struct EndpointRecord {
     pub aliases: Vec<String>,
     /// The container's addresses on the network.
     pub addresses: Vec<IpAddr>,
-    /// The container port that an HTTP route uses if the service neither configures nor publishes a port. `None` if
+    /// The container port that an HTTP route uses if the route sets no port and the service publishes none. `None` if
     /// unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_route_port: Option<u16>,
@@ -219,7 +219,7 @@ pub struct EndpointRecord {
     /// Whether the task is in the `starting` state with a running container that is not healthy yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_health_check: bool,
-    /// The position of the network in the task's spec, which is the order in which names are looked up.
+    /// The position of the network in the task's spec. DNS lookups search the container's networks in this order.
     #[serde(default, skip_serializing_if = "is_first")]
     pub network_order: usize,
 }

@@ -169,8 +169,9 @@ impl Forwarder {
             && found.route.is_indeterminate()
             && snapshot.find(true, &route_request).is_some_and(|found| found.route.is_open)
         {
-            // The HTTP route rejects all requests because of a label error, and its rule is unsupported or names no
-            // host. The request may therefore be meant for another service. Redirect it to the working HTTPS route.
+            // The matching HTTP route rejects all requests because of a label error. Its rule is unsupported or is not
+            // limited to named hosts, so it can match requests that are meant for another service. A working HTTPS
+            // route also matches this request, so redirect to HTTPS.
             return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
         }
         let route_of =
@@ -368,8 +369,9 @@ impl Forwarder {
                 });
             };
             if pool.can_sleep {
-                // The service scales to zero, and starting a task may take longer than the route's timeout. That
-                // timeout is meant for a running task, so exclude this wait from it.
+                // The service can scale to zero, so the request may have to wait for a task to start. That can take
+                // longer than the route's timeout, which is meant for a running task. Do not count the wait toward the
+                // timeout.
                 request.body().restart_timeout(retry_at);
             }
             let _changed = timeout_at(retry_at, snapshot.changed()).await;

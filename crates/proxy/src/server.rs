@@ -211,8 +211,8 @@ impl Proxy {
         self.connections.forwarder.metrics.take_sample()
     }
 
-    /// Resolves when requests start waiting for a task of a service. Resolves immediately if that has happened since
-    /// the previous call.
+    /// Resolves when a request starts to wait for a service's task and no other request is waiting for that service.
+    /// Resolves immediately if that has happened since the previous call.
     pub async fn request_waiting(&self) {
         self.connections.forwarder.metrics.started_waiting.notified().await;
     }
@@ -341,7 +341,8 @@ impl ConnectionContext {
         self.tls.select(options, hello).ok_or_else(|| "the requested host's route has invalid TLS options".into())
     }
 
-    /// Serves a connection of a TCP route. During shutdown, the connection stays open until the drain timeout.
+    /// Serves a connection of a TCP route. During shutdown, the connection stays open until the `limit` of
+    /// [`Proxy::stop`] expires.
     async fn serve_tcp(
         &self,
         handshake: PendingHandshake,
@@ -394,8 +395,8 @@ impl ConnectionContext {
             () = handler.requests.idle_for(IDLE_TIMEOUT) => false,
         };
         if is_stopped {
-            // Wait for the first request. If none has arrived yet, hyper's graceful shutdown closes the connection
-            // without a response.
+            // Give a new connection time to send its first request. Otherwise, hyper's graceful shutdown would close
+            // the connection without a response.
             tokio::select! {
                 biased;
                 ended = &mut connection => return ended,

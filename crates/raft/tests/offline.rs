@@ -260,7 +260,8 @@ async fn replay_reports_missing_or_damaged_data() {
     let offline = OfflineStorage::new(Arc::new(log.clone()), Arc::new(FileDisk), dir.path().to_owned());
     let error = offline.replay(&ListMachine::default()).await.unwrap_err();
     assert!(matches!(error, OfflineError::Gap { first: 4, snapshot: 0 }), "{error}");
-    // The gap is also detected when no entry follows it. Otherwise the remaining state would look complete.
+    // Replay must also detect the gap if the whole log is purged. Otherwise it would return an incomplete state without
+    // an error.
     let (_, last) = log.bounds().await.unwrap().unwrap();
     purge(last).await;
     let error = offline.replay(&ListMachine::default()).await.unwrap_err();

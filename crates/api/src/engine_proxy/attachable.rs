@@ -175,8 +175,8 @@ impl Api {
         Some(network.name)
     }
 
-    /// Replaces the "network not found" error of a service change if the network exists only in the local engine. The
-    /// new error explains that services need a swarm-scoped network.
+    /// Replaces the "network not found" error when a service refers to a network that exists only in the local engine.
+    /// The new error explains that services need a swarm-scoped network.
     pub(crate) async fn explain_local_network<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
         let Err(failure) = result else { return result };
         let named = failure.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
@@ -310,7 +310,7 @@ fn drop_operational_data(settings: &mut Value, network: &Network) {
 
 /// Removes a `MacAddress` that the swarm derived from the container's earlier IP address. Otherwise the engine would
 /// request that MAC address at the next start, when the container gets a different IP address. A user-specified MAC
-/// address is kept, and the network driver rejects it.
+/// address stays in the request, and the network driver rejects it later.
 fn drop_generated_mac(settings: &mut Value, network: &Network) {
     let Some(address) = settings["MacAddress"].as_str().and_then(address_in_mac) else { return };
     let has_run = settings["EndpointID"].as_str().is_some_and(|id| !id.is_empty());
@@ -349,9 +349,9 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     let Some(mut previous) = settings_of_stopped(api, &sent["Container"], &network).await else {
         return post("connect", &sent).await;
     };
-    // When a stopped container is connected to a swarm network again, Docker replaces its endpoint settings. The engine
-    // treats a backing network as local, so it would keep the old settings and report success. Therefore disconnect
-    // first, and restore the old settings if the connect fails.
+    // The container is stopped and already connected to this network. In Docker Swarm, connecting it again replaces its
+    // endpoint settings. A backing network is local, however, so the engine would keep the old settings and report
+    // success. Therefore disconnect first, and restore the old settings if the connect fails.
     let disconnected = post("disconnect", &json!({ "Container": sent["Container"] })).await?;
     if !disconnected.status().is_success() {
         return Ok(disconnected);

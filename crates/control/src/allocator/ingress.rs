@@ -66,9 +66,9 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
 /// Returns true if `user`, a service or task, has an address on the ingress network that it no longer needs.
 ///
 /// Removing a service's last published port does not restart its tasks, so they keep their addresses. Such tasks do not
-/// block the removal of the network, because a rolling update replaces them afterward. Returns false if no such update
-/// would run. That applies to jobs, and to services whose update is paused, is in its canary phase or is waiting for
-/// other services.
+/// block the removal of the network, because a rolling update replaces them afterward. If that update would not run,
+/// this function returns false and the tasks do block the removal. This is the case for jobs, and for services whose
+/// current update is paused, in its canary phase or waiting for other services.
 pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
     let service = match user {
         ObjectId::Service(id) => snapshot.service(id),
@@ -86,8 +86,8 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
     network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && can_update(s))
 }
 
-/// Prepares the removal of `network`. Returns a copy of each service that refers to it, without the service's VIPs on
-/// that network.
+/// Prepares the removal of `network`. Copies each service that refers to the network, and removes that network's VIPs
+/// from the copies.
 pub(crate) fn without_virtual_ips(snapshot: &Snapshot, network: &Network) -> Vec<Service> {
     let id = ObjectId::from(&network.id);
     let mut services: Vec<Service> =

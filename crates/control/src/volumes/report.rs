@@ -41,8 +41,8 @@ pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
 const POLICY_REMEDY: &str =
     "To wait for the node instead, run `swarmlite swarm update --policy volume-on-node-loss=wait`";
 
-/// Returns true if no label sets the volume policy and the swarm was created before that policy existed. In such a
-/// swarm, a task whose node is lost starts on another node without its data by default.
+/// Returns true if no label sets the volume policy and the swarm was created before that policy existed. If such a
+/// swarm loses a node, the node's tasks start on other nodes without their data.
 fn fails_over_by_default(snapshot: &Snapshot, service: Option<&ServiceSpec>) -> bool {
     snapshot.cluster().is_some_and(|cluster| {
         cluster.spec.initial_on_node_loss == OnNodeLoss::StartEmpty
@@ -59,8 +59,8 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         let volumes = pinned_in_slot(service, slot);
         let decision = locator.decide(service, &service.spec.task, volumes);
         match decision.target {
-            // No warning is needed: the task starts either on the drained node or, after the move, on the volume's new
-            // node.
+            // The volume will move off its drained node, so the task will not stay pending. It starts either on the
+            // drained node before the move, or on the new node afterward.
             PlacementTarget::Blocked(_) if can_leave_drained_node(snapshot, service, slot) => None,
             PlacementTarget::Blocked(reason) => {
                 Some(format!("new tasks of service {name} will stay pending: {reason}"))
@@ -84,8 +84,8 @@ fn can_leave_drained_node(snapshot: &Snapshot, service: &Service, slot: u64) -> 
     })
 }
 
-/// Warnings for scaling from one replica to several, which unpins the service's volumes, or back to one, which pins
-/// them.
+/// Warnings for scaling that pins or unpins volumes. Scaling from one replica to several unpins the service's volumes,
+/// and scaling back to one pins them again.
 fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let (name, is_single) = (&service.spec.name, service.spec.mode.has_single_slot());
     let was_single = service.previous_spec.as_ref().map_or(is_single, |before| before.mode.has_single_slot());
@@ -130,8 +130,8 @@ pub(crate) fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) 
     bounded(lines.collect(), "more tasks wait for the node of a volume")
 }
 
-/// Returns the volumes that would tie a new task in this slot to their node. `slot` counts from 1 in every mode, and is
-/// adjusted for jobs, whose slots start at 0.
+/// Returns the volumes that would tie a new task in this slot to their node. Callers always count `slot` from 1. A
+/// job's slots start at 0, so this function subtracts 1 for jobs.
 fn pinned_in_slot(service: &Service, slot: u64) -> impl Iterator<Item = VolumeName> {
     let mounts = service.local_mounts(slot - u64::from(service.spec.mode.is_job()));
     mounts.filter(|mount| mount.is_pinned_in(&service.spec.mode)).map(|mount| mount.name)

@@ -139,7 +139,8 @@ async fn endpoint_without_veth_is_pruned() {
     restarted.reconcile().await.unwrap();
     let mut state = restarted.state();
     assert_eq!((state.borrow().attached(vni()).count(), state.borrow().endpoints.len()), (0, 1));
-    // The engine does not repeat a missed `DeleteEndpoint`, so the data path must remove the endpoint itself.
+    // If the data path misses a `DeleteEndpoint` request, the engine does not send it again. The data path must
+    // therefore remove the endpoint itself.
     fixture.tasks.spawn("data path", async move { restarted.run().await });
     state.wait_for(|state| state.endpoints.is_empty()).await.unwrap();
 }
@@ -186,7 +187,8 @@ async fn used_host_port_is_rejected_unless_owned() {
     assert_eq!(rejection.to_string(), "Bind for 0.0.0.0:22 failed: port is already allocated");
     assert_eq!(data_path.state().borrow().host_ports().count(), 0);
     data_path.handle(publish(2222)).await.unwrap();
-    // Another process starts to listen on the published port. The container must keep the port after a restart.
+    // Another process starts to listen on the published port. The container must keep the port when the data path
+    // restarts.
     fixture.fabric.used_ports().insert((Protocol::Tcp, 2222));
     let restarted = fixture.open().await;
     restarted.reconcile().await.unwrap();
@@ -270,7 +272,8 @@ async fn ingress_is_set_up_and_torn_down() {
 #[tokio::test(start_paused = true)]
 async fn missing_address_means_nat_unless_it_was_local() {
     let fixture = Fixture::new();
-    // Each call simulates a reboot. With `Some`, the host has that address instead of the data path address.
+    // Each call simulates a reboot. If `other` is set, the host boots with that address instead of its data path
+    // address.
     let with = async |other: Option<&str>| {
         *fixture.fabric.other_address() = other.map(address);
         fixture.open().await.reconcile().await

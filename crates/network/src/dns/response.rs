@@ -57,9 +57,8 @@ pub fn respond(
     }
     let query = match Packet::parse(message) {
         Ok(query) => query,
-        // The parser does not know this query type, such as TLSA or SSHFP. The swarm has no records of such types, and
-        // no TXT records either. The query is therefore answered as a TXT query, and the original type is restored in
-        // the response.
+        // The parser does not know this query type, such as TLSA or SSHFP. Handle it as a TXT query, and restore the
+        // original type in the response. The answer is the same, because the swarm has no records of either type.
         Err(SimpleDnsError::InvalidQType(kind)) => {
             let other = u16::from(TYPE::TXT);
             let Some(known) = with_type(message, kind, other) else {

@@ -161,8 +161,9 @@ impl DnsServer {
         let from = self.client.unwrap_or(from);
         self.dns.wait_for_release(&self.network, from).await;
         let outcome = match self.respond_locally(from, transport, message) {
-            // The Docker engine relayed this query, and SERVFAIL makes it try the container's custom DNS servers next.
-            // A server inside a container receives queries directly, so it must forward them to the engine instead.
+            // The query must go to the container's custom DNS servers. If this server runs outside the container, the
+            // Docker engine relayed the query, and SERVFAIL makes the engine try those servers next. If it runs inside,
+            // the query bypassed the engine, so the next arm forwards it to the engine.
             QueryOutcome::Forward if self.client.is_none() && self.dns.has_custom_dns(&self.network, from) => {
                 error_response(message, RCODE::ServerFailure)
             }

@@ -21,7 +21,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// How long an address request waits for a daemon, which may be restarting. The engine waits 30 seconds.
+/// How long an address request waits for a daemon, which may be restarting. This is shorter than the engine's own
+/// 30-second timeout for the request.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(25);
 /// The maximum number of address requests that wait to be sent to a daemon.
 const MAX_QUEUED_REQUESTS: usize = 64;

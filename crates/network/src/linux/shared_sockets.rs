@@ -50,7 +50,7 @@ impl ProcessSockets {
         let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };
         let found = inside(&namespace, move || Ok(this.duplicate("udp")?.zip(this.duplicate("tcp")?))).await?;
         let Some((udp, tcp)) = found else { return Ok(None) };
-        // The non-blocking flag is shared with the original.
+        // `from_std` requires non-blocking sockets. The duplicates already share that flag with the original sockets.
         let (udp, tcp) = (UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?);
         Ok(Some((
             (Box::new(TokioDatagramSocket(udp)), Box::new(TokioListener(tcp))),

@@ -139,8 +139,8 @@ fn does_not_record_the_version_of_a_file_that_just_changed() {
     f.connect(sender, &mut |_, _| Ok(())).0.unwrap();
     let mut state = State::take(&f.state, &File::open(&f.target).unwrap(), &Progress::new(), &mut || Ok(())).unwrap();
     let found = IndexReader::new(state.old_length().unwrap()).find(&mut state, 1, Some(b"file"), |_| Ok(()));
-    // Version 0 means that no version was recorded. A rebuilt index also has version 0, but no content digest. The
-    // nonzero digest therefore proves that the pass wrote this record.
+    // Version 0 means that no version was recorded. If `State::take` had rebuilt the index, the record would also have
+    // version 0, but no content digest. The nonzero digest proves that the pass wrote this record.
     assert!(matches!(found, Ok(Some(Record { source_version: 0, content: 1.., .. }))));
 }
 
