@@ -178,8 +178,9 @@ async fn recreate_drops_the_generated_mac_and_network_id() {
             json!({"NetworkID": open.id.as_str(), "MacAddress": generated, "Aliases": ["db"]}),
             json!({"Aliases": ["db"]}),
         ),
-        // These settings come from an earlier endpoint. The network has since been recreated with another subnet, so
-        // the generated MAC address no longer matches the subnet. It must still be dropped.
+        // A generated MAC address encodes the container's IP address. This one encodes an address outside the subnet,
+        // as if the network had been recreated. It is still dropped, because `EndpointID` shows that the settings were
+        // copied from an earlier endpoint.
         (json!({"EndpointID": "e", "MacAddress": "02:42:ac:11:00:02"}), json!({"EndpointID": "e"})),
         (chosen.clone(), chosen),
         (Value::Null, Value::Null),

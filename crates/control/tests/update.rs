@@ -314,8 +314,8 @@ fn start_first_backs_off_after_late_failure() {
     world.settle();
     world.set_image(&id, "reject");
     world.control();
-    // The new task runs for longer than its monitoring period before it fails. The control loops never see it running,
-    // so they keep the old task.
+    // The new task runs for longer than its monitoring period before it fails. The test does not run the control loops
+    // in between, so they never see the new task running and do not stop the old one.
     let first = world.active(&id).into_iter().find(|t| t.spec.image_reference() == "reject").unwrap();
     world.set_status(&first.id, TaskState::Running);
     world.pass(SECOND * 10);

@@ -16,7 +16,7 @@ import { formatShortTime, withoutDigest } from "./words.js";
  * @property {boolean} [isBinary] whether the axis ends at a power of two
  */
 
-/** The line has a gap where two points are more than this many steps apart. */
+/** The line has a gap where two points are more than this many sampling intervals (`Step`) apart. */
 const GAP_STEPS = 2.5;
 const MIN_SPAN_SECONDS = 240;
 const MAX_NAMED_DEPLOYMENTS = 3;

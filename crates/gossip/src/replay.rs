@@ -4,10 +4,10 @@
 use crate::frame::Nonce;
 use std::collections::BTreeSet;
 
-/// The maximum difference between a datagram's timestamp and this node's clock, in milliseconds. Node certificates
-/// already require the clocks to agree more closely than this.
+/// The maximum difference between a datagram's timestamp and this node's clock, in milliseconds.
 pub(crate) const SKEW_MS_MAX: u64 = 120_000;
-/// The maximum number of tracked nonces. A node in a cluster of 300 receives about 600 datagrams per second.
+/// The maximum number of tracked nonces. In a cluster of 300 nodes, each node receives about 600 datagrams per second,
+/// so this covers almost two minutes.
 const NONCES_MAX: usize = 65_536;
 
 /// Tracks the datagrams received within the window. Older datagrams are rejected by age, so no entry has to be kept
@@ -32,8 +32,8 @@ impl ReplayWindow {
     /// Records an authentic datagram, or rejects it as stale or replayed.
     pub(crate) fn admit(&mut self, sent_ms: u64, nonce: Nonce, now_ms: u64) -> Result<(), ReplayError> {
         let oldest = now_ms.saturating_sub(SKEW_MS_MAX);
-        // Expire only entries that are too old. Keep entries with future timestamps: if the clock has jumped back,
-        // their datagrams could be replayed once the clock catches up.
+        // Expire only entries that are too old. After the clock jumps back, some entries have future timestamps. Keep
+        // them, or their datagrams could be replayed once the clock catches up.
         while self.seen.first().is_some_and(|(at, _)| *at < oldest) {
             self.seen.pop_first();
         }

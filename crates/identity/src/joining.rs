@@ -38,7 +38,7 @@ pub struct JoinResult {
     pub gossip_keys: Vec<SharedKey>,
     /// The cluster's Raft timing.
     pub raft_ticks: RaftTicks,
-    /// The autolock key, so that a new manager's stored state is locked from its first write.
+    /// The autolock key. A new manager receives it when it joins, so that it never stores its state unlocked.
     pub unlock_key: Option<UnlockKey>,
 }
 
@@ -73,8 +73,9 @@ pub fn generate_initial_root(
     Ok((root, needs_attestation.then(|| AttestationKey { required: true, ..ca::generate_attestation_key(rand) })))
 }
 
-/// Issues the certificate of a manager that starts a single-manager cluster. `state_index` is the Raft log index at
-/// which `cluster` was read, or 0 for a new cluster. An external CA is used only if `cluster` lacks the root CA key.
+/// Issues the certificate of a manager that starts a single-manager cluster, either from scratch or from existing
+/// state. `state_index` is the Raft log index at which `cluster` was read, or 0 if there is no existing state. An
+/// external CA is used only if `cluster` lacks the root CA key.
 ///
 /// # Errors
 /// Fails if the certificate cannot be signed.
@@ -118,9 +119,9 @@ impl JoinCredentials {
 
 /// Requests a certificate from each manager in turn.
 ///
-/// If a manager's root CA does not match the token, the next manager is tried: managers can lag, so their roots may be
-/// older or newer than the token's. If all managers fail, a mismatch is reported rather than a timeout, because the
-/// mismatch is more informative.
+/// If a manager's root CA does not match the token, the next manager is tried. Managers learn of a root rotation at
+/// different times, so one manager's root may be older or newer than the token's. If all managers fail, a mismatch is
+/// reported rather than a timeout, because the mismatch is more informative.
 ///
 /// # Errors
 /// Fails if no manager issues a certificate.

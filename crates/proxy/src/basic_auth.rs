@@ -33,10 +33,10 @@ pub(crate) enum AuthResult {
     Busy,
 }
 
-/// Verifies credentials and caches the valid ones, because browsers send them with every request and a strong hash
-/// takes about 100 ms.
+/// Verifies credentials and caches the valid ones. Browsers send credentials with every request, and checking a strong
+/// password hash takes about 100 ms.
 pub(crate) struct BasicAuthenticator {
-    /// The HMAC key for cache entries, so that no password is stored.
+    /// The HMAC key for cache entries. The cache stores HMACs instead of passwords.
     key: hmac::Key,
     verified: Mutex<BTreeSet<Vec<u8>>>,
     permits: Arc<Semaphore>,
@@ -77,8 +77,8 @@ impl BasicAuthenticator {
         let Some((name, password)) = authorization.and_then(credentials) else { return AuthResult::Rejected };
         let of_user = |user: &&String| user.split_once(':').is_some_and(|(known, _)| known.as_bytes() == name);
         let found = users.iter().find(of_user);
-        // For an unknown user, check the first user's hash, so that the response time does not reveal which users
-        // exist.
+        // An unknown user is always rejected. Check the password against the first user's hash anyway, so that the
+        // response time does not reveal which users exist.
         let Some((_, hash)) = found.or(users.first()).and_then(|user| user.split_once(':')) else {
             return AuthResult::Rejected;
         };

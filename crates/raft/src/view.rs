@@ -42,8 +42,9 @@ pub struct Follower {
 /// The followers that are behind: for each, its last matched entry and the time it reached that entry.
 pub(crate) type StallTracker<RT> = Mutex<BTreeMap<u64, (Option<LogId<RT>>, AdaptiveInstant)>>;
 
-/// A follower is unhealthy once it has made no progress for this multiple of the response timeout. The margin is needed
-/// because the largest entry takes several seconds to transfer on a slow link.
+/// A follower that is behind becomes unhealthy if it makes no progress for `STALL_TIMEOUT_FACTOR * limit`, where
+/// `limit` is the response timeout passed to [`RaftView::keeps_up`]. `limit` alone would be too short, because the
+/// largest entry takes several seconds to transfer on a slow link.
 const STALL_TIMEOUT_FACTOR: u32 = 5;
 
 /// A snapshot of what a member knows about its group.
@@ -197,7 +198,8 @@ impl RaftView {
     }
 }
 
-/// Updates the followers' stall times. Views measure stalls from these observations, so this must be called regularly.
+/// Records when each lagging follower last made progress. Call this regularly: [`Follower::stuck_for`] is computed from
+/// the recorded times.
 pub(crate) fn track_stalls<RT: AsyncRuntime>(
     m: &RaftMetrics<TypeConfig<RT>>,
     stalls: &StallTracker<RT>,

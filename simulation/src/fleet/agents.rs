@@ -213,7 +213,8 @@ async fn start_agent(
     let mut config = AgentConfig::new(id, PathBuf::from("/agent"));
     let mut networks = NodeNetworks::default();
     if let NetworkSupport::Combined(dir) | NetworkSupport::Separate(dir) = &network_support {
-        // Nothing is sent to this address. With a loopback address, the data path would treat all containers as local.
+        // This address is a placeholder, and nothing is sent to it. It must not be a loopback address, or the data path
+        // would treat all containers as local.
         config.data_path = Some(SocketAddr::new(Ipv4Addr::new(192, 0, 2, 1).into(), 4789));
         config.state_file = dir.join("agent");
         // The data path receives no driver requests, because the containers are never attached.

@@ -27,7 +27,7 @@ const EXPIRY: Duration = Duration::from_secs(3600);
 const CLOCK_JUMP: Duration = Duration::from_secs(600);
 /// The time between jumps. Nodes check their certificates at least once a minute.
 const JUMP_INTERVAL: Duration = Duration::from_secs(75);
-/// Nine jumps add up to 90 minutes.
+/// The number of clock jumps. They add up to 90 minutes, which exceeds [`EXPIRY`].
 const JUMPS: u32 = 9;
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1500);
 

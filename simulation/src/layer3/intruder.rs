@@ -1,7 +1,7 @@
 //! A simulated attacker that checks authorization (S25 to S27 in `docs/internals/specification.md`). It copies the keys
-//! of workers, managers, and nodes that are later demoted or removed. It uses these keys to call random gRPC methods,
-//! including some that the authorization table does not list. Each call is made with and without forged identity
-//! metadata.
+//! of workers and managers. Some of these nodes are later demoted or removed. The attacker uses the keys to call random
+//! gRPC methods, including some that the authorization table does not list. Each call is made with and without forged
+//! identity metadata.
 
 use super::host::SimHost;
 use super::net::{SimNet, UdpFaults};
@@ -115,7 +115,7 @@ impl Intruder {
             .collect();
         let Some((path, access)) = self.rand.pick(&rows).copied() else { return };
         let probe_call = Probe { path, access, stolen, addr: format!("{}:2377", host.ip) };
-        // The call is checked against the state that the manager had applied before the call arrived.
+        // Read the manager's local state before the call. That state determines whether the call is allowed.
         let state = || host.node().and_then(|n| n.watch_manager()).map(|m| m.store.local());
         let Some(before) = state() else { return };
         let Some(without_claims) = probe_call.call(false).await else { return };

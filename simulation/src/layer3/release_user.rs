@@ -111,8 +111,8 @@ impl ReleaseUser {
             if self.rand.chance(200) {
                 in_flight = self.rand.between(1, 10);
             }
-            // To test scaling up from zero, send no traffic to `WIKI` until it has scaled to zero. Faults can delay
-            // that moment, and earlier traffic would keep the service running.
+            // To test scaling up from zero, send no traffic to `WIKI` until it has scaled to zero. Earlier traffic
+            // would keep it running. A fixed wait would not work, because faults can delay the scale-down.
             has_slept = has_slept || self.is_wiki_asleep();
             self.report(in_flight, if has_slept { &[SHOP, WIKI] } else { &[SHOP] });
             sleep(Duration::from_secs(1)).await;

@@ -43,7 +43,8 @@ async fn list_from_engine(api: &Api, mut request: Request) -> Result<Reply, Fail
     .await
 }
 
-/// Replaces swarm networks in the `network` filter with their backing networks.
+/// Replaces each swarm network in the `network` filter with its backing networks, the engine's local networks that
+/// implement it.
 async fn translate_network_filter(api: &Api, filters: &mut Filters) {
     let named: Vec<String> = filters.values(NETWORK_FILTER).map(str::to_owned).collect();
     let (known, backing_ids) = (api.known_networks(), api.backing_network_ids().await);

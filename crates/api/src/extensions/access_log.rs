@@ -90,8 +90,8 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
             return;
         }
         if merger.query.tail.take().is_some() {
-            // The tail has been sent. If a node first responds in a later pass, read only the entries that it has
-            // logged since the request started.
+            // The first pass has sent the last `tail` entries. A node that missed this pass must not send its whole log
+            // later, so read only the entries logged since the request started.
             merger.query.since = since.max(Some(started));
         }
         loop {

@@ -106,7 +106,7 @@ impl Simulation<'_> {
         }
     }
 
-    /// Runs the control loops until they have no immediate work, as the driver does.
+    /// Runs the control loops until they have no immediate work, as the leader does in `driver.rs`.
     fn reconcile_until_idle(&mut self) -> Result<(), DryRunOutcome> {
         for _ in 0..MAX_ROUNDS {
             let snapshot = self.store.snapshot();
@@ -127,7 +127,7 @@ impl Simulation<'_> {
             let batch = reconcile_services(&snapshot, services.clone(), self.now, Budget::default());
             services.iter().for_each(|s| _ = self.timers.remove(s));
             let idle = batch.transaction.is_empty();
-            // After an idle pass, let time advance even if the service requested an immediate wake-up.
+            // If this round changed nothing, delay any immediate wake-up, so that simulated time advances.
             let soonest = if idle { self.now.plus(Duration::from_millis(100)) } else { self.now };
             self.timers.extend(batch.wakes.into_iter().map(|(s, at)| (s, at.max(soonest))));
             if !idle {
@@ -142,8 +142,8 @@ impl Simulation<'_> {
 
     fn commit(&mut self, transaction: &Transaction) {
         self.index += 1;
-        // This copy has no other writers. A conflict would be a bug in the loops, and would repeat until the round
-        // limit is reached.
+        // Nothing else writes to this store, so only a bug in the control loops can cause a conflict. If the conflict
+        // repeats, `MAX_ROUNDS` ends the run.
         let _no_conflict = self.store.apply(self.index, transaction);
         let snapshot = self.store.snapshot();
         while let Some(event) = self.changes.try_next() {

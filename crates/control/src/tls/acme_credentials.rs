@@ -103,7 +103,8 @@ pub struct HttpHookConfig {
     pub endpoint: String,
     /// The user and password for basic authentication.
     pub login: Option<(String, String)>,
-    /// Whether the hook receives the challenge instead of the record.
+    /// Whether the hook receives the raw ACME challenge (domain, token and key authorization) instead of the DNS
+    /// record.
     pub is_raw: bool,
 }
 

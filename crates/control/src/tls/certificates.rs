@@ -131,7 +131,8 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
     renewal_queries.truncate(MAX_CONCURRENT_ORDERS);
     for host in with_route {
         let order = cluster.acme.orders.get(&host);
-        // A retry time beyond the longest possible delay was written by an incorrect clock and is ignored.
+        // Ignore a retry time that is further away than the longest possible delay. The clock must have been wrong when
+        // that time was recorded.
         let longest = if order.is_some_and(|order| order.is_limited) {
             MAX_RETRY_AFTER
         } else {
@@ -202,8 +203,9 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
         let tcp = parsed.tcp_routes.iter().filter(|route| route.is_open && route.is_active && !route.is_passthrough);
         for (rule, tls) in https.map(|r| (&r.rule, &r.tls)).chain(tcp.map(|r| (&r.rule, &r.tls))) {
             let hosts = Vec::from_iter(rule.hosts());
-            // A rule with only exact hosts serves no other host, so its `tls.domains` need no certificates. Wildcards
-            // in `tls.domains` are still ordered if a DNS provider is configured.
+            // `tls.domains` lists additional names to order certificates for. Skip them if the rule has only exact
+            // hosts, because the route then serves no other host. As an exception, keep the wildcard names if a DNS
+            // provider is configured.
             let is_exact = !hosts.is_empty() && hosts.iter().all(|host| !host.is_wildcard());
             let domains = tls.domains.iter().flat_map(|domain| domain.sans.iter().chain([&domain.main]));
             names.extend(domains.filter(|name| !is_exact || name.is_wildcard() && settings.dns.is_some()));
@@ -215,7 +217,8 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
     let renewable = existing.iter().filter(|cert| cert.ordered_from.is_some()).flat_map(|cert| &cert.names);
     let renewable: BTreeSet<&String> = renewable.collect();
     if settings.dns.is_some() {
-        // A wildcard certificate is renewed while it serves a host, even if nothing else requests it.
+        // Keep renewing an existing wildcard certificate as long as it covers a route's host, even if no route or
+        // setting names the wildcard.
         wildcards.extend(hosts.iter().map(|host| wildcard_of(host)).filter(|name| renewable.contains(name)));
         hosts.retain(|host| {
             let wildcard = wildcard_of(host);
@@ -236,8 +239,8 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
 /// Returns the time at which to order a certificate for a host. A user's certificate is replaced when it expires. An
 /// ACME certificate is renewed when the server suggests, or else with a third of its lifetime left.
 fn needed_at(host: &str, policy: &AcmePolicy, existing: &[Certificate]) -> Timestamp {
-    // A staging certificate is ignored if the swarm uses a production ACME server. A production certificate is still
-    // accepted if the swarm uses a staging server.
+    // If the swarm uses a production ACME server, ignore certificates ordered from any other server, such as a staging
+    // server. If it uses a staging server, accept all certificates.
     let is_staging = policy.directory.contains("staging");
     let counts = |cert: &&Certificate| {
         cert.ordered_from.as_ref().is_none_or(|from| is_staging || *from == policy.directory || from == IMPORTED)
@@ -283,8 +286,8 @@ pub fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
 }
 
 /// Returns the order with one more failure recorded. Unless `is_final` is set, the order stays open and is resumed
-/// later. The server's `Retry-After` can lengthen the delay. The delay is shorter near the expiry of the current
-/// certificate, because some certificates are valid for only a day.
+/// later. The retry delay grows with each failure, and the server's `Retry-After` can lengthen it. The delay is shorter
+/// near the expiry of the current certificate, because some certificates are valid for only a day.
 pub fn record_failure(
     order: &CertificateOrder,
     error: String,
@@ -303,8 +306,8 @@ pub fn record_failure(
 }
 
 /// Returns the order with a postponement recorded, after the server responded with `Retry-After`. The order stays open
-/// and does not count as failed. The minimum delay starts at one second and doubles with each postponement, up to ten
-/// minutes.
+/// and does not count as failed. The next attempt waits for `retry_after` or for a backoff, whichever is longer. The
+/// backoff starts at one second and doubles with each postponement, up to ten minutes.
 pub fn record_postponement(
     order: &CertificateOrder,
     error: String,

@@ -220,7 +220,7 @@ impl EmbeddedEngine {
 // === Hung containers ===
 
 impl EmbeddedEngine {
-    /// Waits while a container is hung, as a real engine's calls wait for the container's lock.
+    /// Waits while a container is hung. This simulates a real engine, where calls block on the container's lock.
     async fn wait_while_hung(&self, call: EngineCall, id: &str) -> Result<(), EngineError> {
         let remaining = self.inner.with(|s, now| {
             let id = s.containers.get(id, now).map(|c| c.id);
@@ -388,7 +388,8 @@ impl Engine for EmbeddedEngine {
             let label = label.clone();
             async move {
                 loop {
-                    // Mark the watch channel as seen before reading the state, so that a later change ends the wait.
+                    // Mark the watch channel as seen before reading the state, so that any later change wakes
+                    // `listener.wait()` below.
                     listener.changed.borrow_and_update();
                     let (over, next) = listener.inner.with(|s, now| {
                         (s.faults.is_down() || s.faults.epoch() != epoch, s.containers.events_after(from, &label, now))

@@ -90,8 +90,9 @@ pub(super) async fn maintain() {
     }
 }
 
-/// The hard and soft limits of the neighbor table, which all containers of a host share. The kernel's default suffices
-/// for only 32 containers that all talk to each other.
+/// The hard and soft limits of the neighbor table, which all containers of a host share. Each container needs one entry
+/// per peer. The kernel's default of 1024 entries is therefore enough for only 32 containers that all talk to each
+/// other.
 const NEIGHBOR_LIMITS: [(&str, u32); 2] = [("gc_thresh3", 65_536), ("gc_thresh2", 49_152)];
 
 /// Raises the neighbor table limits if they are lower. One table serves all namespaces.

@@ -36,7 +36,7 @@ type AppendResult = Result<StreamAppendResult<C>, RpcError>;
 /// The first append of a stream is sent immediately if it has at most this size. A larger append waits until the
 /// response headers show whether the peer supports receipts.
 const MAX_EARLY_BYTES: usize = 16 << 10;
-/// The lowest assumed throughput to a peer without receipts.
+/// The throughput that the timeout assumes if the peer does not support receipts.
 const MIN_BYTES_PER_SECOND: u32 = 16 << 10;
 
 /// An append stream that a peer has accepted.
@@ -52,7 +52,7 @@ pub(super) struct AppendStream<S: Stream> {
     in_flight_sizes: VecDeque<usize>,
     /// Set if the peer supports receipts.
     window: Option<SendWindow>,
-    /// The start of the current wait for the peer, on the adaptive clock.
+    /// When the current wait for the peer started, as measured by Raft's clock (see `adaptive_clock`).
     waiting_since: InstantOf<C>,
     /// How long the peer may stay unresponsive.
     timeout: Duration,
@@ -174,7 +174,8 @@ where
         Ok(())
     }
 
-    /// Sends the next chunk. If the peer or the connection has closed the transport, the response stream reports why.
+    /// Sends the next chunk. If the transport is closed, sending stops without an error, because the response stream
+    /// reports the cause.
     fn send(&mut self, is_ready: bool) {
         let (Some(out), Some(mut rest), true) = (&mut self.out, self.rest.take(), is_ready) else {
             (self.input, self.out) = (None, None);

@@ -27,7 +27,8 @@ pub(super) struct SendWindow {
     sent: u64,
     acked: u64,
     window: u64,
-    /// Whether queueing has been observed, which ends slow start.
+    /// Whether slow start has ended. During slow start, the window doubles every round trip. The first delayed chunk
+    /// ends this phase.
     left_slow_start: bool,
     /// The chunks in flight, in order.
     in_flight: VecDeque<SentChunk>,
@@ -145,8 +146,8 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     /// Simulates twenty seconds of sending. `rtt_at(t)` is the round-trip time of a chunk that is sent `t` after the
-    /// start. Receipts stay in order. Returns the bytes acknowledged in each second, and the longest time that a chunk
-    /// spent queued and being transmitted.
+    /// start. Acknowledgments arrive in order. Returns the bytes acknowledged in each second, and the longest time that
+    /// a chunk spent queued and being transmitted.
     fn simulate(bytes_per_second: u32, mut rtt_at: impl FnMut(Duration) -> Duration) -> ([u64; 20], Duration) {
         let started = Instant::now();
         let (mut window, mut now, mut free_at, mut longest) = (SendWindow::new(), started, started, Duration::ZERO);

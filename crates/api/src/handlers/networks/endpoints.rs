@@ -23,8 +23,8 @@ pub(crate) async fn connect(api: &Api, mut request: Request, network: &str) -> R
     attachable::connect(api, request, network).await
 }
 
-/// Parses the body and leaves it in the request. A malformed body yields the default value, so that the engine can
-/// report the error.
+/// Parses the body and leaves it in the request. Returns the default value if the body is malformed. The request is
+/// then still forwarded, and the engine reports the error.
 pub(super) async fn peek<T: DeserializeOwned + Default>(request: &mut Request) -> Result<T, Failure> {
     let bytes = request.bytes().await?;
     let sent = serde_json::from_slice(&bytes).unwrap_or_default();

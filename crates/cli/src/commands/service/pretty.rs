@@ -47,7 +47,7 @@ fn write_service(out: &mut String, service: &Service, now: Duration) -> fmt::Res
     if let Some(c) = &spec.task_template.container_spec {
         container(out, c)?;
     }
-    // `docker service inspect --pretty` fails for a plugin service, which has no container spec.
+    // Docker has no such section: its `--pretty` output fails for a plugin service, which has no container spec.
     if let Some(p) = &spec.task_template.plugin_spec {
         writeln!(out, "PluginSpec:\n Name:\t\t{}\n Remote:\t{}\n Disabled:\t{}", p.name, p.remote, p.disabled)?;
     }
@@ -66,7 +66,8 @@ fn write_service(out: &mut String, service: &Service, now: Duration) -> fmt::Res
     Ok(())
 }
 
-/// Writes the service mode. For a job, Docker's template prints only the heading.
+/// Writes the service mode. Unlike Docker, which prints only the heading for a job, this also shows a job's mode and
+/// settings.
 fn mode(out: &mut String, mode: &ServiceMode) -> fmt::Result {
     match (&mode.global, &mode.replicated_job, &mode.global_job) {
         (Some(_), _, _) => writeln!(out, "Service Mode:\tGlobal"),
@@ -132,7 +133,7 @@ fn update_config(out: &mut String, title: &str, config: Option<&UpdateConfig>) -
 
 fn container(out: &mut String, c: &ContainerSpec) -> fmt::Result {
     writeln!(out, "ContainerSpec:\n Image:\t\t{}", c.image)?;
-    // Docker prints a space after each list item, and omits the command.
+    // Print a space after each list item, as Docker does. Unlike Docker, also print the command.
     let words = |list: &[String]| list.iter().map(|w| format!("{w} ")).collect::<String>();
     for (title, list) in [("Command:\t", &c.command), ("Args:\t\t", &c.args), ("Env:\t\t", &c.env)] {
         if !list.is_empty() {
