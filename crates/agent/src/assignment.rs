@@ -1,8 +1,8 @@
 //! The kinds of assignment that managers send to a node, and how each is decoded.
 //!
-//! To add a kind, add an [`Assignment`] variant and its message fields. Assignment sets, their versions and the state
-//! file need no change, because only tasks are persisted. For all other kinds, the agent reports what it has, and the
-//! manager sends what is missing.
+//! To add a kind, add an [`Assignment`] variant and its message fields. Only tasks are persisted, so a new kind needs
+//! no change to assignment sets, their versions or the agent's state file. For every kind except tasks, the agent
+//! reports what it has, and the manager sends what is missing.
 //!
 //! Network state can be large and changes often, so it has its own format and file (`networks`).
 

@@ -140,8 +140,8 @@ async fn inspect_and_list_apply_or_reject_their_parameters() {
     let id = world.get("/networks/private").await.ok(200).json()["Id"].as_str().expect("an id").to_owned();
     world.get("/networks/private?scope=local").await.is(404, "network private not found");
     world.get(&format!("/networks/{id}?scope=local")).await.ok(200);
-    // Docker accepts only the values of Go's `ParseBool` here. Swarmlite accepts any value, as its earlier releases
-    // did.
+    // Docker rejects `verbose=yes`, because it parses the value with Go's `ParseBool`. Swarmlite accepts any value, as
+    // its earlier releases did.
     world.get("/networks/private?verbose=yes").await.ok(200);
     for filters in [json!({"type": ["strange"]}), json!({"dangling": ["maybe"]})] {
         world.get(&format!("/networks?filters={}", escape(&filters.to_string()))).await.ok(400);

@@ -32,8 +32,8 @@ pub(crate) enum InvalidStatus {
 // === impl ReportedStatus ===
 
 impl ReportedStatus {
-    /// Decodes and validates an agent's report. If this manager does not know the task yet, only the leader checks that
-    /// the task belongs to `node`.
+    /// Decodes and validates an agent's report. The task must belong to `node`. If this manager does not know the task
+    /// yet, it leaves that check to the leader.
     pub(crate) fn from_agent(
         update: &TaskStatusUpdate,
         node: &NodeId,
@@ -105,9 +105,9 @@ fn sanitize(text: &mut String) {
 /// Builds the transaction that writes statuses. Also returns the number of rejected statuses. A status is rejected if
 /// its task is unknown or belongs to another node.
 ///
-/// Each status is applied to the current task, which preserves a concurrent change of its desired state. A status that
-/// would move a task backward is ignored. Such outdated statuses are normal, because an agent resends a report if the
-/// response is lost.
+/// Each status is applied to the latest version of its task, so a concurrent change of the desired state is not lost. A
+/// status that would move a task backward is ignored. Such outdated statuses are normal, because an agent resends a
+/// report if the response is lost.
 pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus], at: Timestamp) -> (Transaction, u32) {
     let mut tasks: BTreeMap<&TaskId, Task> = BTreeMap::new();
     let mut rejected = 0;
@@ -131,8 +131,8 @@ pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus]
     (transaction, rejected)
 }
 
-/// Returns the status to store. If the agent reports no error, the stored status keeps the leader's reason for stopping
-/// the task, such as an unmet constraint.
+/// Returns the status to store. When the leader stops a task, it may record a reason in `err`, such as an unmet
+/// constraint. That reason is kept unless the agent reports an error of its own.
 fn with_reason(current: &Task, reported: &TaskStatus) -> TaskStatus {
     let mut status = reported.clone();
     if current.desired > TaskState::Complete && status.err.is_empty() {

@@ -11,12 +11,12 @@ bodies! {
         /// The progress of the deployment. If the state is `none`, this is the reason for the last automatic rollback,
         /// if any.
         "Message" message: String;
-        /// The service's version. A client sends this value in a promotion request, so that a newer deployment is not
-        /// promoted by accident.
+        /// The version index of the service object. A client sends this value in a promotion request, so that a newer
+        /// deployment is not promoted by accident.
         "Version" version: u64;
         /// The percentage of routed requests that go to the canaries.
         "TrafficPercent" traffic_percent: u64;
-        /// When all canaries were first running.
+        /// The first time at which all canaries were running.
         "RunningSince" running_since: Option<GoTime>, "omit";
         /// The earliest time of an automatic promotion.
         "PromoteAfter" promote_after: Option<GoTime>, "omit";

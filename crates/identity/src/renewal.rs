@@ -20,7 +20,7 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Dur
 /// The jitter for renewals that all nodes start simultaneously, such as after a change of the root CA or the validity
 /// period.
 const RENEWAL_JITTER: Duration = Duration::from_secs(2);
-/// The maximum delay between renewals caused only by clock skew. These renewals are spaced out, because each one
+/// The maximum delay before a renewal whose only cause is clock skew. Such renewals are delayed, because each one
 /// restarts the connections between managers.
 const CLOCK_SKEW_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// The tolerance when comparing validity periods, because certificate times are truncated to whole seconds.
@@ -62,12 +62,12 @@ pub enum RenewalReason {
     Validity,
     /// The certificate has reached its renewal time.
     Age,
-    /// The certificate is not valid yet, because the issuer's clock was ahead. Members tolerate this, but other peers
-    /// may not.
+    /// The certificate is not valid yet, because the issuer's clock was ahead. Members of the swarm accept such a
+    /// certificate, but other peers, such as a joining node, may reject it.
     NotYetValid,
     /// The certificate's validity starts far in the future. The clocks may have jumped back since it was issued, for
-    /// example after a power failure. This renewal is delayed, because a certificate issued with such clocks would
-    /// expire as soon as they are corrected.
+    /// example after a power failure. A new certificate would then be dated in the past, and would expire as soon as
+    /// the clocks are corrected. This renewal is therefore delayed.
     FarInFuture,
 }
 
@@ -95,9 +95,10 @@ pub struct RenewalClient<'a> {
 pub struct RenewalResult {
     /// The new certificate, and the roots to trust.
     pub identity: Identity,
-    /// The log index of the last cluster change that the manager had applied.
+    /// The version of the cluster object on the manager that responded. This is the log index of the object's last
+    /// change.
     pub cluster_version: u64,
-    /// The unlock key, for a manager.
+    /// The swarm's unlock key. Only managers receive it.
     pub unlock_key: Option<UnlockKey>,
 }
 
@@ -182,9 +183,9 @@ impl RenewalSchedule {
         at.saturating_duration_since(Instant::now())
     }
 
-    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. Either the
-    /// node's [`DesiredCertificate`] is out of date, or the clocks of the node and the manager differ. In the second
-    /// case, renewing again would not help, so the next renewal is postponed.
+    /// Records that `reason` still applies after a renewal, and returns the delay until the next check. A reason can
+    /// persist if the node's [`DesiredCertificate`] is out of date, or if the clocks of the node and the manager
+    /// differ. In the second case, renewing again would not help, so the next renewal is postponed.
     pub fn renewal_was_ineffective(&mut self, reason: RenewalReason, identity: &Identity, now: Duration) -> Duration {
         let wait = self.failed(reason);
         let problem = match reason {
@@ -207,7 +208,7 @@ impl RenewalSchedule {
 
     /// Records a failed attempt and returns the delay before the next one.
     pub fn failed(&mut self, reason: RenewalReason) -> Duration {
-        // A renewal for a role change has to wait for at most one leader election, so its backoff does not grow.
+        // The backoff does not grow for a role change, because at most one leader election holds up that renewal.
         self.failures = if reason == RenewalReason::Role { 1 } else { self.failures + 1 };
         let wait = BACKOFF.delay(self.failures);
         self.due = Some((reason, Instant::now() + wait));
@@ -359,7 +360,7 @@ mod tests {
         let attested = self::identity(&attesting, Role::Manager, 7, NOW);
         let reported = DesiredCertificate { attested: true, expiry: Duration::ZERO, ..good.clone() };
         assert_eq!((renewal_reason(&attested, &reported, NOW, later), attested.state_index()), (None, 7));
-        // A worker certificate grants no manager access, so its index does not matter.
+        // A worker certificate grants no manager access, so it needs no renewal even if it predates `granted_after`.
         let worker = identity(&cluster, Role::Worker, 7, NOW);
         let reported = DesiredCertificate { granted_after: 9, ..desired(&cluster, Role::Worker) };
         assert_eq!(renewal_reason(&worker, &reported, NOW, later), None);

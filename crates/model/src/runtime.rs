@@ -167,8 +167,8 @@ impl TaskSpec {
         self.dependency_refs().map(|g| g.id)
     }
 
-    /// Returns the IDs of the secret and config data versions that the task receives. A reference is omitted if no
-    /// version has been selected for it yet.
+    /// Returns the IDs of the payloads that the task receives. A payload is one version of the data of a secret or
+    /// config. Skips any secret or config whose version has not been selected yet.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> + '_ {
         self.dependency_refs().filter_map(|g| g.payload())
     }
@@ -186,8 +186,8 @@ impl TaskSpec {
 
 // === Persisted format ===
 
-/// The persisted form of a task spec. Every release requires the `container` field, so a plugin's task spec is stored
-/// with an empty container spec.
+/// The persisted form of a task spec. Every release needs the `container` field to decode the spec, so a plugin's task
+/// spec is stored with an empty container spec.
 #[derive(Deserialize)]
 pub(crate) struct StoredTaskSpec {
     container: ContainerSpec,

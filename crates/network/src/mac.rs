@@ -18,8 +18,8 @@ pub struct InvalidMac(String);
 // === impl Mac ===
 
 impl Mac {
-    /// Derives a MAC address from IP addresses, so that nodes need not exchange MAC addresses. IPv4 takes precedence,
-    /// as in Docker.
+    /// Derives a MAC address from IP addresses, so that nodes need not exchange MAC addresses. As in Docker, an IPv4
+    /// address is used if there is one.
     pub fn derive(addresses: impl IntoIterator<Item = IpAddr>) -> Option<Mac> {
         let address = addresses.into_iter().min_by_key(IpAddr::is_ipv6)?;
         Some(match address {

@@ -123,7 +123,8 @@ async fn plant_marker(host: &Host) {
     .await;
     let assignments = Layout::new(host.dir.path()).agent().join("assignments");
     until("the agent to save its assignments", async || assignments.exists().then_some(())).await;
-    // Gets the marker into a snapshot too: a new unlock key rotates the data key, and that rotation takes a snapshot.
+    // Put the marker into a Raft snapshot too. Setting a new unlock key makes the node rotate its data key, and the
+    // node takes a snapshot during that rotation.
     let was = state(host).await.cluster().expect("a cluster").clone();
     new_unlock_key(host, 9).await;
     let snapshots = Layout::new(host.dir.path()).raft().join("snapshots");
@@ -367,7 +368,8 @@ async fn data_key_rotation_survives_writes_and_restarts() {
     };
     for generation in 2..5 {
         count(&hosts[0], generation).await;
-        // A new unlock key rotates the data key. The restart interrupts that at an arbitrary point.
+        // Setting a new unlock key starts a rotation of the data key. The restart below interrupts the rotation at an
+        // arbitrary point.
         let key_now = new_unlock_key(&hosts[0], generation).await;
         let generation_field = format!("\"Generation\":{generation}");
         until("the new unlock key", async || hosts[0].key_file().contains(&generation_field).then_some(())).await;

@@ -12,7 +12,7 @@ pub(crate) struct PassedSteps<'a> {
     pub(crate) steps: &'a [MiddlewareStep],
     /// The negotiated compression.
     pub(crate) compression: Option<(&'a Compression, Encoding)>,
-    /// Set if the request has passed an `errors` middleware.
+    /// Set if the request has passed through an `errors` middleware, which serves custom error pages.
     pub(crate) request: Option<Box<RequestHead>>,
     /// Whether to skip the middlewares that set response headers. Set if no task responded and the proxy generated an
     /// error response itself. Headers meant for the task's responses could make that error cacheable.

@@ -102,8 +102,8 @@ impl Checker {
             self.check_manager(i, faults, &mut violations);
             self.check_agent(i, &mut violations);
         }
-        // Check networks last. This check compares each node's network state with the commits recorded by the loop
-        // above. A node receives only state that a manager has applied, so no commit is missing at this point.
+        // Check networks last, because this check compares each node's network state with the recorded commits. A node
+        // receives only state that a manager has applied, and the loop above has recorded all of that state.
         for host in &self.hosts {
             if let Some((id, _)) = self.names.iter().find(|(_, name)| **name == host.name) {
                 violations.extend(self.networks.check(host, id));
@@ -214,8 +214,8 @@ impl Checker {
         self.managers[i] = Some(manager);
     }
 
-    /// Checks that an agent adopts running containers (D7): a task reported as missing must not have a running
-    /// container.
+    /// Checks that an agent adopts running containers (D7). It must not report a task's container as missing while that
+    /// container is running.
     fn check_adoption(&self, commit: &Commit) -> Option<Violation> {
         let reported_missing = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
             (Some(Object::Task(before)), Some(Object::Task(after))) => {
@@ -277,7 +277,8 @@ impl Checker {
         marked_down.filter_map(|id| host(&id)).filter(|i| !faults.down.contains(i)).collect()
     }
 
-    /// Checks that no node is marked down while more than half of the nodes are partitioned at the same time.
+    /// Checks the mass failure guard. While a partition cuts off more than half of the nodes, none of those nodes may
+    /// be marked down if its daemon is running.
     // Promise: brake
     fn check_mass_failure_guard(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Option<Violation> {
         let side = faults.big_cut?;
@@ -429,7 +430,7 @@ impl Checker {
             let desired = match service.spec.mode {
                 Mode::Replicated { replicas } => replicas,
                 Mode::Global => snapshot.nodes().filter(|n| n.status.state == NodeState::Ready).count() as u64,
-                // All jobs have finished by now.
+                // In a converged swarm, all jobs have finished.
                 Mode::ReplicatedJob { .. } | Mode::GlobalJob => 0,
             };
             // Skip the services of the volume workload. A separate check decides whether they must run (L14).

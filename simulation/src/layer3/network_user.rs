@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The networks and their subnets. The first is small, so its addresses are reused soon, but it has enough addresses
-/// for all tasks that can exist at one time.
+/// The networks and their subnets. The first subnet is small, so that its addresses are reused soon. It still has
+/// enough addresses for all tasks that can exist at one time.
 const NETWORKS: [(&str, Option<&str>); 3] =
     [("the-front", Some("10.99.0.0/27")), ("the-back", None), ("the-side", None)];
-/// This network is attachable, so every node is a member.
+/// The attachable network. Every node joins such a network, even if it runs no task on it.
 const ATTACHABLE: &str = "the-side";
 
 pub(super) struct NetworkUser {

@@ -6,14 +6,14 @@ use engine::EngineError;
 use model::Task;
 use std::sync::Arc;
 
-/// Maximum number of times that a task's container is recreated because an engine object is missing. One prune can
-/// cause two failures, because it removes containers, networks and images in turn.
+/// Maximum number of times that a task's container is recreated after a "not found" error. A prune removes containers,
+/// networks and images in separate steps, so a single prune can cause two such errors.
 const MAX_RECREATIONS: u32 = 3;
 
 /// The state of a runner's attempts to start its container.
 #[derive(Debug, Default)]
 pub(crate) struct StartAttempts {
-    /// Whether the container is known never to have been started.
+    /// True if it is certain that the container has never been started.
     pub(super) is_unstarted: bool,
     recreations: u32,
 }
@@ -72,7 +72,7 @@ impl Runner {
         if !self.directives.borrow().goal.is_live() {
             return Ok(());
         }
-        // Whatever the result, inspect the container afterward.
+        // Mark the container's state as unknown, so that the runner inspects it whether or not the start succeeds.
         (self.attempts.is_unstarted, self.observed) = (false, ObservedContainer::Unknown);
         self.exit_tracker.losses_while_running = Some(self.engine_losses());
         self.await_slow_call(directive, "starting the container", permit, context.engine.start(id)).await.map(drop)

@@ -165,7 +165,7 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
         content.saw_credentials.fetch_or(is_authenticated, Ordering::SeqCst);
         let found = content.find(path);
         let (status, kind, body) = match found {
-            // Version 1 requires authentication.
+            // Version 1 of the plugin requires authentication.
             Some(_) if path.ends_with("/manifests/1") && !is_authenticated => {
                 ("401 Unauthorized", "text/plain", &b""[..])
             }

@@ -75,8 +75,9 @@ fn limits_in(l: docker_api::Limit) -> Result<Limits, Failure> {
     Ok(Limits { nano_cpus: l.nano_cpus, memory_bytes: l.memory_bytes, pids: l.pids })
 }
 
-/// Splits generic resource requests into counted and named ones. Only counted requests (an amount of a kind) can be
-/// scheduled. As in SwarmKit, a request for a named resource is accepted, but no node ever satisfies it.
+/// Splits generic resource requests into counted ones, such as `GPU=2`, and named ones, such as `GPU=UUID1`. Only
+/// counted requests can be scheduled. As in SwarmKit, a request for a named resource is accepted, but no node ever
+/// satisfies it.
 fn generic_in(
     requested: Vec<docker_api::GenericResource>,
 ) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {

@@ -166,7 +166,8 @@ pub(crate) fn operation_node(state: &Snapshot, operation: &VolumeOperation, id: 
     node_with_hostname(state, id, recorded.map_or("", |(_, hostname)| hostname))
 }
 
-/// Returns the node and the recorded hostname of each of the volume's copies, including stale ones.
+/// Returns the node and the recorded hostname of each of the volume's copies, including copies that are unused or have
+/// been replaced.
 pub(crate) fn recorded_nodes(volume: &Volume) -> impl Iterator<Item = (&NodeId, &str)> {
     let copies = volume.copies.iter().map(|copy| (&copy.node, copy.hostname.as_str()));
     copies.chain(volume.replaced.iter().map(|copy| (&copy.node, copy.hostname.as_str())))

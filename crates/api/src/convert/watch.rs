@@ -14,9 +14,9 @@ const ERROR_CHARS_MAX: usize = 200;
 /// The objects that have changed since the last update.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeSet {
-    /// Whether any object may have changed.
+    /// Whether to treat all objects as changed.
     pub(crate) all: bool,
-    /// Whether the problems reported for any service's HTTP routes may have changed.
+    /// Whether the health of HTTP routes may have changed. If so, the update includes every service that has routes.
     pub(crate) routes: bool,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) services: BTreeSet<ServiceId>,
@@ -87,7 +87,8 @@ fn node(state: &Snapshot, n: &model::Node) -> NodeSummary {
         free_nano_cpus: free.nano_cpus,
         free_memory_bytes: free.memory_bytes,
         certificate_ends: millis(valid.1),
-        // Nodes renew their certificates after at most 80% of the validity period, so a renewal is overdue at 90%.
+        // A node renews its certificate by the time that 80% of the validity period has passed. At 90%, the renewal
+        // counts as overdue.
         certificate_is_old: millis(valid.0.plus(valid.1.since(valid.0) / 10 * 9)),
     }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
         Err(ClientError::Denied(_)) => return fail(EXIT_DENIED, "permission denied"),
         Err(_) => return fail(EXIT_UNAVAILABLE, "its Swarmlite daemon is not running"),
     }
-    // Ping the daemon, because with socket activation, connecting succeeds even if the daemon fails to start.
+    // With socket activation, connecting succeeds even if the daemon fails to start, so also send a ping.
     if args.require_manager {
         match tokio::time::timeout(PING_TIMEOUT, ctx.client.ping_header("swarm")).await {
             Ok(Ok(status)) if status == "active/manager" => {}
@@ -63,12 +63,14 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
             Ok(swarm) if swarm.id != *expected => {
                 return fail(EXIT_UNAVAILABLE, "it now manages a different swarm than the one in the context");
             }
-            // A node that is locked or outside a swarm must stay reachable for `swarm unlock` and `init`.
+            // A node responds with 503 if it is locked or outside a swarm. Accept that status, so that the user can
+            // still run `swarm unlock` and `init`.
             Ok(_) | Err(ClientError::Daemon { status: 503, .. }) => {}
             Err(error) => return fail(EXIT_UNAVAILABLE, &error.to_string()),
         }
     }
-    // Check that the leader is reachable: without the `stale` query parameter, a read needs the leader's confirmation.
+    // Check that the leader is reachable. This read omits the `stale` query parameter, so it succeeds only if the
+    // leader confirms it.
     if args.require_manager
         && !matches!(tokio::time::timeout(PING_TIMEOUT, ctx.client.get_raw("/swarm", &[])).await, Ok(Ok(_)))
     {

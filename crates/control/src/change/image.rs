@@ -42,7 +42,7 @@ pub fn find<'a>(state: &'a Snapshot, reference: &str) -> Option<&'a Arc<Image>> 
     if reference.contains('@') {
         return state.image(&key.parse().ok()?);
     }
-    // Two concurrent pushes can each create the same new tag. The later push wins.
+    // Two images can have the same tag if concurrent pushes both created it. The later push wins.
     state.images().filter(|image| image.tags.contains(&key)).max_by_key(|image| image.pushed_at)
 }
 
@@ -56,9 +56,9 @@ pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
     }
 }
 
-/// Undoes [`pin`] if an update leaves the service's image tag unchanged. An image with that tag may have been pushed
-/// since the service was deployed, and merely scaling the service must not switch to it. A forced update does switch to
-/// the pushed image.
+/// Undoes [`pin`] if an update leaves the service's image tag unchanged. The service may have been deployed before an
+/// image with the same tag was pushed. An unrelated update, such as scaling, must not switch the service to that pushed
+/// image. A forced update does switch to the pushed image.
 pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: &TaskSpec) {
     let is_same_tag = !requested_image.contains('@') && current.container().is_some_and(|c| c.image == requested_image);
     if is_same_tag
@@ -80,7 +80,8 @@ pub fn check_supported(state: &Snapshot) -> Result<(), ImageRejection> {
     }
 }
 
-/// Records a pushed image and moves its tags from other images. Also removes untagged images that nothing needs.
+/// Records a pushed image. Any other image that has one of its tags loses that tag. Also removes untagged images that
+/// nothing needs.
 pub fn push(state: &Snapshot, mut image: Image, now: Timestamp) -> Result<Transaction, ImageRejection> {
     check_supported(state)?;
     let (mut tx, needed, mut kept) = (Transaction::new(now), needed(state), 0);
@@ -140,7 +141,8 @@ fn describe_user(state: &Snapshot, image: &Image) -> String {
     }
 }
 
-/// Returns the keys of the images that a node may still have to download.
+/// Returns the [`image_key`] of each image that a node may still have to download, for an active task, a service or a
+/// rollback.
 fn needed(state: &Snapshot) -> BTreeSet<String> {
     needed_with_tasks(state, state.tasks().filter(|task| task.is_active()))
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
 
-/// The time from assigned to ready: the image is present, and the container is created.
+/// The time from assigned to ready. It covers creating the container, and assumes that the image is already present.
 pub(super) const PREPARE_TIME: Duration = Duration::from_millis(500);
 /// The time from ready to running.
 pub(super) const START_TIME: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ type PendingReport = (Timestamp, u64, TaskId);
 // === impl SimulatedAgents ===
 
 impl SimulatedAgents {
-    /// Creates the agents of all ready nodes, assuming that every pending transition starts now.
+    /// Creates the agents of all ready nodes. A transition that is already in progress is timed as if it started now.
     pub(super) fn new(snapshot: &Snapshot, now: Timestamp) -> SimulatedAgents {
         let ready = snapshot.nodes().filter(|n| n.status.state == NodeState::Ready);
         let mut agents = SimulatedAgents { alive: ready.map(|n| n.id.clone()).collect(), ..SimulatedAgents::default() };
@@ -61,7 +61,7 @@ impl SimulatedAgents {
         task.node_id.as_ref().is_some_and(|n| self.alive.contains(n))
     }
 
-    /// Schedules the next report for a task's current state.
+    /// Schedules the report of the task's next state.
     pub(super) fn observe(&mut self, task: &Task, now: Timestamp) {
         let next = if self.is_on_ready_node(task) { next_state(task) } else { None };
         // Keep the pending report unless the target state has changed.

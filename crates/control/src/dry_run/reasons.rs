@@ -108,8 +108,8 @@ fn ended(task: &Task) -> Option<String> {
     Some(format!("the previous task {how}{err}"))
 }
 
-/// Returns true if the task's spec differs from the service's. The control loops decide whether the difference requires
-/// a replacement.
+/// Returns true if the task's spec differs from the service's. This does not imply that the task must be replaced; the
+/// control loops decide that.
 fn is_outdated(service: &Service, task: &Task) -> bool {
     task.spec_version != service.spec_version
         && (task.spec != service.spec.task || task.host_ports != service.host_ports())

@@ -74,7 +74,8 @@ struct Stopped;
 impl Driver {
     async fn run(&self) -> Result<Infallible, Stopped> {
         let changes = self.client.changes();
-        // Apply the previous leader's commits first, or this driver would send the requests of an outdated phase.
+        // Wait until the local store has applied the previous leader's commits. Otherwise, this driver could send the
+        // requests for a phase that has already ended.
         loop {
             match self.client.current().await {
                 Ok(_) => break,
@@ -118,7 +119,8 @@ impl Driver {
         }
     }
 
-    /// Starts drain moves, node-loss restores and scheduled backups.
+    /// Starts the automatic operations: a move when a node is drained, a restore when a node is lost, and a backup when
+    /// one is due.
     async fn start_automatic(&self) -> Result<Infallible, Stopped> {
         let mut changed = self.objects_changed.subscribe();
         let mut removed_since = BTreeMap::new();
@@ -127,7 +129,7 @@ impl Driver {
             let names: Vec<VolumeName> = self.client.local().volumes().map(|volume| volume.id.clone()).collect();
             let mut scan = Scan { now: self.now(), wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
             for name in names.iter().map(Some).chain([None]) {
-                // Each decision must see the operations that the previous ones started.
+                // Take a new snapshot, so that it includes the operations that earlier iterations started.
                 let snapshot = self.client.local();
                 let transaction = match name {
                     Some(name) => scan.volume(&snapshot, name),

@@ -3,8 +3,8 @@
 //! The `local` driver keeps a volume's data in `ROOT/volumes/NAME/_data` (moby daemon/volume/local/local.go). The
 //! driver resolves that path whenever a container starts. A move or restore can therefore fill a temporary staging
 //! volume and then exchange the two `_data` directories, as long as no running container uses the volume. The driver
-//! ignores other entries in `ROOT/volumes/NAME` and deletes them with the volume. A transfer between nodes stores its
-//! index of received files there.
+//! ignores other entries in `ROOT/volumes/NAME` and deletes them with the volume. A transfer between nodes therefore
+//! stores its index of received files next to `_data`.
 
 mod directories;
 mod threads;
@@ -69,8 +69,9 @@ impl DockerEngine {
         Ok(blocking(&VolumeWork::default(), measure).await.unwrap_or_default())
     }
 
-    /// Returns the directories of the engine's images and containers. Empty if this process cannot see them. The result
-    /// is cached, because the engine starts several processes to report its system info.
+    /// Returns the directories of the engine's images and containers. Empty if this process cannot see them. The paths
+    /// come from the engine's system info. They are cached, because each request for that info makes the engine start
+    /// several processes.
     async fn find_engine_dirs(&self) -> Result<Vec<PathBuf>, EngineError> {
         // Connect first, because a new connection discards the cached result.
         let client = self.client().await?;

@@ -16,7 +16,8 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub struct Zones {
     zones: BTreeMap<NetworkId, Zone>,
-    /// Clients that are also on an engine network with external connectivity.
+    /// Containers on an internal network that have external connectivity through another engine network. Each entry is
+    /// the internal network and the container's address on it.
     has_egress: BTreeSet<(NetworkId, IpAddr)>,
 }
 
@@ -190,8 +191,8 @@ impl Zones {
                 // A standalone container has no spec that orders its networks, so sort them by name.
                 zones.sort_by_key(|zone| zone.network.spec.name.as_str());
             } else {
-                // Managers of earlier releases do not send the order of a task's networks. The stable sort then keeps
-                // the queried network first.
+                // Managers of earlier releases do not send the order of a task's networks. All sort keys are then
+                // equal, so the queried network stays first.
                 zones.sort_by_key(|zone| zone.order_for(client));
             }
             stack = zones.iter().find_map(|zone| zone.stack_of(&client.service));
@@ -283,8 +284,8 @@ impl Zone {
     }
 
     fn has(&self, container: &PackedEndpoint) -> bool {
-        // A standalone container has a different task ID on each network, so match it by its `service` field alone,
-        // which is derived from the container's ID.
+        // A standalone container has no task or service, so its records hold substitute IDs. The task ID differs on
+        // each network, but `service` is derived from the container's ID. Match it by `service` alone.
         let is_match =
             |service: &Service| container.is_standalone || service.endpoints.contains(container.task_bytes());
         self.services.get(&container.service).is_some_and(is_match)
@@ -337,7 +338,8 @@ impl<'a> NameTable for &'a Zone {
 // === impl ContainerIndex ===
 
 impl ContainerIndex {
-    /// Returns the containers with this hash, in task order. The caller must compare the key, because hashes collide.
+    /// Returns the containers with this hash, in task order. Hashes can collide, so the caller must still compare the
+    /// name or address.
     fn candidates(&self, hash: u64) -> impl Iterator<Item = &PackedEndpoint> {
         let found = self.0.range((hash, None::<TaskEntry>)..).take_while(move |(other, _)| *other == hash);
         found.filter_map(|(_, entry)| entry.as_ref().map(|entry| &entry.0))
@@ -390,8 +392,8 @@ impl<'a> DnsClient<'a> {
         if zones().any(is_ours) { LookupResult::NotFound } else { self.not_in_swarm() }
     }
 
-    /// Returns the result for a name outside the swarm. Queries from a client that is only on internal networks are not
-    /// forwarded, so it cannot use DNS to reach the outside.
+    /// Returns the result for a name outside the swarm. If the client is only on internal networks, the query is not
+    /// forwarded. This prevents the client from using DNS to reach the outside.
     fn not_in_swarm<T>(&self) -> LookupResult<T> {
         if self.has_egress { LookupResult::External } else { LookupResult::NotFound }
     }

@@ -20,9 +20,10 @@ pub(crate) const LEADER_TASKS: &[LeaderTask] =
 const CA_ROTATION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to log the nodes whose certificates lack an attestation. Such a node may be down for weeks.
 const ATTESTATION_LOG_INTERVAL: Duration = Duration::from_secs(600);
-/// The poll interval of an idle task. Any new work changes the state, which wakes the task earlier.
+/// The poll interval of an idle task. New work always comes from a change to the swarm's state, and such a change wakes
+/// the task earlier.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The poll interval for the keys that nodes share.
+/// The poll interval of the tasks that rotate the gossip keys and the keys of encrypted networks.
 const KEYS_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval of the autopilot. Polling is fast enough, because the autopilot acts only on managers that have
 /// been down for minutes.
@@ -31,7 +32,8 @@ const AUTOPILOT_INTERVAL: Duration = Duration::from_secs(2);
 /// each upgrade wakes it before the interval ends.
 const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The poll interval for attachments of removed nodes. A removal wakes the task earlier.
+/// The poll interval of the task that releases the network attachments of removed nodes. Removing a node wakes the task
+/// earlier.
 const ATTACHMENTS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The interval between two analyses of canaries.
@@ -46,7 +48,7 @@ const CANARIES: LeaderTask = LeaderTask {
         if state.services().all(|service| service.active_canary().is_none()) {
             return TaskAction::Idle(IDLE_INTERVAL);
         }
-        // Raft shares this thread, so the task must not wait for the lock.
+        // Raft runs on this thread too, so do not block on the lock of the load statistics.
         match inputs.load.try_read(|load| control::promotion::next_decision(state, load, now)).flatten() {
             Some((change, step)) => TaskAction::Propose { change, done: "ended a canary analysis", step: Some(step) },
             None => TaskAction::Idle(CANARY_INTERVAL),
@@ -96,7 +98,7 @@ const TUNNEL_KEYS: LeaderTask = LeaderTask {
     decide: rotate_tunnel_keys,
 };
 
-/// Replaces lost managers with spare nodes while the policy is enabled.
+/// Replaces lost managers with spare nodes while the autopilot is enabled.
 const AUTOPILOT: LeaderTask =
     LeaderTask { name: "autopilot", min_interval: AUTOPILOT_INTERVAL, warns: true, decide: replace_managers };
 

@@ -251,7 +251,7 @@ impl Cluster {
         self.nodes[at] = Some(Node::start(id, self.path(at), addr, self.config.clone(), self.at_rest).await);
     }
 
-    /// Returns the index of a leader that can write.
+    /// Waits for a leader that can write, and returns its position in `nodes`.
     pub async fn leader(&self) -> usize {
         let started = Instant::now();
         loop {
@@ -272,8 +272,8 @@ impl Cluster {
         }
     }
 
-    /// Writes through the current leader, retrying while there is none. It also retries unknown outcomes, because these
-    /// tests tolerate duplicate commands.
+    /// Writes through the current leader, retrying while there is none. Also retries if the outcome of a write is
+    /// unknown. That can apply the command twice, which these tests tolerate.
     pub async fn write(&self, command: impl Into<Bytes>) -> Applied {
         let (command, started) = (command.into(), Instant::now());
         loop {

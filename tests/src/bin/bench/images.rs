@@ -137,7 +137,8 @@ impl Method {
 // === impl ImageBench ===
 
 impl ImageBench<'_> {
-    /// Measures the time from `service create` until all nodes run an image that is already stored.
+    /// Measures the time from `service create` until all nodes run the image. The image has already been pushed, but no
+    /// node's engine has it yet.
     async fn measure_delivery(&self, rounds: usize, table: &mut ResultTable) -> Outcome<()> {
         let mut times = [Vec::new(), Vec::new()];
         for _ in 0..rounds {
@@ -254,7 +255,8 @@ impl ImageBench<'_> {
         Ok(())
     }
 
-    /// Returns the size of the application's layer in the registry, as a reference that is independent of Swarmlite.
+    /// Returns the compressed size of the application's layer. The size is read from the registry, so this baseline
+    /// does not depend on Swarmlite.
     fn compressed_layer_bytes(&self, version: usize) -> Outcome<u64> {
         let root = self.registry_dir.join("images/docker/registry/v2");
         let read = |path: String| std::fs::read_to_string(root.join(&path)).map_err(|error| format!("{path}: {error}"));

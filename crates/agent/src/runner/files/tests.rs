@@ -34,7 +34,8 @@ fn node() -> TemplateContext {
     TemplateContext { id: "n1".into(), hostname: "host".into(), platform }
 }
 
-/// Returns a directive for a task with this template as a config, one secret, and environment variables.
+/// Returns a directive for a task that has one secret, some environment variables, and a config with the template
+/// `text`.
 fn templated(text: &str) -> TaskDirective {
     let mut directive = directive_with(&[(1, None)], &[payload(0, 1)], true);
     let container = Arc::make_mut(&mut Arc::make_mut(&mut directive.task).spec).container_mut().unwrap();
@@ -88,7 +89,7 @@ fn files_are_complete_pending_or_deleted() {
     assert_eq!(host_files(&directive_with(&both, &other_version, false), false, &node()), Ok(None));
     let gone = host_files(&directive_with(&both, &other_version, true), false, &node()).unwrap_err();
     assert_eq!(gone.to_string(), format!("secret s1 (secret {:025}) no longer exists", 1));
-    // Files that are already current need no payloads.
+    // If the files on the host are already up to date, missing payloads are not an error.
     assert!(
         host_files(&directive_with(&both, &[], true), true, &node()).unwrap().unwrap().iter().all(|f| f.data.is_none())
     );

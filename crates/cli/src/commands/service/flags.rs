@@ -4,8 +4,8 @@ use super::flag_table;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 
-/// The parsed flag values, by name. A list flag has the same name in both commands: `env` refers to `--env` in `create`
-/// and to `--env-add` in `update`.
+/// The parsed flag values, by name. Both commands look up a list flag by the same name. For example, `env` refers to
+/// `--env` in `create` and to `--env-add` in `update`.
 #[derive(Debug, Clone)]
 pub(crate) struct Flags {
     matches: ArgMatches,

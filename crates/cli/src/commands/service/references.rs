@@ -13,7 +13,8 @@ use docker_api::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Applies `--secret`. Removals come first, so that one `-rm` and one `-add` can replace a reference.
+/// Applies `--secret`. Removals come first, so that one command can replace a reference with `--secret-rm` and
+/// `--secret-add`.
 pub(super) fn secrets(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let secrets = &mut container(spec).secrets;
     removals.remove_each(flags, "secret-rm", |named| {
@@ -94,7 +95,8 @@ async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec) ->
     Ok(())
 }
 
-/// Returns a network's ID, or its name if the lookup fails, so that the daemon reports the error.
+/// Returns a network's ID. If the lookup fails, returns the name instead. The daemon then reports an unknown network
+/// when it receives the spec.
 async fn network_id(ctx: &Context, name: &str) -> String {
     #[derive(serde::Deserialize)]
     struct Found {

@@ -27,7 +27,8 @@ pub(super) struct FinishedTasks<'a> {
 /// The progress state that is kept between polls.
 #[derive(Debug, Default)]
 pub(super) struct ProgressTracker {
-    /// Whether the task counts are being shown. For a global service or global job, this waits for the first task.
+    /// Whether the task counts are being shown. For a global service or global job, they are shown only once a task
+    /// exists.
     pub(super) started: bool,
     done: bool,
     bar_of_slot: BTreeMap<u64, u64>,
@@ -48,8 +49,9 @@ struct PollState<'a> {
     succeeded: &'a BTreeSet<String>,
 }
 
-/// Finds the slots or nodes that will get no further task. The leader shuts down an ended task and creates its
-/// replacement in one transaction. If a poll shows a shut-down task and no replacement, the task will not be replaced.
+/// Finds the slots or nodes that will get no further task. When a task ends, the leader sets its desired state to
+/// `shutdown` and creates any replacement in the same transaction. So if a poll shows that desired state without a
+/// replacement, none will follow.
 pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) -> FinishedTasks<'a> {
     let mode = &service.spec.mode;
     let is_job = super::super::spec::is_job(mode);
@@ -136,8 +138,8 @@ impl ProgressTracker {
         self.overall_until_done(lines, running + ended, replicas, poll.rolling_back)
     }
 
-    /// Updates the progress of a global service. The client does not know how many nodes are eligible, but all tasks
-    /// are created together, so the existing tasks are the full set.
+    /// Updates the progress of a global service. The client does not know how many nodes are eligible, so it uses the
+    /// number of existing tasks as the total. This works because all tasks are created together.
     fn global(&mut self, lines: &mut ProgressLines, poll: &PollState<'_>) -> bool {
         let on_active = poll.tasks.iter().filter(|t| t.node_id.is_empty() || poll.active.contains(t.node_id.as_str()));
         let current = current_by_key(on_active.copied(), node_key);
@@ -229,7 +231,8 @@ fn show_job_overall(lines: &mut ProgressLines, complete: u64, total: u64) {
     lines.set("job progress", format!("{complete:width$} out of {total} complete"), Some((complete, total)));
 }
 
-/// Shows the active task count. Both numbers are padded, because the desired count shrinks toward the end of the job.
+/// Shows the active task count. The desired count shrinks toward the end of the job, so both counts are padded to keep
+/// the line's width constant.
 fn show_job_active(lines: &mut ProgressLines, active: u64, desired: u64, max_concurrent: u64) {
     let width = max_concurrent.to_string().len();
     lines.set("active tasks", format!("{active:width$} out of {desired:width$} tasks"), None);
