@@ -188,11 +188,7 @@ impl ProgressWatcher {
             None => false,
         };
         // During an update, its failure action decides what happens after a failure.
-        let is_updating = service
-            .update_status
-            .as_ref()
-            .is_some_and(|u| ["updating", "rollback_started"].contains(&u.state.as_str()));
-        let lost = finished.failed.filter(|_| !is_updating);
+        let lost = finished.failed.filter(|_| !modes::is_updating(service));
         if lost.is_none() && self.converged_at.is_some_and(|at| now.saturating_sub(at) >= monitor) {
             self.lines.set("verify", format!("Service {} converged", service.id), None);
             if let Some(message) = self.rollback_message.take() {

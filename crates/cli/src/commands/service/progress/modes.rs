@@ -20,6 +20,8 @@ const TERMINAL_STATES: [&str; 6] = [COMPLETE, "shutdown", "failed", "rejected", 
 pub(super) struct FinishedTasks<'a> {
     /// The slots or nodes whose task completed successfully.
     succeeded: BTreeSet<String>,
+    /// The nodes on which a global service no longer runs, for example because they were drained.
+    vacated_nodes: BTreeSet<String>,
     /// A task that did not complete successfully, if any.
     pub(super) failed: Option<&'a Task>,
 }
@@ -69,10 +71,11 @@ pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[
     let takes_tasks =
         |id: &str| nodes.iter().any(|n| n.id == id && n.status.state == "ready" && n.spec.availability == "active");
     let counts = |t: &Task| is_numbered || is_job || t.status.state != "shutdown" && takes_tasks(&t.node_id);
+    let vacated_nodes = last.values().filter(|t| !is_desired(t) && !counts(t)).map(|t| node_key(t)).collect();
     last.retain(|_, t| !is_desired(t) && is_terminal(&t.status.state) && counts(t));
     let failed = last.values().find(|t| t.status.state != COMPLETE).copied();
     let succeeded = last.into_iter().filter(|(_, t)| t.status.state == COMPLETE).map(|(key, _)| key).collect();
-    FinishedTasks { succeeded, failed }
+    FinishedTasks { succeeded, vacated_nodes, failed }
 }
 
 impl ProgressTracker {
@@ -98,7 +101,9 @@ impl ProgressTracker {
                 self.replicated(lines, replicated.replicas.unwrap_or(1), &poll)
             }
             (_, Some(_), ..) => {
-                self.global(lines, &PollState { tasks: known.collect(), active, rolling_back, succeeded })
+                // During an update or a rollback, a stopped task may still get a replacement.
+                let tasks = known.filter(|t| is_updating(service) || !finished_tasks.vacated_nodes.contains(&node_key(t)));
+                self.global(lines, &PollState { tasks: tasks.collect(), active, rolling_back, succeeded })
             }
             (_, _, Some(job), _) => {
                 let poll = PollState { tasks: known.filter(in_iteration).collect(), active, rolling_back, succeeded };
@@ -259,6 +264,11 @@ fn show_job_task_state(lines: &mut ProgressLines, name: &str, task: &Task) {
 /// Returns the key of a global service's task: its node ID, or its own ID if it has no node yet.
 fn node_key(task: &Task) -> String {
     if task.node_id.is_empty() { task.id.clone() } else { task.node_id.clone() }
+}
+
+/// Returns whether a rolling update or a rollback is in progress.
+pub(super) fn is_updating(service: &Service) -> bool {
+    service.update_status.as_ref().is_some_and(|u| ["updating", "rollback_started"].contains(&u.state.as_str()))
 }
 
 fn is_running(task: &Task) -> bool {

@@ -331,3 +331,13 @@ fn terminal_output_is_redrawn_in_place() {
     let second = painter.paint(&mut watcher.lines);
     assert!(second.starts_with("\x1b[2A") && second.contains(&"=".repeat(50)), "{second}");
 }
+
+#[test]
+fn global_service_does_not_wait_for_a_node_that_it_has_left() {
+    for (status, expected) in [(json!(null), Outcome::Converged), (json!({"State": "updating"}), Outcome::InProgress)] {
+        let global = service(json!({"Global": {}}), json!({"UpdateStatus": status}));
+        let tasks = vec![on("m", 0, "running", ""), ended(0, "shutdown", "shutdown")];
+        let (text, outcome) = replay(&vec![(global, tasks); 6]);
+        assert_eq!(outcome, expected, "{text}");
+    }
+}
