@@ -100,7 +100,8 @@ struct Block {
     branches: Vec<(Expr, Vec<TemplateNode>)>,
     /// The condition of the current branch. `None` after `{{else}}`.
     condition: Option<Expr>,
-    line: usize,
+    /// The byte offset of the `{{if}}` in the template.
+    offset: usize,
 }
 
 /// The state of parsing a template.
@@ -120,11 +121,13 @@ impl Template {
     /// Returns the malformed or unsupported action and its line.
     pub fn parse(data: &[u8]) -> Result<Template, InvalidTemplate> {
         let text = std::str::from_utf8(data).map_err(|_| InvalidTemplate::NotText)?;
+        // Count lines only for an error. Counting them for every action would take quadratic time.
+        let line_at = |offset: usize| text[..offset].matches('\n').count() + 1;
         let mut parser = TemplateParser::default();
         let (mut rest, mut trim) = (text, false);
         while let Some(at) = rest.find("{{") {
             let start = text.len() - rest.len() + at;
-            let line = || text[..start].matches('\n').count() + 1;
+            let line = || line_at(start);
             let (before, action) = (&rest[..at], &rest[at + 2..]);
             let (action, trim_before) = match action.strip_prefix('-').filter(|a| a.starts_with(SPACE)) {
                 Some(action) => (action, true),
@@ -136,14 +139,14 @@ impl Template {
             let action = &action[..end];
             let inner = action.strip_suffix('-').filter(|a| a.ends_with(SPACE));
             trim = inner.is_some();
-            parser.push_action(inner.unwrap_or(action).trim_matches(SPACE), &line).ok_or_else(|| {
+            parser.push_action(inner.unwrap_or(action).trim_matches(SPACE), start).ok_or_else(|| {
                 let action = action.trim().chars().take(64).collect();
                 InvalidTemplate::Unsupported { action, line: line() }
             })?;
         }
         parser.push_text(rest, trim, false);
         match parser.blocks.pop() {
-            Some(block) => Err(InvalidTemplate::UnclosedIf { line: block.line }),
+            Some(block) => Err(InvalidTemplate::UnclosedIf { line: line_at(block.offset) }),
             None => Ok(Template(parser.nodes)),
         }
     }
@@ -219,7 +222,7 @@ impl TemplateParser {
     }
 
     /// Parses an action without its braces, ignoring comments. Returns `None` if it is unsupported.
-    fn push_action(&mut self, action: &str, line: &dyn Fn() -> usize) -> Option<()> {
+    fn push_action(&mut self, action: &str, offset: usize) -> Option<()> {
         if action.starts_with("/*") {
             return action.ends_with("*/").then_some(());
         }
@@ -228,7 +231,7 @@ impl TemplateParser {
             ("if", condition) => {
                 let condition = Some(self.exprs.parse(condition)?);
                 let before = std::mem::take(&mut self.nodes);
-                self.blocks.push(Block { before, branches: Vec::new(), condition, line: line() });
+                self.blocks.push(Block { before, branches: Vec::new(), condition, offset });
                 (self.blocks.len() <= BLOCKS_MAX).then_some(())
             }
             ("else", rest) => {
