@@ -62,7 +62,7 @@ pub fn allocate(
     let taken = |address| AttachError::Taken { network: network.spec.name.clone(), address };
     let address = match request.address {
         Some(address) if state.is_held(&network.id, address) => return Err(taken(address)),
-        Some(address) => with_prefix(network, address).ok_or_else(|| taken(address))?,
+        Some(address) => with_prefix(network, address).filter(|a| !address::is_reserved(a)).ok_or_else(|| taken(address))?,
         None => {
             let full = || AttachError::Exhausted(endpoint::exhausted_error(network).to_string());
             find_free_address(state, network, request.is_ipv6, &id).ok_or_else(full)?
@@ -244,6 +244,9 @@ mod tests {
         let taken = |at: &str| AttachError::Taken { network: "open".parse().unwrap(), address: at.parse().unwrap() };
         assert_eq!(rejected(2, request(10, Some("10.0.1.2"))), taken("10.0.1.2"));
         assert_eq!(rejected(2, request(10, Some("10.0.1.1"))), taken("10.0.1.1"), "the gateway address");
+        for reserved in ["10.0.1.0", "10.0.1.255"] {
+            assert_eq!(rejected(2, request(10, Some(reserved))), taken(reserved));
+        }
         assert!(matches!(rejected(1, request(12, None)), AttachError::NoNetwork(_)));
         // A task's restarted container keeps its address.
         let own = allocate(&state, &id(1), &request(11, Some("10.0.1.2")), id(100), NOW).unwrap();
