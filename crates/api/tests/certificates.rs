@@ -67,3 +67,20 @@ async fn certificate_can_be_replaced_but_not_lost() {
     update("next", json!({"Name": "next", "Labels": {}})).await.ok(200);
     world.delete("/secrets/next").await.ok(204);
 }
+
+#[tokio::test]
+async fn expired_certificate_is_rejected_only_if_it_is_new() {
+    let world = manager().await;
+    let expired = || ca::self_signed("a.org", Duration::from_secs(1_000_000_000), &seams::real::OsRand).unwrap();
+    let (stored, mut secret) = (expired(), model::testing::secret("tls"));
+    secret.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "yes".into());
+    let mut change = store::Transaction::new(model::Timestamp(1));
+    change.create(model::testing::payload(secret.payload_id(), stored.as_bytes())).create(secret);
+    world.store.propose(change).await.unwrap();
+    for (pem, status) in [(stored, 200), (String::new(), 200), (expired(), 400)] {
+        let mut spec = certificate("tls", "a.org");
+        spec["Data"] = json!(base64::engine::general_purpose::STANDARD.encode(pem));
+        let version = world.version_of("/secrets/tls").await;
+        world.post(&format!("/secrets/tls/update?version={version}"), &spec).await.ok(status);
+    }
+}

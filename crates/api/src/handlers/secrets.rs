@@ -218,7 +218,11 @@ pub(crate) fn build_update(
 ) -> Result<Transaction, ChangeError> {
     let (labels, data) = changes(old, sent)?;
     let current = state.payload(&old.payload_id()).map(|payload| &payload.data);
-    check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
+    // Do not validate a stored certificate again. If it has expired, redeploying its stack must still succeed.
+    let is_stored_certificate = old.spec.is_certificate() && data.as_ref().is_none_or(|data| current == Some(data));
+    if !is_stored_certificate {
+        check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
+    }
     if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
         convert::check_alert_secret(state, old, data)?;
         convert::check_backup_secret(state, old, data)?;
