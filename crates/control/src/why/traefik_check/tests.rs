@@ -215,3 +215,13 @@ fn udp_and_http_routers_with_same_name_are_listed_separately() {
     let is_udp: Vec<bool> = all.iter().map(|route| route.problems.concat().contains("UDP")).collect();
     assert_eq!(is_udp, [false, true]);
 }
+
+#[test]
+fn custom_port_is_advised_only_if_traefik_does_not_publish_the_default() {
+    for (ports, is_advised) in [(&[8080][..], true), (&[8080, 80], false), (&[80, 8080], false)] {
+        let mut proxy = traefik(&["--entrypoints.web.address=:80"], &[]);
+        proxy.spec.endpoint.get_or_insert_default().ports = ports.iter().copied().map(testing::port).collect();
+        let found = findings(vec![proxy], None);
+        assert_eq!(found.iter().any(|finding| finding.fix.contains("--http-port 8080")), is_advised, "{ports:?}");
+    }
+}
