@@ -47,7 +47,7 @@ async fn network_check_probes_only_swarm_nodes() {
     let found = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     let line = found["Faults"][0].as_str().expect("a line").to_owned();
     let expected_message =
-        format!("host3 does not respond (node {} is not available): check that its daemon is running", node_id(3));
+        format!("host3 could not be checked (node {} is not available): check that its daemon is running", node_id(3));
     assert!(line.starts_with(&expected_message), "{line}");
 }
 

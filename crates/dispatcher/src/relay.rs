@@ -388,5 +388,5 @@ async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await;
     first
         .map_err(|_| Status::deadline_exceeded("timed out waiting for a logs or exec stream's first message"))??
-        .ok_or_else(|| Status::invalid_argument("the logs or exec stream ended before its first message"))
+        .ok_or_else(|| Status::invalid_argument("the logs or exec stream ended before the manager got a message"))
 }

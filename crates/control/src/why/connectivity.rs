@@ -197,7 +197,7 @@ impl Diagnosis<'_> {
         for (node, response) in responses {
             if let Err(reason) = &response.report {
                 let line = format!(
-                    "{} does not respond ({reason}): check that its daemon is running and can reach a manager at {managers}",
+                    "{} could not be checked ({reason}): check that its daemon is running and can reach a manager at {managers}",
                     self.names.node(node)
                 );
                 self.fault([node], line);

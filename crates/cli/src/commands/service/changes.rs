@@ -148,7 +148,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
             None => ports.push(new),
             Some(port) if new.host_ips.is_empty() && !port.host_ips.is_empty() => {
                 return Err(CliError::text(format!(
-                    "--publish-add {}: the port is bound to {}; to open it on all addresses, also pass the port to --publish-rm",
+                    "cannot add port {0}: the port is bound to {1}; to open it on all addresses, run the command again \
+                     and add --publish-rm {0}",
                     opts::long_form(port),
                     opts::host_prefixes(port).join(", ")
                 )));

@@ -180,7 +180,7 @@ fn failed_probes_report_their_cause() {
     assert_eq!(
         fixture.faults(),
         [
-            "h3 does not respond (upgrade it): check that its daemon is running and can reach a manager at 10.0.0.1:2377/tcp",
+            "h3 could not be checked (upgrade it): check that its daemon is running and can reach a manager at 10.0.0.1:2377/tcp",
             "h2 cannot use swarm networks: no nft",
         ],
         "the peers of a failed node are not reported as faulty"
