@@ -21,13 +21,13 @@ use tokio::time::{Instant, sleep};
 /// The label that links an engine network to its swarm network. The value is the swarm network's ID. `NODE_LABEL`
 /// identifies the node that created the engine network.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
-/// The label on an engine network that represents a subnet added to the ingress network. Its value is the subnet's
-/// number, starting at 2.
+/// Each subnet that the swarm adds to the ingress network gets its own engine network, which has this label. The value
+/// is the subnet's number. The original subnet is number 1 and has no label.
 const SUBNET_LABEL: &str = "com.swarmlite.subnet";
 
 /// How long to wait for a network that another node on this host is creating.
 const CONCURRENT_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of attempts to remove a network without containers, and the delay between them.
+/// How many times to try removing a network that the engine reports as in use although it has no containers.
 const MAX_REMOVE_ATTEMPTS: u32 = 4;
 const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Length of the ID prefix that distinguishes networks with the same name.
@@ -59,8 +59,8 @@ pub struct NodeNetworks {
     pub standalone: Arc<StandaloneContainers>,
     /// Currently unresponsive nodes. New connections prefer other nodes, if there are any.
     pub unresponsive: watch::Sender<BTreeSet<NodeId>>,
-    /// Whether the engine is currently unreachable. It may have stopped all containers, so other nodes should be
-    /// preferred.
+    /// Whether the engine is currently unreachable. This node's containers may then have stopped, so traffic should go
+    /// to other nodes if possible.
     pub engine_lost: watch::Sender<bool>,
     /// See [`DesiredNetworks::mapped_hosts_dir`].
     pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
@@ -155,8 +155,9 @@ impl NodeNetworks {
         })
     }
 
-    /// Returns the desired state for the data path, and keeps it current until `tasks` stop. It is the managers' state
-    /// without unresponsive nodes, plus the engine's information about standalone containers.
+    /// Returns the desired state for the data path, and keeps it current until `tasks` stop. This is the state that the
+    /// managers sent, adjusted so that new connections avoid unresponsive nodes. It also has two fields that come from
+    /// the local engine: `has_egress` and `mapped_hosts_dir`.
     pub fn for_data_path(&self, tasks: &Tasks) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
         let (mut received, mut unresponsive) = (self.desired.subscribe(), self.unresponsive.subscribe());
         let (mut outward, mut hosts_dir) = (self.standalone.outward(), self.mapped_hosts_dir.subscribe());
@@ -384,7 +385,8 @@ async fn create_if_missing(
             let removed = match try_remove(&**engine, &id).await {
                 // The old network's containers may take minutes to exit, so give the new network another name where
                 // possible. There are two exceptions. An attachable network must keep its name, because standalone
-                // containers find it by name. A new ingress network would have the same addresses as the old one.
+                // containers find it by name. A new ingress network cannot coexist with the old one, because both would
+                // have the same addresses.
                 Err(EngineError::Busy(_)) if !network.spec.attachable && !network.spec.ingress => false,
                 removed => removed?,
             };
@@ -450,8 +452,8 @@ async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> 
 /// Removes the engine networks that no task on this node needs. A network that still has a container is left for the
 /// next sweep.
 pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
-    // On a shared engine, this agent cannot tell which networks the other nodes need, so it removes none here. The
-    // networks are removed when the cluster is torn down.
+    // If several nodes share the engine, this agent cannot tell which networks the other nodes need, so it removes none
+    // here. The networks are removed when the cluster is torn down.
     if context.config.shares_engine() || !context.networks.may_have_networks.load(Ordering::Relaxed) {
         return Ok(());
     }

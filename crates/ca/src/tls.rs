@@ -4,8 +4,8 @@
 //! as the crypto provider. Validity periods are checked against [`Clock`]. Session resumption is off, so every
 //! connection verifies the certificate again.
 //!
-//! A *member* is a node that has joined the cluster. An *attestation* is a DNS name in a certificate that proves that a
-//! manager requested the certificate.
+//! A *member* is a node that has joined the cluster. An *attestation* proves that a manager requested a certificate. It
+//! is stored in that certificate as a subject alternative name.
 
 use crate::attestation::IssuanceClaim;
 use crate::encoding::{certificates, parse_single_block};
@@ -175,8 +175,8 @@ pub fn unverified_client_config(clock: Arc<dyn Clock>) -> Result<Arc<ClientConfi
     Ok(finish_client(client_builder(clock, verifier)?.with_no_client_auth()))
 }
 
-/// Builds a client configuration for a web server inside the swarm's networks, with the given ALPN protocol. The
-/// server's certificate is not verified.
+/// Builds a client configuration for connecting to a web server inside the swarm's networks, with the given ALPN
+/// protocol. The server's certificate is not verified.
 ///
 /// # Errors
 /// Fails if rustls rejects the configuration, which does not happen in practice.
@@ -266,7 +266,7 @@ fn verification_time<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>
     UnixTime::since_unix_epoch(Duration::from_secs(begins.map(|t| t.as_secs()).fold(now.as_secs(), u64::max)))
 }
 
-/// Starts a client configuration for a third-party server, which may not support TLS 1.3.
+/// Returns a configuration builder for connecting to a third-party server, which may not support TLS 1.3.
 pub(crate) fn tls12_compatible_client(
     clock: Arc<dyn Clock>,
 ) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {

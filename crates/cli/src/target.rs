@@ -7,8 +7,8 @@ use clap::Args;
 use std::io::IsTerminal as _;
 use std::path::Path;
 
-/// The files that show that this machine has a daemon. The socket alone is not enough, because a daemon may remove it
-/// when it stops.
+/// This machine has a daemon if any of these paths exists. Checking only the socket could miss a stopped daemon, which
+/// may have removed its socket.
 const DAEMON_PATHS: [&str; 3] = ["/run/swarmlite.sock", "/var/lib/swarmlite", "/etc/swarmlite/daemon.toml"];
 
 /// The global flags that select a daemon.

@@ -186,7 +186,7 @@ async fn why_lists_rejected_nodes() {
 }
 
 /// Runs `service scale`, and returns its output and exit code. The task stays pending until the CLI calls the `/why`
-/// endpoint, which responds with `why`.
+/// endpoint. The `why` argument is that endpoint's response.
 async fn watched(why: Reply) -> (String, Option<i32>) {
     let task = |state: &str| {
         Reply::json(

@@ -1,6 +1,7 @@
 //! Tests of canary deployments. A canary is an extra task that runs a service's new spec, while the regular tasks keep
 //! running the previous (stable) spec. Promotion rolls the new spec out to all tasks. At every commit, the test harness
-//! checks that the stable spec and its tasks are preserved until promotion (invariant S46).
+//! checks that the stable spec and its tasks are preserved until promotion (invariant S46 in
+//! `docs/internals/specification.md`).
 
 use crate::common::*;
 use model::*;

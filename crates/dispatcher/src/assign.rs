@@ -18,7 +18,7 @@ use store::{ObjectId, Snapshot};
 #[derive(Debug)]
 pub(crate) struct Assignments {
     node: NodeId,
-    /// `None` if the agent needs the complete set.
+    /// The assignments that the agent already has. `None` if it must be sent all of them.
     agent_state: Option<AgentState>,
     /// The version of each network's state that the agent has; `None` if the agent did not request network state.
     networks: Option<BTreeMap<NetworkId, NetworkVersion>>,
@@ -28,8 +28,8 @@ pub(crate) struct Assignments {
 /// An agent's assignments at a position (a Raft term and a log index).
 #[derive(Debug)]
 enum AgentState {
-    /// The position and payload IDs that the agent reported when it reconnected. The agent does not list its tasks,
-    /// because it has every task change up to that position.
+    /// The position and payload IDs that the agent reported when it reconnected. The agent does not list its tasks. The
+    /// position is enough, because the agent has received every task change up to it.
     Reported(Position, BTreeSet<AssignmentId>),
     /// The position and assignments that were last sent on this stream.
     Sent(Position, NodeAssignments),
@@ -38,7 +38,7 @@ enum AgentState {
 /// Changes that are waiting to be sent.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The position that these changes apply to, or `None` if the batch replaces all of the agent's assignments.
+    /// The agent's position before these changes, or `None` if the batch replaces all of the agent's assignments.
     follows: Option<Position>,
     position: Position,
     put: Vec<Assignment>,
@@ -198,7 +198,7 @@ impl Batch {
         self.put.len() + self.remove.len() + self.leave.len() + on_networks
     }
 
-    /// Returns whether this is a complete set, which is sent without delay.
+    /// Returns whether this batch replaces all of the agent's assignments. Such a batch is sent without delay.
     pub(crate) fn is_complete(&self) -> bool {
         self.follows.is_none()
     }

@@ -1,4 +1,5 @@
-//! Tests of malformed messages from an agent. The number in a test's name refers to the project's list of attacks.
+//! Tests of malformed messages from an agent. A test named `attack_N_*` covers attack N in
+//! `docs/internals/security.md`.
 
 use crate::common::{Manager, as_node, description, id, task};
 use model::{TaskId, TaskState};

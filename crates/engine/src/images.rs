@@ -37,8 +37,8 @@ pub trait Images {
     /// Loads a tar archive that contains the image `name`, as `docker load` does. Drop the future to cancel it.
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError>;
     /// Removes each of `image.references`, without force. The engine deletes the image only when its last reference is
-    /// removed, so the image stays if a name was added meanwhile. Fails with [`EngineError::Conflict`] if a container
-    /// uses the image.
+    /// removed, so the image stays if it has gained a reference since `image` was read. Fails with
+    /// [`EngineError::Conflict`] if a container uses the image.
     async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError>;
     /// Measures the file systems that hold images and containers. Empty if this process cannot see them.
     async fn disk_space(&self) -> Result<Vec<DiskSpace>, EngineError>;

@@ -1,9 +1,9 @@
 //! Replaces a volume's data without overwriting it. The rules are the same for every engine.
 //!
-//! New data goes to a staging volume. Activation exchanges the data directories of the two volumes in one atomic step.
-//! A directory keeps its ID when it is exchanged, so the ID of a volume's directory shows whether activation has
-//! happened. Every function here can therefore be interrupted at any point and repeated. The caller must not run two of
-//! these functions concurrently for the same staging volume.
+//! New data goes to a staging volume. Activation then atomically exchanges the data directories of the staging volume
+//! and the target volume. A directory keeps its ID when it is exchanged, so the ID of a volume's directory shows
+//! whether activation has happened. Every function here can therefore be interrupted at any point and repeated. The
+//! caller must not run two of these functions concurrently for the same staging volume.
 
 pub use crate::volumes::FreeSpace;
 use crate::volumes::{VolumeDirectory, VolumeSize, VolumeWork, Volumes};
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 /// The label of a staging volume. Its value is the name of the volume that the staged data is for.
 pub const STAGING_LABEL: &str = "com.swarmlite.staging-for";
-/// The prefix under which a staging volume stores the labels of the target volume. The prefix keeps label filters from
-/// matching the staging volume.
+/// A staging volume stores the target volume's labels with this prefix on each key. Without the prefix, a label filter
+/// for the target volume would also match the staging volume.
 const VOLUME_LABEL_PREFIX: &str = "com.swarmlite.staging-label.";
 /// The space that must remain free after staging, in addition to [`MARGIN_PERCENT`].
 const MARGIN_BYTES: u64 = 64 << 20;
@@ -56,7 +56,7 @@ pub async fn stage(
     required: VolumeSize,
     work: &VolumeWork,
 ) -> Result<StagingVolume, VolumeFailure> {
-    // This fails for an existing volume whose directory cannot be exchanged.
+    // Fail early if `volume` exists and its directory cannot be exchanged.
     engine.volume_directory(volume).await?;
     let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
     let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
@@ -174,7 +174,8 @@ async fn finish_activation(
     Ok(StagingOutcome { activated: true, has_replaced_data: previous.is_some_and(|directory| !directory.is_empty) })
 }
 
-/// Removes a staging volume, unless it holds the previous data of `volume`. Returns true if the volume was kept.
+/// Removes a staging volume, unless it holds the previous data of `volume`. Returns true if the staging volume was
+/// kept.
 async fn remove_unless_replaced(
     engine: &dyn Volumes,
     volume: &VolumeName,

@@ -2,8 +2,8 @@
 
 /// Turns one injected bug on or off.
 ///
-/// Without the `injected-bugs` cargo feature, this type has no data and [`BugSwitch::is_on`] is a constant `false`, so the
-/// compiler removes the code behind it. Release builds do not have the feature; `cargo xtask tidy` checks that.
+/// Without the `injected-bugs` cargo feature, this type has no data and [`BugSwitch::is_on`] is a constant `false`, so
+/// the compiler removes the bug's code. Release builds do not have the feature; `cargo xtask tidy` checks that.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BugSwitch {
     #[cfg(feature = "injected-bugs")]

@@ -1,5 +1,6 @@
-//! A node's data path. It reconciles the kernel with the desired networks, serves DNS, and handles the Docker engine's
-//! network driver requests. As in Docker, a sandbox is a container's network namespace.
+//! A node's data path, which provides its container networking. It reconciles the kernel with the desired networks,
+//! serves DNS, and handles the Docker engine's network driver requests. As in Docker, a sandbox is a container's
+//! network namespace.
 
 mod container_dns;
 mod dns_servers;
@@ -41,7 +42,8 @@ use vip_cache::VipRuleCache;
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after a failed reconciliation.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How often the host's address is checked while it differs from the one that other nodes use.
+/// How often the host's source address is checked. The check runs only while other nodes reach the host at a different
+/// address, for example behind NAT.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for applying the kernel changes of one network.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,7 +60,7 @@ pub struct DataPath {
     disk: Arc<dyn Disk>,
     /// The file that stores the driver's state.
     path: PathBuf,
-    /// `None` until a daemon has sent a state. Until then, the kernel is left unchanged.
+    /// `None` until the Swarmlite daemon has sent the desired state. Until then, the kernel is left unchanged.
     desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
     /// The engine's networks and endpoints, as recorded from its driver requests.
     state: watch::Sender<Arc<DriverState>>,
@@ -81,7 +83,8 @@ pub struct DataPath {
     tasks: Tasks,
     /// The endpoints without a container, and when each was first seen that way.
     detached_since: parking_lot::Mutex<BTreeMap<String, Instant>>,
-    /// The endpoints whose join request is in progress. They never expire, because the engine waits for the response.
+    /// The endpoints whose join request is in progress. `DETACHED_ENDPOINT_TIMEOUT` does not apply to them, because the
+    /// engine is still waiting for the response.
     joining: parking_lot::Mutex<BTreeSet<String>>,
     /// Triggers a reconciliation after a failure during a driver request.
     retry: Notify,
@@ -192,7 +195,8 @@ impl DataPath {
             }
             self.last_error.send_replace(result.err());
             let is_behind_nat = self.local.lock().is_some();
-            // Poll the resync branches first, so that the constant changes of a busy swarm cannot starve them.
+            // The first two branches trigger a reread of the kernel's state. Poll them first, so that the constant
+            // changes of a busy swarm cannot starve them.
             tokio::select! {
                 biased;
                 () = &mut external_change => {}
@@ -255,7 +259,7 @@ impl DataPath {
         Ok(response)
     }
 
-    /// Keeps a container's own address in its hosts file correct, on engines that write it incorrectly.
+    /// Repairs a container's own address in its `/etc/hosts`. Some engines write it in IPv4-mapped form.
     async fn edit_hosts_file(&self, request: &DriverRequest) {
         let containers = self.desired.borrow().as_ref().and_then(|desired| desired.mapped_hosts_dir.clone());
         match (request, containers) {
@@ -293,7 +297,8 @@ impl DataPath {
                 self.desired.borrow().as_ref().is_some_and(|w| w.is_local_task_address(&n.id, address))
             })
         };
-        // Known addresses are granted even if no daemon is reachable.
+        // Grant the addresses of gateways and local tasks without asking the allocator. This works even if the
+        // Swarmlite daemon is unreachable.
         let is_known = |address| is_gateway(address) || is_of_task(address);
         if matches!(address_request, driver::RequestedAddress::Specific(address) if is_known(address)) {
             return handle_request(DriverState::default(), DriverRequest::RequestAddress(pool, address_request)).1;
@@ -362,8 +367,8 @@ impl DataPath {
         Ok(())
     }
 
-    /// Rejects host ports on which another process listens, because the rules would take its traffic. Ports that the
-    /// container already has are not checked again.
+    /// Rejects host ports on which another process listens, because publishing them would divert that process's traffic
+    /// to the container. Ports that the container already has are not checked again.
     async fn check_ports_free(&self, endpoint: &str, ports: &[driver::HostPort]) -> Result<(), DriverError> {
         let known = self.state.borrow().endpoints.get(endpoint).map(|endpoint| endpoint.host_ports.clone());
         let known = BTreeSet::from_iter(known.unwrap_or_default());
@@ -430,8 +435,8 @@ impl DataPath {
     }
 
     /// Converges the kernel to the desired state, and then attaches the joining container, if any. A join fails only if
-    /// the uplink lookup, the attachment or the anti-spoofing update fails. Other errors must not affect the container.
-    /// After any failure, the observed state is discarded.
+    /// the uplink lookup, the attachment or the anti-spoofing update fails. Other errors must not prevent the container
+    /// from joining. After any failure, the observed state is discarded.
     async fn converge(self: &Arc<Self>, networks: &mut KernelState, joins: Option<&Join>) -> Result<(), FabricError> {
         let Some(mut known) = networks.observed.take() else { return Ok(()) };
         let (state, desired) = (Arc::clone(&self.state.borrow()), self.desired.borrow().clone());
@@ -439,8 +444,8 @@ impl DataPath {
         if let Some(desired) = desired {
             let (segments, ingress) = self.desired_kernel_state(&mut known, &state, &desired).await?;
             let (steps, changes) = (plan_steps(&segments, &known.overlays), plan_changes(&ingress, &known.ingress));
-            // Free the computed state now, so that the observed state can reuse the memory. This matters on large
-            // networks.
+            // Free the desired kernel state before applying the steps, so that `known` can reuse the memory as it
+            // grows. This matters on large networks.
             drop((segments, ingress));
             networks.servers.stop_affected(&steps).await;
             result = self.apply_steps(&mut known, &steps).await;
@@ -664,8 +669,8 @@ impl DataPath {
         Ok(())
     }
 
-    /// Removes a network's VIP rules from each container that has left the network since `before`. A container may keep
-    /// running after it leaves.
+    /// Removes a network's VIP rules from each container that has left the network since `before`. This is necessary
+    /// because a container may keep running after it leaves.
     fn remove_stale_vips(self: &Arc<Self>, before: &DriverState) {
         let now = Arc::clone(&self.state.borrow());
         let now = now.sandboxes();

@@ -91,8 +91,8 @@ async fn respond(backend: &DriverBackend, request: http::Request<Incoming>) -> R
     }
 }
 
-/// Fails all requests except the plugin handshake and `Release`. The handshake must succeed, because the engine caches
-/// its results until the engine restarts.
+/// Handles a request when there is no data path. Only the plugin handshake and the release of an address or subnet
+/// succeed. The handshake must succeed, because the engine caches the responses until it restarts.
 fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
     use DriverRequest::{Activate, AddressSpaces, DriverCapabilities, IpamCapabilities, Release};
     match request {

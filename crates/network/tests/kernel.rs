@@ -98,7 +98,8 @@ fn kernel_reports_uplink_mtu() {
             "addr add 2001:db8:1::1/64 dev u0 nodad",
             "addr add 2001:db8::1/128 dev lo",
             "route add 2001:db8::2/128 via 2001:db8:1::2",
-            // An address left on the ingress tunnel, `slwmesh`. That interface must never be chosen as the uplink.
+            // Simulate a leftover address on the ingress tunnel, `slwmesh`. That interface must never be chosen as the
+            // uplink.
             "link add slwmesh type veth peer name u2",
             "addr add 203.0.113.1/32 dev slwmesh",
         ] {
@@ -119,8 +120,8 @@ fn kernel_reports_uplink_mtu() {
             assert_eq!(fabric.uplink(ip(data_path), peer.map(ip)).await, Ok(uplink), "{data_path} to {peer:?}");
         }
 
-        // If the data path address is on no usable interface, as behind NAT or after an address change, the uplink
-        // comes from the routing table.
+        // Behind NAT or after an address change, no usable interface has the data path address. The uplink then comes
+        // from the routing table.
         lab::ip("route add default via 198.51.100.3");
         let uplink = Uplink { local: ip("198.51.100.1"), mtu: 1400 };
         for peer in [None, Some("192.0.2.2"), Some("203.0.113.2")] {

@@ -56,7 +56,7 @@ pub enum StartError {
     /// The log, the snapshot or the state machine failed to load.
     #[error("cannot start Raft from the data on disk: {0}")]
     Storage(String),
-    /// The log was purged up to a snapshot that is missing.
+    /// Old log entries were purged, but the snapshot that replaced them is missing.
     #[error(
         "cannot start Raft from the data on disk: the newest snapshot covers the log up to entry {covered}, but the log was purged up to entry {purged}: a snapshot is missing. Restore the snapshot file, or remove this node from the swarm on another manager (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged disks\" in the manual)"
     )]
@@ -82,7 +82,7 @@ pub enum InitializeError {
 /// An error for a proposal that was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This member is not the leader, or not in the requested term. Nothing was appended.
+    /// This member is not the leader, or its term differs from the one that the caller required. Nothing was appended.
     #[error("this manager is not the Raft leader")]
     NotLeader {
         /// The current leader, if known.

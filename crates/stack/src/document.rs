@@ -34,7 +34,8 @@ pub(crate) fn read(name: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Op
     Some(document)
 }
 
-/// Removes the obsolete `version` key. Versions other than 3 had different semantics, so they get a note.
+/// Removes the obsolete `version` key. Every file is read as version 3. Other versions had different semantics, so the
+/// user gets a note if the file declares one.
 fn drop_version(tree: &mut Node, loader: &mut Loader<'_>) {
     let Some(version) = tree.take("version") else { return };
     let text = version.value.text().unwrap_or_default();
@@ -49,7 +50,8 @@ fn drop_extensions(tree: &mut Node) {
     let Value::Map(entries) = &mut tree.value else { return };
     entries.retain(|entry| !entry.key.starts_with("x-"));
     for section in entries {
-        // The keys directly below these sections are object names, which may start with `x-`.
+        // Keep the keys directly below these sections: they are object names, which may start with `x-`. Remove
+        // extensions only from each object's fields.
         if !["services", "networks", "volumes", "secrets", "configs"].contains(&section.key.as_str()) {
             continue;
         }

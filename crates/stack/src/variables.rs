@@ -59,8 +59,8 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
                 loader.note_missing(&name, &node.location, key_path, &advice);
             }
             // An unset `COMPOSE_PROJECT_NAME` expands to the stack name, but `${COMPOSE_PROJECT_NAME:-x}` still expands
-            // to `x`. The expression may be part of a volume's name, so overriding `x` could rename a volume that
-            // already holds data.
+            // to `x`. The expression may be part of a volume's name, so using the stack name instead of `x` could
+            // switch a service away from the volume that holds its data.
             if let Some(name) = stack_name.filter(|_| lacks_project_name) {
                 let text = format_args!(
                     "`{PROJECT_NAME}` is not set; using the stack name `{name}`, except where the file gives a default"
@@ -90,7 +90,7 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
 /// Converts an interpolated string to a number or boolean where Docker requires one. Elsewhere it stays a string.
 fn cast(text: String, key_path: &KeyPath<'_>) -> Value {
     if key_path.matches_any(NUMBERS) {
-        // Resolve it like a literal, so that `0440` is octal.
+        // Parse the text like an unquoted YAML value, so that `0440` is octal.
         if let Ok(value @ (Value::Int(_) | Value::Float(_))) = scalar::resolve(&text, true, None) {
             return value;
         }

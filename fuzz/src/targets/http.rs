@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 /// The timeout for one exchange, in virtual time. The API's own timeouts are much shorter, so this only ends infinite
 /// streams.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A secret of the test cluster (see `crates/api/tests/support`).
+/// The test cluster's root CA key (see `crates/api/tests/support`). No response may contain it.
 const SECRET: &[u8] = b"SECRET-KEY";
 
 pub(super) const TARGET: Target = Target {

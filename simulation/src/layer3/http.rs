@@ -75,7 +75,8 @@ async fn try_send(to: IpAddr, method: Method, path: &str, body: Option<&Value>) 
         tokio::select! {
             biased;
             result = &mut exchange => return result.unwrap_or(ApiResponse::Lost),
-            // The rest of the response may have arrived before the close, so let `exchange` decide the result.
+            // The connection has closed, but the whole response may have arrived first. Let `exchange` decide the
+            // result.
             _ = &mut connection, if connected => connected = false,
         }
     }

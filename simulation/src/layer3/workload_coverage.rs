@@ -18,11 +18,11 @@ pub enum WorkloadEvent {
     AbortedMoveAfterStop,
     /// Another manager became the leader during a move.
     LeaderChangeDuringMove,
-    /// A restore replaced the current copy on its node.
+    /// A volume was restored from a backup on the node that already had the volume.
     RestoreInPlace,
     /// A restore to another node succeeded.
     RestoreElsewhere,
-    /// A container on a lost node wrote to its copy after a restore to another node.
+    /// A volume was restored on another node, and a container on the lost node still wrote to the old copy.
     WriteOnLostNode,
     /// Stale copies were deleted.
     Removal,

@@ -49,7 +49,7 @@ pub(crate) struct MockManager(Arc<MockState>);
 struct MockState {
     /// The swarm state that the watch stream sends.
     state: Value,
-    /// Returns the response to a request, given as `METHOD PATH BODY`. `None` results in a 404.
+    /// Takes a request in the form `METHOD PATH BODY`, and returns its response. `None` results in a 404.
     handler: fn(&str) -> Option<MockResponse>,
     requests: Mutex<Vec<String>>,
     /// Whether the session has been revoked.

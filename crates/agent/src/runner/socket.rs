@@ -7,7 +7,8 @@ use engine::{ContainerPhase, EngineError};
 use model::{ContainerSpec, DockerSocket, MountKind, Task};
 use std::path::Path;
 
-/// Replaces mounts of Docker's socket with the API socket, unless the task is configured to use the engine's.
+/// Replaces mounts of Docker's socket with the API socket, unless the task is configured to use the engine's own
+/// socket.
 pub(super) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: &mut ContainerSpec) {
     if task.docker_socket() == DockerSocket::Swarm
         && let Some(api) = api.and_then(Path::to_str)

@@ -152,7 +152,8 @@ pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
 }
 
 /// Returns this manager's copy of the state, so that the first attempt at a change needs no read from the leader.
-/// Returns `None` unless the copy has a service whose ID or name is exactly `target` and passes `has_no_pushed_images`.
+/// Returns `None` if no service in the copy has exactly `target` as its ID or name. Also returns `None` if the swarm
+/// stores pushed images (see `has_no_pushed_images`).
 pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
     let local_state = api.store()?.local();
     Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state).filter(has_no_pushed_images))

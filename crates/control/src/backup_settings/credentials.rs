@@ -26,7 +26,7 @@ const KEYS: [&str; 9] = [
     STATE_KEY,
 ];
 const STATE_KEY_PREFIX: &str = "SWMBAK-1-";
-/// The maximum size of an `AWS_*` value. Linux cannot start a program with a variable of 128 KiB or more.
+/// The maximum size of an `AWS_*` value. Linux cannot start a program with an environment variable of 128 KiB or more.
 const VARIABLE_BYTES_MAX: usize = 64 << 10;
 
 /// The content of the backup secret. `Debug` omits the credentials.

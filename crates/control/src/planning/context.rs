@@ -15,7 +15,8 @@ pub(crate) struct ServiceContext<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Timestamp,
     pub(crate) service: &'a Service,
-    /// The number of slots that can be created, removed or updated within the transaction's budget.
+    /// The number of slots that this pass may create, remove or update. A transaction holds a limited number of
+    /// changes.
     pub(crate) slot_budget: usize,
     /// The requested wake-ups: times at which the service must be reconciled again.
     pub(crate) wakes: Vec<Timestamp>,
@@ -59,15 +60,17 @@ impl<'a> ServiceContext<'a> {
         self.inherited.get_or_init(|| inherit::inherited(self.snapshot, &self.service.spec)).clone()
     }
 
-    /// Returns true if `span` has passed since `start`, and otherwise requests a wake-up for that time. If the clock
-    /// jumped back by more than `span`, it returns true: acting early is better than never acting.
+    /// Returns true if `span` has passed since `start`, and otherwise requests a wake-up for that time. Also returns
+    /// true if `start` is more than `span` in the future. The clock has then jumped back, and acting early is better
+    /// than never acting.
     pub(crate) fn has_elapsed(&mut self, start: Timestamp, span: Duration) -> bool {
         self.is_due(start.plus(span), span)
     }
 
-    /// Like [`ServiceContext::has_elapsed`], when only the deadline is known.
+    /// Like [`ServiceContext::has_elapsed`], but takes the deadline instead of the start: `at` is `start + span`.
     pub(crate) fn is_due(&mut self, at: Timestamp, span: Duration) -> bool {
-        // Tolerate a start slightly in the future, which clock skew between hosts or a small backward jump can cause.
+        // The deadline is normally at most one `span` away. Keep waiting if it is up to twice as far away, which clock
+        // skew between hosts or a small backward clock jump can cause.
         let due = at <= self.now || at.since(self.now) > span.saturating_mul(2);
         if !due {
             self.wakes.push(at);

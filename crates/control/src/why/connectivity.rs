@@ -59,7 +59,7 @@ pub struct NodeConnectivity {
 /// The number of open paths among those that were probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PathCount {
-    /// The paths that are open.
+    /// The paths on which a probe arrived.
     pub open: usize,
     /// The paths that were probed.
     pub tried: usize,

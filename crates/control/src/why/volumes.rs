@@ -16,7 +16,8 @@ use model::{
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// Bounds the output. The limit applies separately to slots, to volumes, and to each volume's other copies.
+/// Limits the output. The same limit applies to the slots that are examined, the volumes that are described, and the
+/// extra copies that are listed for each volume.
 const DESCRIBED_MAX: usize = 10;
 
 /// Describes the service's pinned volumes, which tie a task to the node that has its data.
@@ -126,7 +127,7 @@ fn backups(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> impl Iterato
     problem.into_iter().chain(last)
 }
 
-/// Describes why the volume's last successful backup did not delete the backups that have expired.
+/// Describes the error if deleting expired backups failed after the volume's last successful backup.
 fn failed_expiry(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
     let backups = snapshot.operations_of(volume).filter(|operation| {
         matches!(operation.kind, OperationKind::Backup(_)) && operation.outcome == Some(OperationOutcome::Succeeded)

@@ -24,7 +24,8 @@ impl Tap {
         Ok(Tap(device))
     }
 
-    /// Reads the next frame with its offload header. If none is waiting, waits up to a second and returns `None`.
+    /// Reads the next frame with its offload header. If no frame is queued, waits up to a second for one. It then
+    /// returns `None` even if a frame has arrived, so the caller must call again.
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<&'a [u8]>> {
         match rustix::io::read(&self.0, &mut *buffer) {
             Ok(len) => Ok(Some(&buffer[..len])),

@@ -4,8 +4,8 @@ use seams::DedicatedRuntime;
 use std::num::NonZero;
 use std::thread::available_parallelism;
 
-/// The runtimes that keep a manager's heavy work from delaying Raft's heartbeats. The default has no threads, as the
-/// simulation requires.
+/// The runtimes that keep a manager's heavy work from delaying Raft's heartbeats. The default value starts no threads
+/// and runs all work on the caller's runtime, as the simulation requires.
 #[derive(Debug, Clone, Default)]
 pub struct ManagerThreads {
     /// Serves the workers' connections and sessions.
@@ -30,8 +30,8 @@ impl ManagerThreads {
             workers: DedicatedRuntime::new("workers", processors),
             control: DedicatedRuntime::new("control", 1),
             snapshots: DedicatedRuntime::new("snapshots", 2),
-            // A volume transfer uses up to three connections on the leader: two to relay the data, and one more if the
-            // leader itself is the sender or receiver.
+            // Use at most three threads, because a volume transfer has at most three connections on the leader. Two
+            // relay the data. The third exists if the leader itself is the sender or receiver.
             transfers: DedicatedRuntime::new("transfers", processors.min(3)),
         }
     }

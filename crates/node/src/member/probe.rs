@@ -18,11 +18,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How many times each probe is sent. Other nodes may start slightly later, and even good networks lose packets.
+/// How many times each probe is sent. Once is not enough: other nodes may start listening slightly later, and even good
+/// networks lose packets.
 const ROUNDS: usize = 5;
 /// The interval between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(400);
-/// How long this node listens. It is longer than the sending period, for nodes that start late.
+/// How long this node listens. This is longer than it takes to send all rounds, because other nodes may start sending
+/// late.
 const LISTEN_TIME: Duration = Duration::from_secs(3);
 /// The timeout for a manager's response on its control port.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -132,7 +134,8 @@ impl Prober {
         }
     }
 
-    /// Probes the port of encrypted networks, if the data path can be probed.
+    /// Probes the UDP port that encrypted networks use, and returns the nodes whose probes arrived. Returns `None` if
+    /// this probe was not requested or cannot run on this node.
     async fn encrypted(&self, request: &ProbeRequest) -> Option<BTreeSet<NodeId>> {
         let underlay = self.networks.underlay.as_ref().filter(|_| request.encrypted)?;
         let port = model::encrypted_port(request.data_path_port);

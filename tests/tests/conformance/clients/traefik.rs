@@ -21,7 +21,8 @@ const STACK: &str = include_str!("routed.yml");
 /// The ports on which Pebble, the test ACME server, validates challenges.
 const HTTP_PORT: u16 = 15002;
 const HTTPS_PORT: u16 = 15001;
-/// The timeout for obtaining a certificate. Traefik polls for services every second here; its default is 15 s.
+/// The timeout for obtaining a certificate. It includes service discovery, for which these tests shorten Traefik's
+/// polling interval from 15 s to 1 s.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(90);
 
 // Promise: client-traefik

@@ -12,7 +12,8 @@ use docker_api::InitRequest;
 use migrate::NodeIds;
 
 /// Replaces the Docker swarm. `ctx` is connected to the Swarmlite daemon on the manager that the user named. Returns a
-/// message for each service that did not start, and for each task that was separated from its local data.
+/// message for each service that did not start, and for each task that now runs on a different node than its local
+/// data.
 pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration) -> Result<Vec<String>, CliError> {
     let swarm = &migration.record.swarm;
     ctx.line("Stopping the Docker swarm")?;

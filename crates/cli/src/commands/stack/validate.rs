@@ -35,8 +35,8 @@ pub(super) async fn against_swarm(
     changes: ValidateRequest,
     exists: impl Fn(&str, &str) -> bool,
 ) -> Result<(), CliError> {
-    // Skip validation for a Docker daemon, which accepts some things that Swarmlite does not, such as other network
-    // drivers.
+    // Skip validation when deploying to a Docker daemon. Docker accepts some settings that Swarmlite's checks reject,
+    // such as other network drivers.
     if changes == ValidateRequest::default() || !ctx.client.is_swarmlite().await? {
         return Ok(());
     }

@@ -12,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// a group. Within a group, the service with the most placement constraints comes first. Each following service shares
 /// a volume with a service before it.
 ///
-/// If a group has to be reordered, all its members move to the position of its last member in `order`. This ensures
-/// that no member moves ahead of a service update that it depends on.
+/// If a group has to be reordered, its members are placed together where the last of them was in `order`. No member
+/// then overtakes a service outside the group. This matters because a new service may depend on an earlier update of an
+/// existing service.
 pub(super) fn order(order: Vec<usize>, desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     // Below, a service is identified by its position in `order`.
     let spec = |at: usize| &desired[order[at]];

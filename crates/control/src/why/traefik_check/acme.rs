@@ -27,8 +27,8 @@ struct Resolver {
     has_eab: bool,
 }
 
-/// Returns the ACME findings without adding them to `comparison`. The caller adds them later, because users should
-/// import their existing certificates before they enable ACME.
+/// Returns the ACME findings without adding them to `comparison`. Users apply the fixes in the listed order, and should
+/// import their existing certificates before they enable ACME. The caller therefore adds these findings later.
 pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
     let names = comparison.options.names("certificatesresolvers");
     let mut all: Vec<Resolver> = names.iter().filter_map(|name| Resolver::read(comparison, name)).collect();
