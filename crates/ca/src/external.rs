@@ -1,4 +1,4 @@
-//! Signing requests to external CAs, and validation of their responses.
+//! Builds certificate signing requests for external CAs, and validates the responses.
 //!
 //! The protocol is cfssl's `sign` call, as SwarmKit uses it (`ca/external.go`). The managers decide what a certificate
 //! contains, and the external CA only signs it. A returned certificate is rejected if it differs from the request.
@@ -44,7 +44,8 @@ pub struct ExternalSigner {
     root_pem: String,
     /// The certificates that follow the leaf in a chain.
     chain_pem: String,
-    /// The MAC key for attestations. An attestation is a subject alternative name that proves a manager's approval.
+    /// The MAC key for attestations. An attestation is a subject alternative name that proves that a manager approved
+    /// the certificate.
     attestation_key: AttestationKey,
 }
 

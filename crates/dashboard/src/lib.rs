@@ -31,7 +31,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The path prefix of requests that are forwarded to the API.
 const API_PREFIX: &str = "/api/";
-/// The path prefix of the WebSocket for an exec session, followed by the exec ID.
+/// The path prefix of the WebSocket for an exec session. The rest of the path is the exec ID.
 const SHELL_PREFIX: &str = "/shell/";
 
 /// Authenticates users and connects them to the swarm's API.

@@ -347,7 +347,8 @@ async fn demoted_manager_ends_sessions_immediately() {
     *manager.leader_client.denied.lock() = true;
     let demoted = Instant::now();
     while let Ok(Some(_)) = session.messages.message().await {}
-    // The manager ends the session when the leader rejects the next forwarded heartbeat, before the node times out.
+    // The leader rejects the next heartbeat that this manager forwards. The manager then ends the session without
+    // waiting for a timeout.
     assert!(demoted.elapsed() < Duration::from_secs(2), "{:?}", demoted.elapsed());
     assert!(Session::open(&mut client).await.is_err(), "new sessions are rejected too");
 

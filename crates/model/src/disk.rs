@@ -10,7 +10,7 @@ use std::time::Duration;
 pub struct DiskPolicy {
     /// Whether and when nodes remove unused images.
     pub image_cleanup: Option<ImageCleanup>,
-    /// Whether container logs are rotated if nothing else configures logging.
+    /// Whether to rotate container logs. Applies only if logging is not configured elsewhere.
     pub log_rotation: Option<bool>,
 }
 

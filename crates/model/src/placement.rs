@@ -11,7 +11,7 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
     /// The constraints, all of which a node must satisfy.
     pub constraints: Vec<Constraint>,
-    /// Spread preferences, outermost first.
+    /// The spread preferences. The first divides the nodes into groups, and each later one subdivides those groups.
     pub preferences: Vec<Preference>,
     /// The maximum number of the service's tasks per node. 0 means no limit.
     pub max_replicas: u64,
@@ -92,7 +92,8 @@ impl Preference {
 // === impl Platform ===
 
 impl Platform {
-    /// Returns true if an image built for `self` runs on the node's platform. An empty field matches anything.
+    /// Returns true if an image built for `self` runs on the node's platform. An empty field in `self` matches
+    /// anything.
     pub fn allows(&self, node: &Platform) -> bool {
         let os = self.os.is_empty() || self.os == node.os;
         os && (self.architecture.is_empty()

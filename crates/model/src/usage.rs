@@ -22,7 +22,7 @@ pub struct SlotUsage {
     pub active: usize,
     /// CPU and memory.
     pub resources: Resources,
-    /// Explicitly numbered host ports.
+    /// The host ports in use, except those that the engine chose.
     pub ports: BTreeSet<HostPort>,
     /// Named generic resources, as (kind, name).
     pub named: BTreeSet<(String, String)>,
@@ -45,7 +45,7 @@ pub struct NodeUsage {
 // === impl PortConfig ===
 
 impl PortConfig {
-    /// Returns the explicitly numbered host port, or `None` if the engine chooses one.
+    /// Returns the configured host port, or `None` if the engine chooses one.
     pub fn fixed(&self) -> Option<HostPort> {
         (self.published_port != 0).then_some((self.protocol, self.published_port))
     }

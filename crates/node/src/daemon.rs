@@ -110,7 +110,7 @@ pub async fn run_with_socket(
     }
     let (engine, engine_api) = open_engine(&config, &env).await?;
     let tasks = Tasks::new();
-    // Opens the TCP ports first, so that a daemon that fails to start leaves no socket behind.
+    // Open the TCP ports before the Unix socket, so that a failure to open a port leaves no socket file behind.
     let port = match &config.access.tcp {
         Some(tcp) => Some(bind_tcp(tcp, &env).await?),
         None => None,

@@ -95,8 +95,8 @@ impl RequestTarget {
         HeaderValue::from_str(self.authority.as_str()).ok()
     }
 
-    /// Returns true if the lookup function `found` gives the same result for the normalized and the leniently decoded
-    /// path.
+    /// Calls the lookup function `found` with `path` and with `lenient_path`. Returns true if the results are equal, or
+    /// if there is no `lenient_path`.
     pub(crate) fn is_unambiguous<T: PartialEq>(&self, found: impl Fn(&str) -> T) -> bool {
         self.lenient_path.as_ref().is_none_or(|other| found(other) == found(&self.path))
     }
@@ -168,7 +168,8 @@ fn has_dot_segment(path: &str) -> bool {
     has_dots(path) || path.contains('%') && has_dots(&path.replace("%2e", ".").replace("%2E", "."))
 }
 
-/// Decodes a path as some servers do: all escapes are decoded, a backslash is a slash, and `;` ends a segment.
+/// Decodes a path as some servers do: all escapes are decoded, a backslash is a slash, and each segment is cut off at
+/// its first `;`.
 fn decode_leniently(path: &str) -> Option<String> {
     let plain = percent_decode_str(path).decode_utf8_lossy().replace('\\', "/");
     let parts: Vec<&str> = plain.split('/').map(|part| part.split_once(';').map_or(part, |(part, _)| part)).collect();

@@ -73,8 +73,8 @@ impl Delta {
 // === impl Changes ===
 
 impl Changes {
-    /// Returns a stream of only the future commits that change the cluster object or a node. Other commits do not wake
-    /// its reader.
+    /// Narrows the stream to commits that change the cluster object or a node. Other commits do not wake the reader.
+    /// Unread commits from before this call are discarded.
     #[must_use]
     pub fn of_cluster_and_nodes(mut self) -> Changes {
         // If the sender is gone, the store is closed. Keep the existing receiver in that case, because it reports the
@@ -94,8 +94,8 @@ impl Changes {
         }
     }
 
-    /// Waits until a commit changes an object other than a task, or until commits were missed. Never resolves once the
-    /// store is closed. Most commits change only tasks, which few readers need. Cancel-safe.
+    /// Waits until a commit changes an object other than a task, or until commits were missed. Most commits change only
+    /// tasks, and few readers need those commits. Never resolves once the store is closed. Cancel-safe.
     pub async fn next_non_task_change(&mut self) {
         let is_task = |delta: &Delta| matches!(delta.after.as_ref().or(delta.before.as_ref()), Some(Object::Task(_)));
         loop {

@@ -278,8 +278,8 @@ impl Snapshot {
     }
 
     /// Moves each network's allocation cursor to the last address that a transaction allocated. The deltas are not in
-    /// allocation order. Because allocation moves forward from the cursor, the new address furthest from the old cursor
-    /// is treated as the last.
+    /// allocation order. However, allocation moves forward from the cursor, so the last address is taken to be the one
+    /// furthest ahead of the old cursor.
     pub(crate) fn advance_address_cursors(&mut self, deltas: &[Delta]) {
         let before = self.last_allocated_addresses.clone();
         // Standalone containers get random addresses, which must not move the cursor.
@@ -290,9 +290,8 @@ impl Snapshot {
             for (network, address) in holds.into_iter().filter(|held| !had.contains(held)) {
                 let key = (network, address.is_ipv6());
                 let last = before.get(&key);
-                // Measure the distance forward from the previous cursor, wrapping around as allocation does.
-                // Subtracting one gives the cursor's own address the greatest distance, because allocation reaches that
-                // address last.
+                // Measure the distance forward from the previous cursor, wrapping around as allocation does. Allocation
+                // reaches the cursor's own address last, so subtract one to wrap its distance from zero to the maximum.
                 let distance =
                     |to: &IpAddr| address_bits(to).wrapping_sub(last.map_or(0, address_bits)).wrapping_sub(1);
                 let newest = self.last_allocated_addresses.get(&key).filter(|newest| Some(*newest) != last);
@@ -459,14 +458,15 @@ impl Snapshot {
             one.into_iter().for_each(|t| self.recompute_slot_usage(t, old, new));
             return;
         };
-        // Tasks never change nodes, but the index must stay correct without relying on that.
+        // Remove the old task and add the new one separately, in case their nodes differ. Tasks never change nodes, but
+        // the index must not rely on that.
         self.recompute_slot_usage(a, Some(a), None);
         self.recompute_slot_usage(b, None, Some(b));
     }
 
-    /// Updates a node's usage when a task changes from `old` to `new`. `like` only identifies the node and the replica
-    /// slot. Subtracts the slot's usage computed with `old`, then adds the usage computed with `new`. Both computations
-    /// include the slot's other tasks on that node.
+    /// Updates a node's usage when a task changes from `old` to `new`. The node and the replica slot are taken from the
+    /// task `like`. Subtracts the slot's usage computed with `old`, then adds the usage computed with `new`. Both
+    /// computations include the slot's other tasks on that node.
     fn recompute_slot_usage(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
         let Some(node) = &like.node_id else { return };
         let others: Vec<Arc<Task>> = self.slot_siblings(like, node).cloned().collect();

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::Path;
 
 /// The crates that may contain cycles. `docker-api` and `model` consist of data types that contain each other. In
-/// `cli`, the flag table refers to functions, and those functions use the table. Several of its commands also use each
+/// `cli`, the flag table refers to functions, and those functions use the table. Several CLI commands also use each
 /// other.
 const EXEMPT: &[&str] = &["cli", "docker-api", "model"];
 
@@ -98,8 +98,9 @@ impl Crate {
         graph
     }
 
-    /// Returns the module that represents `file` in the graph: its outermost ancestor with `has_code`, or else `file`
-    /// itself. The first `depth` ancestors are skipped, because the importing and the imported file share them.
+    /// Returns the module that represents `file` in the graph. `depth` is the number of leading path segments that the
+    /// importing and the imported file share. The result is the outermost module below that prefix that contains `file`
+    /// and has code. If there is none, the result is `file` itself.
     fn component(&self, file: &[String], depth: usize) -> ModulePath {
         let mut enclosing = (depth + 1..file.len()).map(|length| &file[..length]);
         enclosing.find(|module| self.0.get(*module).is_some_and(|file| file.has_code)).unwrap_or(file).to_vec()
@@ -117,7 +118,8 @@ impl Crate {
                 "self" => {}
                 _ if self.0.contains_key(&child) => module = child,
                 _ => match self.0.get(&module)?.imports.get(segment) {
-                    // An import that starts with its own name, as in `use time::time`, is from another crate.
+                    // Follow the import, unless its path starts with the imported name, as in `use time::time`. Such an
+                    // import is from another crate.
                     Some(import) if import.first() != Some(segment) => {
                         return self.resolve(&module, &[import, &path[index + 1..]].concat());
                     }

@@ -94,8 +94,8 @@ async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
-        // The first response has the last 500 lines, all from task 1. The resumed stream adds an older and a newer line
-        // from task 2. The page must skip the older line.
+        // The page initially loads the last 500 lines. Here, they are all from task 1. The resumed stream adds an older
+        // and a newer line from task 2. The page must skip the older line.
         let mut lines = vec![(2, 1, "hello"); 499];
         lines.push((3, 1, "good day"));
         if request.contains("&since=") {

@@ -24,8 +24,8 @@ impl Api {
     }
 
     /// Like [`Api::change`], but the first attempt uses `local_state`, which may be stale. A stale state is safe to
-    /// use. If `build` accepts the change, the transaction checks its preconditions again at commit. If `build` returns
-    /// `ChangeError::State`, it is called again with the leader's current state.
+    /// use. If `build` accepts the change, the transaction checks its preconditions again at commit. If `build` rejects
+    /// the change because of the state (`ChangeError::State`), `build` runs again with the leader's current state.
     pub(crate) async fn change_from(
         &self,
         local_state: Option<Snapshot>,

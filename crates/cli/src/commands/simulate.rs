@@ -33,7 +33,8 @@ fn parse_scale(text: &str) -> Result<(String, u64), String> {
     Ok((service.to_owned(), opts::uint(replicas)?))
 }
 
-/// Requests and prints the simulation, without changing anything. The exit code is the same as for `--plan`.
+/// Requests and prints the simulation, without changing anything. As with `--plan`, the exit code is 2 if the result
+/// contains changes, and 0 if it does not.
 pub(crate) async fn run(ctx: &Context, args: SimulateArgs) -> Result<(), CliError> {
     if args.kill.is_empty() && args.drain.is_empty() && args.scale.is_empty() {
         return Err(CliError::text("nothing to simulate: specify at least one of --kill, --drain or --scale"));

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// The cluster management port. All nodes use the same port, each on its own loopback address.
 pub(super) const CONTROL_PORT: u16 = 2377;
-/// The third octet of the loopback networks to try, in order.
+/// A cluster uses the loopback network `127.0.N.0/24`. These are the values of `N` to try, in order.
 const NETWORKS: std::ops::RangeInclusive<u8> = 77..=99;
 /// How long to wait for a daemon's API to respond.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);

@@ -12,7 +12,7 @@ pub struct CanaryStatus {
     pub phase: CanaryPhase,
     /// The service's settings.
     pub policy: CanaryPolicy,
-    /// The number of canaries that run the service's spec.
+    /// The number of canaries that run the service's current spec.
     pub running_canaries: u64,
     /// The number of running stable tasks.
     pub running_stable: u64,

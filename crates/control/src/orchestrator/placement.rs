@@ -37,16 +37,17 @@ pub(crate) fn place_tasks(
         unplaced.for_each(|item| assign(item, None, Some(reason), context));
         return;
     }
-    // This plan may be stopping tasks in `others`. They must count until the stop is committed, so use their stored
-    // state.
+    // This plan may be stopping tasks in `others`. Such a task still counts toward its node's total until the stop is
+    // committed, so read the task from the snapshot.
     let others = others.values().flat_map(Slot::present);
     let others = others.map(|i| snapshot.task(&i.task.id).filter(|t| t.node_id.is_some()).unwrap_or(&i.task).as_ref());
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref()).chain(others);
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
-    // An oversized plan is truncated, so the changes to a slot that starts a task may not be committed. If such a slot
-    // also stops a task, other slots must not rely on the stop, or they could exceed the per-node replica limit.
-    // `kept_by` returns the nodes whose freed capacity is reserved for the slot's own new task.
+    // A slot may stop one task and start another in the same plan. If the plan is too large, it is truncated and may
+    // lose both changes. The old task then keeps running. If another slot had taken its place, the node could exceed
+    // `max_replicas`. The place is therefore reserved for the slot's own new task. `kept_by` returns the nodes on which
+    // a slot has such a reservation.
     let is_limited =
         |i: &SlotTask| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
@@ -64,7 +65,7 @@ pub(crate) fn place_tasks(
         // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
         let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
         // Do not assign a task yet if it would start immediately and its predecessor may still be running. This happens
-        // when the predecessor's node has come back.
+        // when the predecessor's node was down and has reconnected.
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
         if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
             continue;
@@ -136,7 +137,7 @@ pub(crate) fn place_tasks(
 /// the image and the data of bind mounts.
 ///
 /// The preference also applies to restarts, because tasks often exit when all services start at the same time. It lasts
-/// as long as every task since the migration has completed or failed on that node.
+/// while all of the slot's later assigned tasks ran on that node and ended as `Complete` or `Failed`.
 fn node_before_migration(slot: &Slot) -> Option<NodeId> {
     let origin = &slot.present().find(|item| item.was_stopped_for_migration())?.task;
     let has_exited = |task: &Task| matches!(task.status.state, TaskState::Complete | TaskState::Failed);
@@ -199,7 +200,7 @@ fn fall_back_to_stop_first(
     if !slots.values().any(waits) {
         return;
     }
-    // Tasks that are already stopping will also free capacity.
+    // Do not fall back while any of these slots has a stopping task, because that task is about to free capacity.
     let stops =
         |i: &SlotTask| !i.is_wanted() && restart::shutdown_state(context.snapshot, &i.task) == ShutdownState::Stopping;
     if slots.values().flat_map(Slot::present).any(stops) {
@@ -226,7 +227,8 @@ fn fall_back_to_stop_first(
         let attachments = match attachments {
             Ok(attachments) => attachments,
             Err(address_error) => {
-                // The old task's addresses are freed when it ends, and the new task waits for that.
+                // Stop the old task if it holds an address on the network that has run out of addresses. The new task
+                // waits until the old task has ended and freed the address.
                 if address_error.is_held_by(&old) {
                     slot.present_mut().filter(|i| i.task.id == old.id).for_each(|i| i.stop(StopMode::Shutdown));
                 }

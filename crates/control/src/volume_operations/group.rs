@@ -22,7 +22,8 @@ pub(super) struct Group<'a> {
     pub(super) volumes: BTreeSet<VolumeName>,
     /// The existing services that use these volumes on that node, ordered by name.
     pub(super) services: Vec<&'a Arc<Service>>,
-    /// Set if a service mounts one of the volumes without being pinned to it. Holds the service and the volume's name.
+    /// Set if a service mounts one of the volumes but its tasks are not pinned to that volume's node. Holds the service
+    /// and the volume's name.
     unpinned: Option<(&'a Arc<Service>, VolumeName)>,
 }
 
@@ -104,7 +105,8 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Returns the volume's record as the scheduler sees it: a task counts as having a copy once it is assigned to a node.
+/// Returns the volume's record as the scheduler sees it. Once a task that mounts the volume is assigned to a node, that
+/// node counts as having a copy, even if the task has not started.
 pub(super) fn locate(snapshot: &Snapshot, name: &VolumeName) -> Volume {
     observe(snapshot, name, Evidence::Assigned)
 }

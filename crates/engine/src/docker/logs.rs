@@ -11,7 +11,7 @@ use http::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Size limit for one log record, including its details.
+/// Size limit for one log record, including its `KEY=VALUE` attributes.
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// Sizes at which the engine splits a long line: 16 KiB for all log drivers (moby daemon/logger/copier.go) except
 /// `awslogs`, which uses the CloudWatch event size limit.
@@ -22,7 +22,8 @@ const MAX_TIMESTAMP_BYTES: usize = 36;
 /// api/server/httputils/write_log_stream.go).
 const LOG_ERROR_PREFIX: &[u8] = b"Error grabbing logs: ";
 
-/// Without `follow` the engine only reads files, so it is considered hung after this long without data.
+/// How long to wait for more data when `follow` is off. The engine then only reads files, so a longer silence is
+/// treated as a hang.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The idle timeout when the logs are filtered by time or stream. The engine sends nothing while it skips records,
 /// which takes minutes for gigabytes of logs. A client that does not want to wait can disconnect.
@@ -145,7 +146,8 @@ impl LogDecoder {
         let cuts = LINE_SPLIT_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
         let cut = cuts.filter(|cut| timestamp(&self.buffer[*cut..]).is_some()).min();
         let over = (at_eof || known > MAX_RECORD_BYTES).then_some(known).filter(|n| *n > 0);
-        // If only part of the next timestamp has arrived, this returns `None`, and the caller reads more data.
+        // A split cannot be detected until the whole timestamp after it has arrived. Until then, both `cut` and `whole`
+        // are `None`, so the caller reads more data.
         let whole = end.or(over);
         cut.or(whole)
     }

@@ -144,12 +144,12 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.volumes.by_name.keys().cloned().collect())
     }
 
-    /// Sets the free space that the engine reports. A transfer or a restore of more bytes fails.
+    /// Sets the free space that the engine reports. A transfer or restore fails if it needs more space than this.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.inner.with(|s, _| s.volumes.free_bytes = Some(bytes));
     }
 
-    /// Makes every later send, receive, backup and restore on this engine take this long.
+    /// Sets how long the engine takes to send, receive, back up or restore a volume.
     pub fn set_transfer_time(&self, time: Duration) {
         self.inner.with(|s, _| s.volumes.transfer_time = time);
     }

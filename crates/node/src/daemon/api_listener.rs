@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-/// The group that owns the socket if none is configured and this group exists.
+/// The socket's default group. It is used only if it exists on the host.
 const DEFAULT_GROUP: &str = "swarmlite";
 /// TCP keepalive for the port: idle time, probe interval and probe count. Without it, a vanished client would keep its
 /// streams open indefinitely.
@@ -139,7 +139,7 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
     });
     let ready = bound.map_err(failed).and_then(|listener| {
         set_group(&staged, gid, group)?;
-        // No process accepted the connection above, so any existing socket was left by a dead daemon.
+        // Connecting to `path` failed at the start of this function, so any socket there was left by a dead daemon.
         remove_socket(path);
         // Never overwrites a file, in case --socket was mistyped.
         if std::fs::symlink_metadata(path).is_ok() {
@@ -384,8 +384,8 @@ mod tests {
         let (client, served) = tokio::join!(UnixStream::connect(&path), socket.accept());
         assert!(client.is_ok() && served.is_ok());
         drop(socket);
-        // A container that has the socket mounted reaches the next daemon, because connections queue until that daemon
-        // starts.
+        // Connect while no daemon runs, as a container that mounts the socket might. The connection waits in the
+        // socket's queue until the next daemon accepts it.
         let waiting = UnixStream::connect(&path).await;
         let next = adopt_socket(inherited, Some(&group)).expect("taken again");
         assert!(waiting.is_ok() && next.accept().await.is_ok());

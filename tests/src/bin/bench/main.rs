@@ -54,11 +54,12 @@ const EMBEDDED_ROWS: &[u8] = &[6, 7, 1, 2];
 const DOCKER_ROWS: &[u8] = &[9, 5, 12, 13, 3, 4];
 /// The rows for Docker Swarm, which uses one cluster for all of them. The disruptive rows come last.
 const SWARM_ROWS: &[u8] = &[9, 6, 7, 5, 12, 13, 3, 4, 1, 2];
-/// The rows for Nomad. Row 1 (leader failover) comes last. A new Nomad leader waits five minutes for each node's first
-/// heartbeat, which would delay failure detection in row 3 (worker failover).
+/// The rows for Nomad. Row 1 (leader failover) comes last, because a new Nomad leader waits five minutes for each
+/// node's first heartbeat. If row 3 (worker failover) ran during that wait, the failure would be detected late.
 const NOMAD_ROWS: &[u8] = &[9, 5, 3, 1];
 const WORKERS: usize = 2;
-/// The timeout for one row. Docker Swarm needs up to 30 s per round.
+/// The timeout for one row. A row repeats its measurement for several rounds, and Docker Swarm needs up to 30 s per
+/// round.
 const ROW_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[tokio::main]

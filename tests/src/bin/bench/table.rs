@@ -1,7 +1,7 @@
 //! The results table: one line per benchmark, with each product's result and the target.
 //!
-//! A *row* is a numbered group of related benchmarks. A run can measure a row several times. Each repetition
-//! is a *pass*, and the table merges the samples of all passes.
+//! A *row* is a numbered group of related benchmarks, so one row can span several lines of the table. A run can measure
+//! a row several times. Each repetition is a *pass*, and the table merges the samples of all passes.
 
 use crate::lines::{BENCHMARKS, Benchmark, Unit};
 use serde_json::{Value, json};

@@ -2,8 +2,8 @@
 //! or undoing the migration. The work on each node is done by *steps*, which are shell functions in `steps.sh`.
 //!
 //! The record is stored on the manager that the user named, so the user can resume the migration from any computer.
-//! Like Docker's own state, the record is encrypted with the swarm's unlock key. Without autolock, it is encrypted with
-//! a key that is stored in the same directory.
+//! With autolock, the record is encrypted with the swarm's unlock key, like Docker's own state. Without autolock, it is
+//! encrypted with a key that is stored in the same directory.
 
 use super::host::Host;
 use super::{MigrateArgs, ask_unlock_key, destination, find_node};
@@ -144,9 +144,9 @@ impl Migration {
         self.record.swarm.cluster.spec.encryption_config.auto_lock_managers.then_some(&self.key)
     }
 
-    /// Returns the key for the steps that encrypt and decrypt the task databases, as a line for their standard input.
-    /// The record's key may be the unlock key, which workers must not receive. The returned key is therefore a hash of
-    /// the record's key.
+    /// Returns the key that encrypts each node's saved copy of Docker's task database (`tasks.db`). The key is
+    /// formatted as a line for a step's standard input. It is a hash of the record's key, because the record's key may
+    /// be the unlock key, which workers must not receive.
     pub(super) fn task_database_key(&self) -> String {
         let digest = Sha256::new_with_prefix("docker task database").chain_update(self.key.as_bytes()).finalize();
         Key::from_bytes(digest.into()).to_text(KeyFormat::Backup) + "\n"

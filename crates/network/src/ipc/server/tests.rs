@@ -16,7 +16,7 @@ struct FakeDataPath {
     tasks: Tasks,
 }
 
-/// Returns this address for every request.
+/// An allocator that returns the same address for every request.
 struct FixedAllocator(&'static str);
 
 #[async_trait]
@@ -182,8 +182,8 @@ async fn large_update_takes_effect_as_a_whole() {
     let daemon = data_path.connect("10.0.1.9/24").await.unwrap();
     let mut desired = no_networks();
     let front = put_network(&mut desired, 1, "front", "10.0.1.0/24");
-    // Make the update larger than the socket's buffer. The sender then has to yield between its parts, so this test
-    // would see a partial state if the data path published one.
+    // Make the update larger than the socket's buffer. The sender then has to yield partway through the update. If the
+    // data path published a partial state at that point, this test would see it.
     for number in 0..2000 {
         put_container_on(&mut desired, &front, "192.0.2.2", (1, number), "web", "10.0.1.5", true);
     }
