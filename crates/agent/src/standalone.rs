@@ -3,8 +3,8 @@
 //! The managers allocate the addresses of these containers, as they do for tasks. The engine requests an address when
 //! it starts such a container, without identifying the container. The agent therefore finds out afterward which
 //! container has the address, and reports that container to the managers. The managers then inform the other nodes.
-//! Every report lists all of the node's attachments. The agent need not track changes, and a lost report is made up for
-//! by the next one.
+//! Every report lists all of the node's attachments. The agent therefore need not track changes. If a report is lost,
+//! the next one replaces it.
 
 use crate::{AgentContext, TASK_LABEL};
 use async_trait::async_trait;
@@ -45,8 +45,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The error for a container that cannot start because no manager is reachable. The engine stores it with the
 /// container, and `restart_failed_containers` searches for it, so the text must not change.
 const NO_MANAGER: &str = "cannot allocate an address on the swarm network, because no manager responded";
-/// A substring of the messages that release 377fb0c used for [`NO_MANAGER`] and [`driver::NO_DAEMON`]. An engine may
-/// still have those messages stored with its containers.
+/// An older release (commit 377fb0c) worded [`NO_MANAGER`] and [`driver::NO_DAEMON`] differently. This substring
+/// matches both old messages, which an engine may still have stored with its containers.
 const OLD_WORDING: &str = " the addresses on its networks, and ";
 
 /// Obtains and tracks the addresses of the node's standalone containers. These containers can exist whether or not the
@@ -61,8 +61,9 @@ pub struct StandaloneContainers {
     /// The addresses that `allocate` handed out, kept while they are recent or in use. A task's container also gets
     /// such an address if a user connects it to a network manually.
     allocated_here: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
-    /// Whether the engine is unreachable. The agent opens no manager session in that state. Address requests then wait
-    /// only briefly for a session, because the engine may be blocked on such a request.
+    /// Whether the engine is unreachable. The engine may be unreachable because it is waiting for an address.
+    /// Allocating the address needs a manager session, but the agent opens no session until the engine responds. To
+    /// break this cycle, address requests wait only briefly for a session while this flag is set.
     engine_lost: OnceLock<watch::Receiver<bool>>,
     /// Notified when an address is allocated.
     allocated: tokio::sync::Notify,
@@ -151,7 +152,8 @@ impl StandaloneContainers {
         let desired = self.desired()?;
         let in_use = addresses_in_use(&self.driver());
         let mut pending = self.pending.lock();
-        // The engine uses an allocated address immediately or never, so a short TTL is enough.
+        // The engine uses an allocated address immediately or never. An address that is still unused after
+        // `SPARE_ADDRESS_TTL` is therefore free.
         pending.retain(|at, since| since.elapsed() < SPARE_ADDRESS_TTL && !in_use.contains(at));
         let own = desired.endpoints_on(network).filter(|e| is_local_standalone(e, &desired));
         let is_free = |a: &&IpAddr| {
@@ -463,8 +465,8 @@ fn outward(
 
 /// Returns the attachments to report, and whether the container of every endpoint has been identified.
 ///
-/// Returns `None` if the agent has yet to identify a container that the managers already know. A report sent now would
-/// erase that container's name from the managers' record.
+/// Returns `None` if the managers already know an endpoint's container, but the agent has not identified it yet. A
+/// report sent now would erase that container's name from the managers' record.
 fn build_report(
     desired: &DesiredNetworks,
     driver: &DriverState,
@@ -480,8 +482,8 @@ fn build_report(
             is_local_standalone(e, desired) && e.is_ready && e.addresses().iter().any(|a| addresses.contains(a))
         };
         // A task's container is reported only if a user connected it to this network manually. In that case, either
-        // `allocate` handed out the address, or the managers list it as standalone. Any other address may belong to a
-        // starting task that the managers have not announced yet.
+        // `allocate` handed out the address, or the managers list it as standalone. Otherwise, skip the container: its
+        // task may be starting, and the managers may not have announced the task's address yet.
         let is_allocated_here = || addresses.iter().any(|a| allocated_here.contains(&(network.clone(), *a)));
         let is_known_to_managers = || desired.endpoints_on(network).any(|e| is_known(&e));
         match member {

@@ -149,7 +149,7 @@ async fn attack_24_secrets_in_real_containers() {
     assert!(try_exec("--user 1000:2000 C cat /run/secrets/key").ends_with("1 v1"), "its owner");
     assert!(try_exec("C touch /run/secrets/new 2>/dev/null").ends_with("refused"), "read-only");
 
-    // The files survive an agent restart without a manager.
+    // The files survive an agent restart while no manager is reachable.
     node.world.stop().await;
     node.world.manager().set_alive(false);
     node.start().await;
@@ -171,7 +171,7 @@ async fn attack_24_secrets_in_real_containers() {
     let files = format!("{:?}", node.world.disk.files.lock());
     assert!(!files.contains(MARKER));
 
-    // After shutdown, the container is kept but its files are removed.
+    // After shutdown, the container is kept but its secret and config files are removed.
     assert!(node.dir(1).exists());
     set_payloads(&node.world, &[]);
     node.assign(with_desired(secret_task(1, 2), TaskState::Shutdown));

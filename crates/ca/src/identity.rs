@@ -22,8 +22,9 @@ pub const ROOT_CERT_FILE: &str = "certificates/swarm-root-ca.crt";
 pub const NODE_CERT_FILE: &str = "certificates/swarm-node.crt";
 /// The node's private key (mode 0600), relative to the data directory. Docker uses the same name.
 pub const KEY_FILE: &str = "certificates/swarm-node.key";
-/// The staging file for a new identity (mode 0600). It holds the content of all three files, so that a crash between
-/// writing them cannot mix two identities. It exists only during [`Identity::save`] or after a crash in it.
+/// The staging file for a new identity (mode 0600). It holds the key, the certificate chain and the roots together, so
+/// that a crash partway through [`Identity::save`] cannot mix two identities. It exists only while a save is running,
+/// or after a save was interrupted.
 pub const NEXT_FILE: &str = "certificates/swarm-node.key.next";
 /// The separator between the chain and the roots in [`NEXT_FILE`].
 const TRUST_LINE: &str = "# trusted roots\n";
@@ -156,9 +157,9 @@ impl Identity {
         }
     }
 
-    /// Estimates the time of issue by adding `BACKDATE` to the start of the validity period. An external CA may
-    /// backdate less than the built-in CA, which makes the estimate too late. The estimate is therefore capped at the
-    /// middle of the validity period.
+    /// Estimates when the certificate was issued. The built-in CA starts the validity period early by `BACKDATE`, so
+    /// this adds `BACKDATE` to the start. An external CA may backdate less, which makes the estimate too late. To limit
+    /// that error, the estimate is never later than the middle of the validity period.
     fn issued_at(&self) -> Duration {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add(BACKDATE.min(lifetime / 2))
@@ -169,8 +170,8 @@ impl Identity {
         (self.not_before, self.not_after)
     }
 
-    /// Returns the time to renew, since the Unix epoch. It is a random point at 50–80% of the validity period (SwarmKit
-    /// ca/renewer.go), so that nodes that joined together do not renew together.
+    /// Returns the time to renew, since the Unix epoch. It is a random point at 50–80% of the time from issue to expiry
+    /// (SwarmKit ca/renewer.go), so that nodes that joined together do not renew together.
     pub fn renew_at(&self, rand: &dyn Rand) -> Duration {
         let lifetime_s = self.expiry().as_secs();
         let (from, span) = (lifetime_s / 2, lifetime_s / 10 * 3);

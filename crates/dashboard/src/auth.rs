@@ -1,8 +1,8 @@
 //! Authentication and cross-origin protection for the web dashboard.
 //!
-//! A browser attaches cookies and client certificates to requests from any site. Every request must therefore carry a
-//! bearer token that the dashboard's JavaScript adds. Another site does not know the token, and the browser does not
-//! let it set the `Authorization` header.
+//! A browser sends cookies and client certificates automatically, even if another site triggers the request. Every
+//! request must therefore carry a bearer token that the dashboard's JavaScript adds. Another site does not know the
+//! token, and the browser does not let it set the `Authorization` header.
 
 use crate::DashboardBackend;
 use bytes::Bytes;

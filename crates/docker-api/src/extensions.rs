@@ -117,11 +117,11 @@ bodies! {
         "ID" id: String;
         /// The hostname of the node.
         "Hostname" hostname: String;
-        /// The managers that the node reaches on their control port.
+        /// How many managers the node reaches on their control port.
         "Control" control: Option<PathCounts>;
-        /// The peers from which the node receives gossip.
+        /// How many peers the node receives gossip from.
         "Gossip" gossip: Option<PathCounts>;
-        /// The peers from which the node receives overlay network packets.
+        /// How many peers the node receives overlay network packets from.
         "DataPath" data_path: Option<PathCounts>;
         /// The largest packet, in bytes, that containers can exchange with the other nodes over swarm networks.
         "MTU" mtu: Option<u32>;

@@ -24,7 +24,7 @@ pub struct VolumeState {
 /// The directory that currently holds a volume's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeDirectory {
-    /// Identifies the directory, even after it was exchanged with another one or the host was restarted.
+    /// The directory's ID. A directory keeps its ID across [`Volumes::volume_exchange`] and host restarts.
     pub id: String,
     /// Whether it has no entries.
     pub is_empty: bool,
@@ -111,8 +111,8 @@ pub trait Volumes: Send + Sync + 'static {
     /// Returns a volume's data directory, or `None` if the volume does not exist. Fails for a volume whose directory
     /// cannot be exchanged.
     async fn volume_directory(&self, name: &VolumeName) -> Result<Option<VolumeDirectory>, VolumeFailure>;
-    /// Checks that the file system of a new staging volume supports [`Volumes::volume_exchange`], and makes the
-    /// volume's directory durable.
+    /// Prepares a new staging volume, which will hold the replacement data for another volume. Checks that its file
+    /// system supports [`Volumes::volume_exchange`], and makes the volume's directory durable.
     async fn volume_prepare_exchange(&self, staging: &VolumeName, work: &VolumeWork) -> Result<(), VolumeFailure>;
     /// Atomically exchanges the data directories of two volumes.
     async fn volume_exchange(
@@ -168,7 +168,7 @@ pub trait Volumes: Send + Sync + 'static {
         name: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Deletes the backups of a volume that `retention` does not keep. [`BackupPass::Preliminary`] backups are always
+    /// Deletes a volume's backups, except those that `retention` keeps. [`BackupPass::Preliminary`] backups are always
     /// deleted. Only backups that `swarm` created are affected.
     async fn volume_expire_backups(
         &self,

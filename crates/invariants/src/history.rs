@@ -1,5 +1,5 @@
 //! Invariant checks based on the commit history. They detect lost or stale writes (S10), reused task IDs (S12), secrets
-//! on the wrong node (S22) and reused Raft IDs (S25).
+//! on the wrong node (S22) and reused Raft IDs (S25). These numbers refer to `docs/internals/specification.md`.
 
 use crate::Violation;
 use model::{NodeId, PayloadId, TaskId};
@@ -69,8 +69,9 @@ impl HistoryChecker {
 // === S22 ===
 
 impl HistoryChecker {
-    /// S22: a node holds only the secret and config versions that were assigned to its tasks. `held` is what its agent
-    /// has in memory or has written to the host. It excludes a manager's replicated store, which contains every secret.
+    /// S22: a node holds only the secret and config versions that were assigned to its tasks. `held` lists the versions
+    /// that the node's agent has in memory or has written to the host. The check does not cover a manager's replicated
+    /// store, which contains every secret.
     // Promise: S22
     pub fn check_held<'a>(&self, node: &NodeId, held: impl IntoIterator<Item = &'a PayloadId>) -> Vec<Violation> {
         let assigned = self.assigned.get(node);

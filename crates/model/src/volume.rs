@@ -1,4 +1,5 @@
-//! Named local volumes: which mounts tie a task to a node, and the record of the nodes that hold their data.
+//! Named local volumes. This module determines which mounts tie a task to a node, and defines the record of where each
+//! volume's data is.
 
 use crate::text::checked_text;
 use crate::{
@@ -146,8 +147,8 @@ impl VolumeCopy {
 // === impl LocalMount ===
 
 impl LocalMount {
-    /// Returns true if only one slot uses the volume, given the service's `mode`. That slot is pinned to the volume's
-    /// node.
+    /// Returns true if the volume belongs to a single slot (replica) of a service with this `mode`. The slot is then
+    /// pinned: its tasks must run on the node that holds the volume.
     pub fn is_pinned_in(&self, mode: &Mode) -> bool {
         mode.has_single_slot() || self.per_slot && !mode.is_global()
     }

@@ -128,7 +128,8 @@ pub(crate) fn interface_in(setting: &str) -> Option<&str> {
 /// Returns the interface's new address if it has lost the address `known`, for example after a new DHCP lease. Returns
 /// `None` if `known` is still there or there is no replacement yet.
 pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &dyn Interfaces) -> Option<SocketAddr> {
-    // Other hosts cannot reach the link-local address that an interface assigns itself when DHCP does not respond.
+    // Skip link-local addresses, which other hosts cannot reach. An interface assigns itself such an address when DHCP
+    // does not respond.
     let is_routable = |ip: &IpAddr| match ip {
         IpAddr::V4(v4) => !v4.is_link_local() && !v4.is_loopback(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local() && !v6.is_loopback(),
@@ -146,7 +147,8 @@ pub(crate) fn data_path(text: &str, interfaces: &dyn Interfaces) -> Result<IpAdd
     let bare = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let ip = match bare {
         Ok(ip) => ip,
-        // Interface names contain no colon, so the text includes a port, which is not allowed.
+        // The text is not a bare IP address, and interface names contain no colon. The colon therefore introduces a
+        // port, which is not allowed.
         Err(_) if text.contains(':') => return Err(invalid()),
         Err(_) => parse(text, CONTROL_PORT, interfaces).map_err(|_| invalid())?.ip(),
     };

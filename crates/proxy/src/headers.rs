@@ -39,7 +39,7 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDING_HEADERS: [HeaderName; 5] =
     [FORWARDED_FOR, REAL_IP, FORWARDED_PROTO, FORWARDED_PORT, FORWARDED_HOST];
 
-/// The port that clients are assumed to use when a proxy in front terminates TLS.
+/// If another proxy terminates TLS in front of this one, the client is assumed to have connected to this port.
 const HTTPS_PORT: u16 = 443;
 
 /// The client of a request, and how it connected.
@@ -82,9 +82,9 @@ impl routes::RequestHeaders for MatchedHeaders<'_> {
 // === impl Client ===
 
 impl Client {
-    /// Returns the original client if this peer is a trusted proxy, and the peer itself otherwise. The original client
-    /// is the last untrusted address in `X-Forwarded-For`. Earlier entries are ignored, because that client may have
-    /// forged them.
+    /// Returns the client that originated the request. That is `self`, unless `self` is a trusted proxy. Behind a
+    /// trusted proxy, the client is the last untrusted address in `X-Forwarded-For`. Earlier entries are ignored,
+    /// because that client may have forged them.
     pub(crate) fn resolve_forwarded(self, trusted: &[IpNet], headers: &HeaderMap) -> Client {
         let is_trusted = |address: IpAddr| trusted.iter().any(|known| known.contains(&address.to_canonical()));
         if !is_trusted(self.address) {
@@ -129,8 +129,9 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
-    // An h2c upgrade would let the client send any path and header to the task, bypassing the routes. Backends differ
-    // in how they parse the `Upgrade` list, so drop the whole header if `h2c` appears anywhere in it.
+    // The proxy does not inspect an upgraded connection. After an upgrade to h2c (cleartext HTTP/2), the client could
+    // send any path and header to the backend, bypassing the routes. Backends differ in how they parse the `Upgrade`
+    // list, so drop the whole header if `h2c` appears anywhere in it.
     let mentions_h2c = |list: &HeaderValue| list.as_bytes().windows(3).any(|text| text.eq_ignore_ascii_case(b"h2c"));
     let upgrade = upgrade.filter(|list| !mentions_h2c(list));
     let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));

@@ -5,11 +5,11 @@ use crate::parsed::Labels;
 use crate::values::split_list;
 use std::collections::BTreeSet;
 
-/// The key that holds the highest priority of the file's fallback routers. A fallback router has a low priority and no
-/// backend, and catches the requests that other routers do not match.
+/// The label in which the parser stores the highest priority of the file's fallback routers. A fallback router has a
+/// low priority and no backend, and catches the requests that other routers do not match.
 const FALLBACK_KEY: &str = "fallback-priority";
 /// The highest priority at which a router counts as a fallback. A router without an explicit priority always ranks
-/// higher, because its priority is the length of its rule.
+/// higher, because its priority defaults to the length of its rule, and every rule is longer than this.
 const MAX_FALLBACK_PRIORITY: i64 = 8;
 
 /// A router in the dynamic configuration.
@@ -43,13 +43,13 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
             [protocol @ ("http" | "tcp" | "udp"), "routers", name, ..] => {
                 routers.insert(FileRouter { protocol, name });
             }
-            // These sections are safe to ignore. If a router names one of the file's services, the proxy rejects its
-            // requests. The proxy needs no transports, because it never verifies the certificates of tasks. Its own
-            // certificates come from secrets.
+            // These sections are safe to ignore. The proxy rejects the requests of any router that uses an entry of
+            // `services`. It does not need `serversTransports`, because it never verifies the certificates of tasks. It
+            // does not need `stores` or `certificates`, because its own certificates come from secrets.
             ["http" | "tcp" | "udp", "services" | "serverstransports", ..] | ["tls", "stores", ..] => {}
             ["tls", section, ..] if section.starts_with("certificates") => {}
             ["http" | "tcp" | "udp" | "tls"] | [_, "middlewares" | "routers" | "options"] if value.is_empty() => {}
-            // Such keys hold YAML anchors.
+            // Extension keys (`x-*`) hold YAML anchors.
             _ if key.starts_with("x-") => {}
             _ => return Err(format!("`{key}` is not part of Traefik's dynamic configuration: correct or remove it")),
         }
@@ -58,9 +58,9 @@ pub fn parse_dynamic_config(text: &str) -> Result<Labels, String> {
     Ok(labels)
 }
 
-/// Returns the highest priority of the file's fallback routers. In Traefik, a fallback router can hide any route of the
-/// same or a lower priority. Swarmlite's proxy ignores fallback routers, which could expose such a route. To prevent
-/// this, the caller makes the route reject all requests.
+/// Returns the highest priority of the file's fallback routers. In Traefik, a fallback router can block a route of the
+/// same or a lower priority by catching its requests. Swarmlite's proxy ignores fallback routers, so the blocked route
+/// would become reachable. To prevent this, the caller makes the route reject all requests.
 pub(crate) fn fallback_priority(file: &Labels) -> Option<i64> {
     file.get(FALLBACK_KEY)?.parse().ok()
 }

@@ -12,7 +12,7 @@ const REPLACED: &[&str] = &["services.*.command", "services.*.entrypoint", "serv
 const STRING_OR_LIST: &[&str] =
     &["services.*.dns", "services.*.dns_opt", "services.*.dns_search", "services.*.env_file", "services.*.tmpfs"];
 
-/// The data sources of a secret or config. Only the source from the last file applies.
+/// The data sources of a secret or config. If several Compose files set a source, only the last source applies.
 const SOURCES: &[&str] = &["content", "environment", "file"];
 
 /// Merges `over` into `base`, with `over` taking precedence.
@@ -48,7 +48,7 @@ pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
     }
 }
 
-/// Removes the values that a later file's `!reset` and `!override` tags discard.
+/// Removes from `base` the keys that a later file marks with `!reset` or `!override`.
 pub(crate) fn apply_resets(mut base: Node, resets: &[Vec<String>]) -> Node {
     remove_paths(&mut base, resets.iter().map(Vec::as_slice).collect());
     base
@@ -71,8 +71,8 @@ fn remove_paths(tree: &mut Node, paths: Vec<&[String]>) {
     });
 }
 
-/// Estimates the work of merging two trees. The caller counts the result toward the stack's size limit. A value that is
-/// in only one tree costs just its key lookup, because it is moved without being visited.
+/// Estimates the work of merging two trees. The caller counts the result toward the stack's size limit. A key that is
+/// in only one tree costs one lookup, because the merge moves its value without traversing it.
 pub(crate) fn merge_cost(base: &Node, over: &Node) -> usize {
     /// The cost of looking up one key.
     const LOOKUP: usize = 8;

@@ -12,7 +12,7 @@ const MAX_FILES: usize = if cfg!(test) { 500 } else { 250_000 };
 /// visits its last link.
 #[derive(Default)]
 pub(crate) struct LinkTable {
-    /// The key is (device, inode number). The value is (the caller's value from `insert`, number of unvisited links).
+    /// Maps (device, inode number) to (the `value` passed to `insert`, the number of unvisited links).
     files: BTreeMap<(u64, u64), (u64, u32)>,
 }
 

@@ -28,7 +28,7 @@ pub struct Summary {
 
 /// A message that the receiver answers.
 pub(crate) enum Request {
-    /// Starts the pass. The reply is the size of the index file that lists the copy's directory entries.
+    /// Starts the pass. The reply is the size of the index's `Part::Entries`, which lists the files in the copy.
     Start { version: u32, pass: Pass },
     /// The reply is a page of the index.
     Page(Part, u64),
@@ -92,7 +92,7 @@ pub(crate) enum Message<'a> {
     Enter(&'a [u8]),
     /// Leaves the current directory and sets its metadata.
     Leave { metadata: Metadata, xattrs: &'a [u8] },
-    /// A file whose version matches the version in the index.
+    /// A file that has not changed since it was copied: its `Stat::version` matches the version in the index.
     Unchanged(Entry<'a>),
     /// A new or changed file. For a regular file, this message is followed by `Data` and `Hole` messages in ascending
     /// block order, and then by `Close`. Blocks that those messages do not mention are unchanged. For a symbolic link,

@@ -29,9 +29,10 @@ const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 /// Makes the existing directory `root` a durable copy of the tree that a peer passes to [`send`](crate::send).
 /// The crate documentation says what the caller must do with the stream.
 ///
-/// `state_dir` holds the index of the copy. It is created if necessary and must be outside `root`. In each pass, the
-/// index grows by about 0.3% of the total size of the compared files. Nothing else may write to either directory. After
-/// a failed pass, the next one reads all files at both ends, but it still transfers only the differences.
+/// `state_dir` holds the index of the copy. It is created if necessary and must be outside `root`. Nothing else may
+/// write to either directory. Each pass adds the block hashes of new and changed files to the index. The hashes take
+/// about 0.3% of the size of those files. After a failed pass, the next one reads all files at both ends, but it still
+/// transfers only the differences.
 ///
 /// # Errors
 ///
@@ -103,7 +104,7 @@ fn run(root: &Path, state_dir: &Path, wire: &mut Wire<'_>, progress: &Progress) 
 struct Level {
     handle: Handle,
     name: Vec<u8>,
-    /// The last name that the sender sent for this directory. `entries` counts the names sent so far.
+    /// The name of the last entry received in this directory. `entries` counts the entries received so far.
     latest: Vec<u8>,
     entries: u64,
 }
@@ -299,8 +300,9 @@ impl Receiver<'_> {
         self.state.add_block(&mut record.blocks, number, block_hash)
     }
 
-    /// Copies the hashes of the unchanged blocks before `first` from the old index to the new one, and skips the old
-    /// hashes in `first..end`. Returns whether any hash was skipped.
+    /// Prepares to replace the blocks `first..end`. Any unprocessed blocks before `first` are unchanged, so their
+    /// hashes are copied from the old index to the new one. The old hashes in `first..end` are discarded. Returns
+    /// whether any hash was discarded.
     fn replace_blocks(&mut self, file: &mut OpenFile, first: u64, end: u64) -> Result<bool> {
         if first < file.next || end < first || end > file.metadata.size.div_ceil(BLOCK_BYTES) {
             return Err(SyncError::invalid("a file block number that is out of range"));
@@ -379,8 +381,9 @@ impl Receiver<'_> {
     }
 }
 
-/// Converts the result of a system call that assumes that the index lists exactly the existing files. `ENOENT` or
-/// `EEXIST` means that the index is wrong. That error is retryable, because the next pass rebuilds the index.
+/// Converts the result of a system call on the copy. The caller relied on the index to know whether the file exists, so
+/// `ENOENT` or `EEXIST` means that the index is wrong. That error is retryable, because the next pass rebuilds the
+/// index.
 fn as_indexed<T>(result: Result<T, Errno>, action: &str) -> Result<T> {
     match result {
         Err(Errno::NOENT | Errno::EXIST) => Err(SyncError::copy_differs()),

@@ -146,8 +146,8 @@ impl Disk for SimDisk {
     }
 
     async fn write_atomic(&self, path: &Path, bytes: Bytes, _mode: u32) -> io::Result<()> {
-        // A crash before the rename leaves the old file. A crash after it leaves the new one, even if the write was not
-        // acknowledged.
+        // The `insert` below simulates an atomic rename. A crash before the rename leaves the old file. A crash after
+        // it leaves the new one, even if the write was not acknowledged.
         tokio::time::sleep(self.latency()).await;
         self.shared.state.lock().files.insert(path.to_owned(), bytes);
         tokio::time::sleep(self.latency()).await;

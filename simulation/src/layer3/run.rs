@@ -34,9 +34,9 @@ use std::time::{Duration, SystemTime};
 use turmoil::Sim;
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time limit for recovery after the last fault. Within it, the users must finish and the cluster must converge. It
-/// allows for a hanging engine call (15 s, the longest single wait), for restart delays, and for half-open connections
-/// to time out after a partition.
+/// The time limit for recovery after the last fault. By then, the simulated users must have finished and the cluster
+/// must have converged. The limit covers restart delays, timeouts of half-open connections after a partition, and a
+/// hung engine call. The hung call is the longest single wait, at 15 s.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the cluster must stay converged.
 const STABLE_PERIOD: Duration = Duration::from_secs(2);
@@ -46,8 +46,8 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which each database container writes, in milliseconds.
 const WRITE_INTERVAL_MS: u128 = 50;
-/// One of every `RELEASE_SEEDS` runs tests autoscaling and canary deployments. Waiting for the scale-down makes such a
-/// run longer.
+/// One of every `RELEASE_SEEDS` runs tests autoscaling and canary deployments. Such a run takes longer, because it
+/// waits for the services to scale down.
 const RELEASE_SEEDS: u64 = 4;
 
 /// The step counter, which the watchdog thread reads.
@@ -75,7 +75,7 @@ pub enum Bug {
     AdoptNothing,
     /// The leader never marks a node as down.
     CountDownAsReady,
-    /// The leader marks any number of nodes as down at the same time.
+    /// The leader marks nodes as down even while most nodes are unresponsive, when it should wait.
     ForgetBrake,
     /// Managers accept a removed node.
     AcceptRemoved,
@@ -95,9 +95,9 @@ pub enum Bug {
     AbandonVolumes,
     /// A volume move commits without the final copy pass.
     SkipFinalPass,
-    /// A scaling step changes the version of the spec, like an update.
+    /// Scaling a service changes the version of its spec, as if the service had been updated.
     ScaleAsUpdate,
-    /// A canary stops the stable task in its slot before the promotion.
+    /// A canary deployment stops the old task in a canary's slot before the new version is promoted.
     StopStableTasks,
 }
 
@@ -225,8 +225,8 @@ impl Bug {
         }
     }
 
-    /// Returns the faults that expose the bug. An empty list lets the seed select the faults. The seed can select the
-    /// listed faults too, but does so only in some runs.
+    /// Returns the faults that expose the bug. Normally, the seed selects a run's faults, so only some runs would
+    /// include these. If the list is empty, the seed selects the faults as usual.
     fn exposing_faults(self) -> &'static [FaultKind] {
         match self {
             Bug::AckBeforeSync => &[FaultKind::SlowDisk, FaultKind::SlowDisk, FaultKind::PowerAll],
@@ -293,7 +293,7 @@ impl Scenario {
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }
         let (users, duration) = (rand.between(2, 3) as usize, rand.millis(15_000, 35_000));
-        // Two of the three managers must remain, so demote a manager only if no manager stays down permanently.
+        // Two of the three managers must remain. If one manager stays down permanently, do not demote another.
         let spare = managers == 3 && stay_down.iter().all(|i| *i >= managers);
         let demoted = (spare && rand.chance(300)).then(|| rand.between(0, 2) as usize);
         let remove_node = rand.chance(500) || bug == Some(Bug::AcceptRemoved);
@@ -451,8 +451,8 @@ impl SimRun {
         let kinds = options.bug.map_or(&[][..], Bug::exposing_faults);
         let mut injector = FaultInjector::new(seed, hosts.clone(), scenario.managers, kinds);
         if scenario.plan.removed.is_some() || scenario.plan.demoted.is_some() {
-            // `BigCut` derives majorities from the number of hosts, which is valid only if no node is removed or
-            // demoted.
+            // `BigCut` separates most nodes from a majority of the managers. It uses the initial numbers of nodes and
+            // managers, which are wrong after a removal or demotion.
             injector.disable(FaultKind::BigCut);
         }
         event!(

@@ -26,7 +26,8 @@ pub(super) const SERVICES: [&str; 2] = ["the-store", "the-indexer"];
 pub(super) const VOLUMES: [&str; 2] = ["data", "journal"];
 /// The location of the backup repository.
 pub(super) const REPOSITORY: &str = "/mnt/backups";
-/// The API path of the first volume. An operation on that volume also includes the second volume.
+/// The API path of the first volume. If the database mounts both volumes, an operation on the first also covers the
+/// second.
 const VOLUME_PATH: &str = "/swarmlite/volumes/data";
 const AMPLE_FREE_BYTES: u64 = 100 << 30;
 

@@ -91,8 +91,8 @@ impl Api {
     }
 
     /// Returns the engine information, and refreshes it first if the engine's API version has changed. Each call pings
-    /// the engine to read its version. Connection errors would not reveal every upgrade: with systemd socket
-    /// activation, the socket accepts connections even while the engine restarts.
+    /// the engine to read its version. The ping is needed because an engine upgrade does not always cause a connection
+    /// error. With systemd socket activation, the socket accepts connections even while the engine restarts.
     pub(crate) async fn fresh_engine_info(&self) -> Option<EngineApiInfo> {
         let info = self.engine_info().await?;
         let headers = tokio::time::timeout(QUERY_TIMEOUT, self.ping_engine()).await.ok().flatten().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Simulates volume operations for a dry run. The size of a volume is not part of the state, so copying takes no time:
-//! a move stops the tasks at once, and succeeds as soon as they have ended.
+//! Simulates volume operations for a dry run. The swarm's state does not include volume sizes, so the simulation
+//! assumes that copying takes no time. A move stops the tasks at once, and succeeds as soon as they have ended.
 
 use crate::orchestrator::eligibility::is_down;
 use crate::volume_location::operation_in_progress;
@@ -15,8 +15,8 @@ use store::{Snapshot, Transaction};
 /// Returns the next step of an operation, or `None` if no operation can make progress now.
 pub(super) fn next_step(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let mut in_progress = snapshot.volume_operations().filter(|operation| operation.is_in_progress()).peekable();
-    // Drains move one group of volumes at a time, so that the choice of each target node accounts for the earlier
-    // moves.
+    // Start the next move from a drained node only when no operation is in progress. The choice of its target node can
+    // then account for the earlier moves.
     if in_progress.peek().is_none() {
         return start_drain_move(snapshot, now);
     }

@@ -1,5 +1,6 @@
-//! Resolves the host in the address of a `forwardauth` middleware to the swarm service that authorizes requests (the
-//! authenticator). It reads only a snapshot and makes no DNS queries.
+//! Finds the authenticator of a `forwardauth` middleware: the swarm service that approves or rejects requests. The
+//! middleware's address contains the authenticator's host name. This module resolves that name from a snapshot of the
+//! swarm's state, without DNS queries.
 
 use model::{NetworkId, NetworkTarget, STACK_LABEL, Service};
 use std::cell::OnceCell;
@@ -67,9 +68,9 @@ impl<'a> AuthenticatorResolver<'a> {
         if let Some(services) = found.first() {
             return only(services);
         }
-        // Without a shared network, a service can still be found by its full name if it has a route. However, if the
-        // client is in a stack, ignore services that are in no stack. In that case, `host` was most likely meant as the
-        // short name of a service in the client's stack.
+        // No service on the client's networks matches. Fall back to a service that has a route and whose full name is
+        // `host`. If the client is in a stack, that service must be in some stack too. A name without a stack prefix
+        // was most likely meant for a service in the client's own stack.
         let is_full_name = |service: &Service| stack(client).is_none() || stack(service).is_some();
         self.named(host).filter(|service| service.effective_spec().has_routes() && is_full_name(service))
     }

@@ -10,8 +10,9 @@ use store::Snapshot;
 /// key reaches this age, so that nodes cannot force rapid rotations.
 const MIN_AGE_IF_EXHAUSTED: Duration = Duration::from_secs(600);
 
-/// Returns the next rotation step, if one is due. The order of the keys records the progress. `held` returns the keys
-/// that a node reports, or `None` for a node that does not take part in gossip and therefore needs no key.
+/// Returns the next rotation step, if one is due. The order of the cluster's keys shows how far the rotation has
+/// progressed. `held` returns the keys that a node reports, or `None` for a node that does not take part in gossip and
+/// therefore needs no key.
 pub fn next_step(
     state: &Snapshot,
     held: impl Fn(&NodeId) -> Option<KeyReport>,
@@ -42,7 +43,7 @@ pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Tim
     next
 }
 
-/// Returns the time at which the first key became the primary key.
+/// Returns the time at which the current primary key was activated.
 fn primary_since(cluster: &Cluster) -> Timestamp {
     cluster.security.gossip_key_since.max(cluster.meta.created_at)
 }

@@ -1,4 +1,4 @@
-//! The keys of encrypted networks: decides the next step of their rotation (see `key_ring`).
+//! Decides the next step in the key rotation for encrypted networks (see `key_ring`).
 //!
 //! One key ring serves all networks. The ring itself stays on the managers. Each network's keys are derived from the
 //! ring and sent only to the nodes on that network.
@@ -8,17 +8,18 @@ use model::{Cluster, Network, NodeId, NodeState, Timestamp};
 use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot};
 
-/// Returns the next rotation step, if one is due. `held` returns the keys that a node reports. A node that does not
-/// take part in gossip has an empty report, and delays a step until the timeout like any unresponsive node.
+/// Returns the next rotation step, if one is due. `held` returns the keys that a node reports. These reports travel by
+/// gossip, so a node without gossip has an empty report. A step waits for such a node until `ACK_TIMEOUT`, as it does
+/// for an unresponsive node.
 pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
     let cluster = state.cluster()?;
-    // A manager without network support would drop the keys. `newest_vni` is set when the first network is created, and
-    // that is possible only once all managers support networks.
+    // Create no keys until all managers support networks, because an older manager would drop the keys. A value in
+    // `newest_vni` proves that support: it is set when the first network is created, which all managers must support.
     cluster.newest_vni?;
     let ring = &cluster.tunnel_keys;
     let (staged, age) = (elapsed(ring.staged_at, now), elapsed(ring.since, now));
     let is_used = || state.networks().any(|network| network.spec.is_encrypted());
-    // The first key is created in advance, so that no container has to wait for it.
+    // Create the first key even if no network is encrypted yet, so that no container has to wait for the key.
     let is_due = ring.keys.is_empty() || (ring.asked || age >= ROTATION_INTERVAL) && is_used();
     let ring = KeyRing { keys: &ring.keys, staged, age };
     // The iterator is lazy, so the nodes are looked up only while a rotation is waiting for their reports.

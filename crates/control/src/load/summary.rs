@@ -34,7 +34,8 @@ impl Load {
             return Gauges::default();
         }
         let host = self.host(id, now);
-        // With a capacity of zero, the remaining resources are the negated reservations.
+        // `remaining` returns a capacity minus the reservations. To get the reservations, pass a capacity of zero and
+        // negate the result.
         let left = snapshot.usage_of(id).map(|usage| usage.remaining(Resources::default())).unwrap_or_default();
         Gauges {
             usage: host.map(|host| host.resources),

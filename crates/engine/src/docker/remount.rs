@@ -1,5 +1,5 @@
-//! Remounts a host file in a running container after the file was replaced. A bind mount otherwise keeps showing the
-//! original file.
+//! Renews a running container's bind mount of a file after that file was replaced on the host. A bind mount otherwise
+//! keeps showing the original file.
 
 use crate::EngineError;
 use bollard::models::{ContainerInspectResponse, MountPoint};

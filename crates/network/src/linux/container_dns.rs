@@ -18,8 +18,9 @@ use tokio::runtime::Handle;
 /// A container's network namespace, for queries to the engine's resolver.
 pub(super) struct ContainerNet(pub(super) Arc<OwnedFd>);
 
-/// Opens DNS sockets on the engine's resolver address. They use ephemeral ports, because the container may run its own
-/// DNS server on port 53.
+/// Opens Swarmlite's DNS sockets in a container, on the same IP address as the engine's resolver. The container's
+/// queries are redirected to them. The sockets use ephemeral ports, because the container may run its own DNS server on
+/// port 53.
 pub(super) async fn open_sockets(sandbox: &str) -> io::Result<Option<(DnsSockets, Arc<dyn Net>)>> {
     let path = PathBuf::from(sandbox);
     let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };

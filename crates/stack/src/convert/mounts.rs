@@ -71,7 +71,7 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
         None => parse_long(field)?,
     };
     match (mount.kind.as_str(), mount.source.is_empty()) {
-        // The engine names an anonymous volume itself.
+        // A volume without a source is anonymous, and the engine generates its name.
         ("volume", true) => {}
         ("volume", false) => {
             let Some(volume) = definitions.volumes.get(&mount.source) else {

@@ -39,7 +39,7 @@ fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDef
     let mut network = field.section();
     let (name, is_external) = resolve_name(scope, &mut network, key);
     if is_external {
-        // Many files also specify the driver of an external network. Ignore it without a note.
+        // Many Compose files specify a driver even for an external network, so ignore the driver silently.
         let _ = network.take("driver");
         network.end_external();
         return NetworkDefinition { name, create: None };
@@ -173,7 +173,7 @@ pub(super) fn attachments(
 pub(super) fn add_used(known: BTreeMap<String, NetworkDefinition>, stack: &mut Stack) {
     let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
     let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();
-    // Two keys may have the same `name`. The first one creates the network.
+    // Two definitions may have the same `name`. The network is created from the first definition.
     let mut created = BTreeSet::new();
     for network in known.into_values() {
         if attached.contains(&network.name) {

@@ -93,7 +93,8 @@ pub(crate) fn leaves(value: &Value) -> BTreeMap<String, String> {
             }
             _ if path.ends_with("Version.Index") => drop(found.insert(path, "VERSION".into())),
             _ if path.ends_with("ContainerStatus.PID") => drop(found.insert(path, "PID".into())),
-            // VXLAN IDs depend on earlier networks: they are sequential, and Docker allocates one ID per subnet.
+            // VXLAN IDs are sequential, so they depend on the networks that were created earlier. Docker also allocates
+            // a separate ID for each subnet.
             _ if path.ends_with("vxlanid_list") => drop(found.insert(path, "VXLAN".into())),
             value => drop(found.insert(path, value.to_string())),
         }

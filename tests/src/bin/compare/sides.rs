@@ -21,8 +21,8 @@ const PORT: u16 = 2377;
 const UNTIL_TIMEOUT: Duration = Duration::from_secs(40);
 /// Replaces [`UNTIL_TIMEOUT`] once a step has failed. It is short because the remaining steps will probably fail too.
 const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// The minimum and maximum delay between polls. Each poll starts a process, and many sections poll concurrently. The
-/// delay therefore grows when polls are slow, to leave CPU time for the engines.
+/// The minimum and maximum delay between polls. Each poll starts a process, and many sections of the test script poll
+/// concurrently. The delay therefore grows when polls are slow, to leave CPU time for the engines.
 const POLL_DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// The delay after a poll, as a multiple of the poll's duration.
 const POLL_DELAY_FACTOR: u32 = 4;
@@ -57,7 +57,7 @@ pub(crate) struct Side {
     host: String,
     cli: Cli,
     hostname: String,
-    /// Values specific to this side, and their placeholders.
+    /// Values specific to this side, such as its hostname, and the placeholders that replace them in the output.
     known: Vec<(String, String)>,
 }
 
@@ -73,7 +73,8 @@ impl Sides {
         let engine =
             |host: usize| PrivateEngine::new(host, dir.path().join(format!("e{host}"))).with_args(&ENGINE_ARGS);
         let (mut one, mut other) = (engine(0), engine(1));
-        // Start the engines one after the other, so that they do not compile the test image's program concurrently.
+        // `up` also compiles the program for the test image. Start one engine at a time, so that the two compilations
+        // do not overlap.
         one.up(&network).await?;
         other.up(&network).await?;
         let docker = docker_swarm(&one, &network.address(0)).await?;
@@ -123,7 +124,8 @@ impl Side {
         Ok(Self { version, host, cli, hostname, known })
     }
 
-    /// Runs the commands of a section. A successful `until` step, which polls for an expected output, yields `None`.
+    /// Runs one section of the test script, and returns the output of each step. An `until` step only waits for a
+    /// condition, so its output is `None`.
     pub(crate) async fn run_steps(&self, steps: &[ScriptStep]) -> Vec<Outcome<Option<MaskedOutput>>> {
         let mut limit = UNTIL_TIMEOUT;
         let mut output = Vec::new();

@@ -103,7 +103,8 @@ pub(crate) async fn export(
     let failed =
         |error: io::Error| CliError::text(format!("cannot read image {name} from your Docker Engine: {error}"));
     let unnamed = || CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`"));
-    // Reject an image ID. The image may have no tag of its own, and removing the temporary tag would then delete it.
+    // Reject an image ID. The export adds a temporary tag and later removes it. If the image has no other tag, that
+    // removal would delete the image.
     if name.starts_with("sha256:") {
         return Err(unnamed());
     }
@@ -185,8 +186,8 @@ async fn export_with_save(name: &str, platform: &str, known: &KnownLayers) -> io
 
 fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
     archive.rewind()?;
-    // Skip symbolic links. Docker 20.10 writes them only for repeated layers. They are not needed, because `assemble`
-    // reads only the first occurrence of a layer.
+    // Skip symbolic links. Docker 20.10 writes a link only when a layer repeats an earlier one, and `assemble` reads
+    // only the first occurrence of each layer.
     let mut extents = BTreeMap::new();
     for entry in tar::Archive::new(archive).entries_with_seek()? {
         let entry = entry?;

@@ -59,7 +59,7 @@ pub(crate) fn create(flags: &Flags, env: Vec<String>) -> Result<ServiceSpec, Cli
     Ok(spec)
 }
 
-/// Applies the flags to an existing spec, and records unmatched removals in `removals`.
+/// Applies the flags to an existing spec. If a `--*-rm` flag matches nothing in the spec, it is recorded in `removals`.
 pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     if let Some(replicas) = flags.one::<u64>("replicas") {
         let replicated = spec.mode.replicated.as_mut();
@@ -101,7 +101,7 @@ fn apply_flags(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -
     extensions::check(flags, is_job(&spec.mode), spec)
 }
 
-/// Rejects a replica count that the swarm would ignore.
+/// Fails if the service is autoscaled, because the swarm would ignore a replica count that the user sets.
 fn check_not_autoscaled(spec: &ServiceSpec) -> Result<(), CliError> {
     if !spec.is_autoscaled() {
         return Ok(());
