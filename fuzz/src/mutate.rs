@@ -38,7 +38,7 @@ const TEXT_NUMBERS: [&str; 14] = [
     "18446744073709551615",
     "18446744073709551616",
 ];
-/// How often a fragment is repeated. The largest counts exceed every parser's nesting limit.
+/// The choices for how many times a fragment is repeated. The largest counts exceed every parser's nesting limit.
 const REPEAT_COUNTS: [usize; 6] = [2, 16, 100, 129, 1000, 20_000];
 
 /// The data from which a target's inputs are generated.

@@ -112,8 +112,8 @@ pub fn main() -> ExitCode {
 
 /// Writes the nodes' logs to standard error if `RUST_LOG` is set. Each line is prefixed with the host's name.
 ///
-/// The setup runs on a separate thread because it creates a hash map. On the simulation's thread, that would change the
-/// seeds of later hash maps, and the run would differ from one without logging.
+/// The setup runs on a separate thread because it creates a hash map. Each new hash map changes the hash seeds of later
+/// maps on the same thread. If the setup ran on the simulation's thread, enabling logs would change the run.
 #[allow(clippy::disallowed_methods)] // the thread runs outside the simulation
 fn log_to_stderr() {
     let start = || {

@@ -33,7 +33,8 @@ pub(crate) struct AssignmentUpdate {
     pub(crate) follows: Option<Position>,
     pub(crate) put: Vec<Assignment>,
     pub(crate) remove: Vec<AssignmentId>,
-    /// Network changes. They are incremental even if `follows` is `None`: a network that is not named stays unchanged.
+    /// The changes to networks. They are incremental even if `follows` is `None`: a network that is not named stays
+    /// unchanged.
     pub(crate) networks: NetworksDelta,
     /// Whether the next message continues this update.
     pub(crate) more: bool,
@@ -154,7 +155,7 @@ impl AssignmentSet {
     }
 
     /// Applies an update, or rejects it without changing anything. `accept_stale` disables the check for stale updates.
-    /// It injects a bug that the simulation tests must detect.
+    /// The simulation tests set this flag to inject a bug and verify that they detect it.
     pub(crate) fn apply(&mut self, update: AssignmentUpdate, accept_stale: bool) -> ApplyOutcome {
         let stale = self.position.is_some_and(|have| !update.position.may_replace(have));
         if stale && !accept_stale {

@@ -17,8 +17,9 @@ fn reserve(disk: DiskSpace) -> u64 {
     (disk.total_bytes / 20).clamp(MIN_RESERVE_BYTES.min(disk.total_bytes / 5), MAX_RESERVE_BYTES)
 }
 
-/// Returns whether a disk is nearly full. Once it is, it counts as nearly full until 1.5 times the reserve is free.
-/// Without this hysteresis, a disk near the threshold could cause a report to the managers with every measurement.
+/// Returns whether a disk is nearly full. A nearly full disk stays in that state until its free space reaches 1.5 times
+/// the reserve. Without this hysteresis, a disk near the threshold could cause a report to the managers with every
+/// measurement.
 fn is_full(disk: DiskSpace, was_full: bool) -> bool {
     let reserve = reserve(disk);
     disk.free_bytes < if was_full { reserve + reserve / 2 } else { reserve }

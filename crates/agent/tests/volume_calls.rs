@@ -206,9 +206,9 @@ async fn stage_checks_space_and_names() {
     node.engine.set_free_bytes(1 << 30);
     assert_fails(call(&node, stage_request(1 << 30)).await, "not enough disk space");
     assert!(node.engine.volume_names().is_empty());
-    // Staging needs space for the data that is still to be copied, plus a margin of 64 MiB and 5% of the volume's size.
-    // Leave only that margin free. A request for 100 bytes then fails while the staging volume is empty, and succeeds
-    // once the 100 bytes have been copied.
+    // Staging needs space for the data that is still to be copied, plus a margin. The margin is 64 MiB plus 5% of the
+    // volume's size. Leave only the margin for a 100-byte volume free. A request for 100 bytes then fails while the
+    // staging volume is empty, and succeeds once the 100 bytes have been copied.
     stage(&node).await;
     node.engine.set_free_bytes((64 << 20) + 5);
     assert_fails(call(&node, stage_request(100)).await, "not enough disk space");

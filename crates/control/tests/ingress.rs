@@ -46,8 +46,8 @@ fn remove_ingress(world: &mut World) -> Result<(), Rejection> {
 // Promise: network-growth
 #[test]
 fn five_thousand_routed_services_get_addresses() {
-    // Apply the transactions directly to a store. The harness checks all invariants at every commit, which is too slow
-    // here.
+    // Apply the transactions directly to a store instead of through `World`. `World` checks all invariants at every
+    // commit, which is too slow here.
     let mut world = swarm("10.0.0.0/8", 24, &[]);
     let template = routed(&mut world, "site", 1);
     let (template, now) = (world.service(&template), world.now);

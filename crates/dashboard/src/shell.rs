@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 /// The WebSocket subprotocol. A browser cannot set headers on a WebSocket request, so the dashboard sends its session
 /// token as a second subprotocol: `swarmlite, TOKEN`.
 const PROTOCOL: &str = "swarmlite";
-/// The maximum message size: one typed or pasted line.
+/// The maximum size of a message from the browser. A message holds one typed or pasted line.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// The size of the chunks in which output is relayed.
 const CHUNK_BYTES: usize = 16 << 10;

@@ -41,8 +41,8 @@ pub(crate) struct Difference<'a, K, T> {
     pub(crate) new: Option<&'a Arc<T>>,
 }
 
-/// Returns the records that differ, in one pass over both maps. Each record must contain its own key, because entries
-/// that point to the same record are assumed to have the same key.
+/// Returns the records that differ, in one pass over both maps. If two entries point to the same record, their keys are
+/// assumed to be equal. Each record must therefore contain its own key.
 pub(crate) fn differences<'a, K: Ord, T: Eq>(
     old: Option<&'a BTreeMap<K, Arc<T>>>,
     new: &'a BTreeMap<K, Arc<T>>,
@@ -119,8 +119,8 @@ impl DesiredNetworks {
         self.endpoints.on(network)
     }
 
-    /// Returns true if the address belongs to a task on this node. The task's container may use such an address without
-    /// an allocation request.
+    /// Returns true if the address belongs to a task on this node. The network driver grants such an address without
+    /// asking the allocator.
     pub fn is_local_task_address(&self, network: &NetworkId, address: IpAddr) -> bool {
         let is_here = |e: &PackedEndpoint| !e.is_standalone && e.data_path() == self.data_path;
         self.endpoints_on(network).any(|endpoint| is_here(endpoint) && endpoint.addresses().contains(&address))

@@ -37,7 +37,7 @@ pub(crate) struct Meter {
 struct Shard {
     counts: RequestCounts,
     in_flight: u64,
-    /// The integral of `in_flight` from the last sample to `changed_at`.
+    /// The total time that requests spent in flight between the last sample and `changed_at`.
     in_flight_nanos: u64,
     changed_at: Instant,
 }
@@ -178,7 +178,7 @@ impl Metrics {
 // === impl Measurement ===
 
 impl Measurement {
-    /// Counts the response, which started at `now`.
+    /// Records the response and its latency. `now` is the time at which the response started.
     pub(crate) fn record(&self, now: Instant, is_error: bool) {
         self.shard.lock().counts.record(now.saturating_duration_since(self.since), is_error);
     }

@@ -8,7 +8,7 @@ use rustix::io::Errno;
 /// The result of the functions of this crate.
 pub type Result<T, E = SyncError> = std::result::Result<T, E>;
 
-/// The longest path in an error message, in bytes. Only the end of a longer path is shown.
+/// The maximum length of a path in an error message, in bytes. Only the end of a longer path is shown.
 const MAX_SHOWN_PATH: usize = 300;
 
 /// The error of a failed pass. It either occurred locally or was reported by the peer.

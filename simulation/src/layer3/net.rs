@@ -54,7 +54,7 @@ pub struct SimNet {
     rand: Arc<SeededRand>,
     udp: Arc<Mutex<UdpFaults>>,
     uplink: Arc<Uplink>,
-    /// The current daemon's tasks, used to send delayed datagrams.
+    /// The running daemon's async task group. Each delayed datagram is sent by a task in this group.
     tasks: Tasks,
 }
 
@@ -129,8 +129,8 @@ impl SimNet {
         SimNet { ip, rand, udp, uplink, tasks }
     }
 
-    /// Validates a bind address and converts it to the wildcard address, which turmoil requires. Each host has only one
-    /// address.
+    /// Validates a bind address and converts it to the wildcard address, which turmoil requires. The two are
+    /// equivalent, because each host has only one address.
     fn bind_addr(&self, on: SocketAddr) -> io::Result<SocketAddr> {
         let ours = on.ip().is_unspecified() || on.ip().is_loopback() || on.ip() == self.ip;
         if !ours {

@@ -21,8 +21,8 @@ use store::Snapshot;
 
 // === Handling a user's change ===
 
-/// Defers a new or updated service if it has dependencies. The rollback target remains the spec from before all
-/// deferred changes.
+/// Defers a new or updated service if it has dependencies. If several changes are deferred in a row, a rollback returns
+/// to the spec from before the first one.
 pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
     let earlier = old.and_then(Service::revision_before_pending_change);
     let is_same_as = |spec: &ServiceSpec| spec.task == new.spec.task && spec.endpoint == new.spec.endpoint;
@@ -30,7 +30,7 @@ pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
         // A scheduled job waits only for its schedule.
         _ if new.spec.after.is_empty() || new.spec.cron.is_some() => None,
         None => Some(PendingChange { before: None }),
-        // Each update of a job starts a new run.
+        // Each update of a job starts a new run, so the job waits like a new service.
         Some(_) if new.spec.mode.is_job() => Some(PendingChange { before: None }),
         // The deferred change was reverted.
         Some(_) if earlier.is_some_and(|earlier| is_same_as(&earlier.spec)) => {
@@ -142,7 +142,8 @@ pub(crate) fn merge_deferred(service: &Service, changed: Service) -> Service {
     if let Some(was) = service.revision_before_pending_change() {
         earlier.spec.mode.clone_from(&was.spec.mode);
     }
-    // Refresh the rollback target, because the control loops may have rolled back the earlier spec.
+    // The rollback target is the spec that is in effect during the wait. Set it again, because an automatic rollback
+    // may have changed that spec.
     let previous_spec = Some(earlier.spec.clone());
     let waits = Some(PendingChange { before: Some(Box::new(earlier)) });
     Service { endpoint, previous_spec, progress: ServiceProgress { waits, ..progress }, ..service.clone() }
@@ -185,7 +186,8 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
             runs || task.status.state == TaskState::Complete
         };
         match run {
-            // The job's orchestrator decides which spec a run uses, so outdated tasks count too.
+            // For a job, count tasks even if their spec is outdated. The job's orchestrator decides which spec a run
+            // uses.
             Some(_) => slot.present().any(|item| has_progressed(&item.task)),
             None => slot
                 .newest()
@@ -193,7 +195,8 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
                 .is_some_and(|i| has_progressed(&i.task) && spec_cache.is_up_to_date(snapshot, service, &i.task)),
         }
     };
-    // A paused or unavailable node gets no new tasks, so do not wait for it.
+    // In a global service, each slot belongs to a node. A paused or unavailable node gets no new tasks, so do not wait
+    // for its slot.
     let can_be_satisfied = |slot: &Slot| {
         let open = |node| eligibility(snapshot, node, &service.spec.task) == Eligibility::Eligible;
         slot.key.node().is_none_or(open) || is_satisfied(slot)

@@ -83,7 +83,7 @@ fn converge(
     // The service's spec is not in effect while its canaries are being withdrawn or are waiting for dependencies.
     let is_on_hold =
         effective.progress.canary.as_ref().is_some_and(|c| c.is_withdrawn || effective.progress.waits.is_some());
-    // New secret and config data is deferred along with the update.
+    // While the service's update is on hold or deferred, do not switch to new secret or config data either.
     let mut changed = if is_on_hold || matches!(dependencies, DependencyStatus::Deferred(_)) {
         None
     } else {
@@ -156,9 +156,9 @@ fn run_loops(
     (more, rolled)
 }
 
-/// Adds the edits to the transaction, one slot at a time. Returns true if some did not fit. Groups that only stop tasks
-/// go first and groups that only start tasks go last. A new task may need the capacity that a stop frees, so a
-/// truncated transaction must not contain the start without the stop.
+/// Adds each slot's edits to the transaction in groups. Returns true if some did not fit. Groups that start no tasks go
+/// first, and groups that only start tasks go last. The order matters if the transaction fills up: a new task may need
+/// an old task's capacity, so it must not start unless the old task is stopped too.
 fn add_to_plan(planner: &mut Planner<'_>, id: &ServiceId, slots: Slots) -> bool {
     let mut groups: Vec<ChangeGroup> = slots.into_values().flat_map(slot::Slot::into_groups).collect();
     if groups.is_empty() {

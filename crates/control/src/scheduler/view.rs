@@ -16,7 +16,7 @@ pub struct ClusterView {
     nodes: Vec<NodeView>,
 }
 
-/// The shared usage of all nodes without tasks.
+/// An empty usage record. Nodes that have no tasks share it.
 static EMPTY_USAGE: LazyLock<Arc<NodeUsage>> = LazyLock::new(Arc::default);
 
 // === impl ClusterView ===
@@ -67,7 +67,7 @@ impl ClusterView {
         first_obstacle(&self.nodes[i], request, spread, None)
     }
 
-    /// Returns the first filter that rejects the node for a task that can reuse its predecessors' resources.
+    /// Like `first_obstacle`, but for a task that replaces stopping tasks. It can reuse their resources (`old`).
     pub(super) fn obstacle_for_successor(
         &self,
         i: usize,
@@ -99,8 +99,8 @@ impl ClusterView {
         // Docker ignores preferences for anything but labels.
         let known = |p: &&Preference| self.nodes.first().is_some_and(|n| p.value_on(&n.node).is_some());
         let known: Vec<&Preference> = preferences.iter().filter(known).collect();
-        // A service usually runs on few nodes, so look up those nodes instead of querying the distribution for every
-        // node.
+        // Collect the service's task count and failure penalty for each node. A service usually runs on few nodes, so
+        // iterate over the entries of `spread` instead of querying it for every node.
         let mut counts = vec![(0, 0); self.nodes.len()];
         let at = |id: &NodeId| self.index_of(id);
         spread.tasks().for_each(|(id, n)| at(id).into_iter().for_each(|i| counts[i].0 = n));
@@ -127,7 +127,8 @@ impl ClusterView {
         NodeAssignment { node: view.node.id.clone(), generic }
     }
 
-    /// Like `take`, for a task that shares resources with its predecessors if they are on the same node.
+    /// Like `take`, but for a task that replaces stopping tasks. If they are on the same node, the new task shares
+    /// their resources (`old`).
     pub(super) fn take_shared(
         &mut self,
         i: usize,
@@ -144,7 +145,7 @@ impl ClusterView {
         NodeAssignment { node: view.node.id.clone(), generic }
     }
 
-    /// Releases the resources of stopping tasks for their replacement.
+    /// Counts the resources of stopping tasks as free, so that the task that replaces them can use those resources.
     pub(super) fn release(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).subtract(&held.holding);

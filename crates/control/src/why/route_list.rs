@@ -42,7 +42,7 @@ pub struct RouteStatus {
     pub problems: Vec<String>,
 }
 
-/// The latest expiry for each name in the swarm's certificates, including expired ones.
+/// Maps each host name in the swarm's certificates to its latest expiry time. Expired certificates are included.
 pub(super) struct CertificateIndex(BTreeMap<String, Timestamp>);
 
 struct RouteLister<'a> {
@@ -53,7 +53,7 @@ struct RouteLister<'a> {
     now: Timestamp,
 }
 
-/// Lists the routes of all services. While the proxy is off, these are the routes that it would serve.
+/// Lists the routes of all services. If the proxy is off, lists the routes that it would serve once enabled.
 pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec<RouteStatus> {
     let Some(cluster) = snapshot.cluster() else { return Vec::new() };
     let policy = &cluster.spec.policy;
@@ -94,7 +94,8 @@ fn add_port_conflicts(snapshot: &Snapshot, all: &mut [RouteStatus]) {
         );
         for route in all.iter_mut() {
             let uses_port = if port == 443 { route.entry_points.https } else { route.entry_points.http };
-            // Traefik serves the routes in Traefik labels until the proxy replaces it.
+            // There is no conflict if the publisher is Traefik and the route comes from Traefik labels. Traefik serves
+            // such routes until the built-in proxy replaces it.
             let is_served = runs_traefik(publisher) && route.service.spec.routes.is_empty();
             if uses_port && !is_served {
                 route.problems.push(problem.clone());
@@ -208,8 +209,8 @@ impl RouteLister<'_> {
             let named = all.iter_mut().filter(|route| route.name == error.route);
             match named.max_by_key(|route| route.is_tcp == is_tcp) {
                 Some(route) => route.problems.push(redacted(error)),
-                // A router that the proxy ignores has no route. List it anyway, because the user who defined it expects
-                // to see it.
+                // The error belongs to a Traefik router that the proxy ignores, so no route exists for it. List the
+                // router anyway, because the user who defined it expects to see it.
                 None => {
                     let problems = vec![redacted(error)];
                     all.push(RouteStatus { is_tcp, problems, ..RouteStatus::new(service, &error.route, None) });

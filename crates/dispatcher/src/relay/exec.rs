@@ -76,8 +76,8 @@ impl Relay<ExecCalls> {
         mut messages: Streaming<ManagerMessage>,
         out: &mpsc::Sender<Result<AgentMessage, Status>>,
     ) {
-        // The calling manager queries several managers, but sends the `Call` message to only one. The others return
-        // here.
+        // The calling manager opens a stream to every other manager, but sends the `Call` message only to the first
+        // that accepts. Return if this manager was not chosen.
         let Ok(ManagerMessage { body: Some(manager_message::Body::Call(call)) }) = first_message(&mut messages).await
         else {
             return;
@@ -93,7 +93,8 @@ impl Relay<ExecCalls> {
         let inputs = async {
             while let Some(Ok(message)) = messages.next().await {
                 if input.send(message).await.is_err() {
-                    // The agent accepts no more input, but its responses may still be in flight.
+                    // The agent accepts no more input, but its responses may still be in flight. Stay pending, so that
+                    // the `select!` below keeps forwarding them.
                     std::future::pending::<()>().await;
                 }
             }

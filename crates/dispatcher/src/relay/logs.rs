@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Batches buffered before a slow reader blocks the agent.
+/// The number of batches that are buffered for a slow reader. When the buffer is full, the agent has to wait.
 const BATCH_BUFFER: usize = 16;
 
 /// The [`RelayProtocol`] for task logs.

@@ -28,7 +28,7 @@ pub(super) enum ExprValue {
 /// Parses the expressions of one template and limits the size of their output.
 #[derive(Default)]
 pub(super) struct ExprParser {
-    /// The total size of the separators that the template's joins insert.
+    /// The total size of the separators inserted by all `join` calls in the template.
     separators: usize,
 }
 

@@ -1,8 +1,9 @@
-//! Keeps DNS working in containers while the data path process, which normally serves it, is replaced.
+//! Keeps DNS working in containers while the data path process is being replaced. That process normally answers their
+//! queries.
 //!
 //! A client's resolver fails immediately if the DNS port is closed. The daemon therefore duplicates the old process's
-//! sockets and serves queries on them. Meanwhile, the new process redirects each container to new sockets. This changes
-//! no kernel state and needs no cooperation from either process.
+//! sockets and serves queries on them. Meanwhile, the new process redirects each container to new sockets. The daemon
+//! itself changes no kernel state, and needs no cooperation from the old or the new process.
 
 use super::DataPath;
 use crate::linux::ProcessSockets;

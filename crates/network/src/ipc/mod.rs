@@ -12,12 +12,12 @@ mod wire;
 pub use client::{DataPathConnection, DataPathLauncher, StandIn, retire};
 pub use server::{DaemonSessions, DataPathStatus};
 
-/// The files that identify a build: this process's binary and the dynamic loader. The loader represents the C library,
-/// because it has a fixed path and every C library update replaces it.
+/// The files that identify a build: this process's binary and the dynamic loader. The loader is included to detect C
+/// library updates: it has a fixed path, and every such update replaces it.
 const EXECUTABLE_FILES: [&str; 3] = ["/proc/self/exe", "/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1"];
 
 /// Returns an ID for the binary and C library that are in use. At startup, a daemon replaces the data path process if
-/// their IDs differ.
+/// that process has a different build ID.
 pub fn build_id() -> String {
     build_id_of(&EXECUTABLE_FILES)
 }

@@ -136,7 +136,8 @@ impl LinuxFabric {
     pub async fn check(&self) -> Result<(), FabricError> {
         let (host, failed) = (Namespace::at(HOST_NAMESPACE), |error| FabricError::new("create nftables rules", error));
         host.check().await.map_err(failed)?;
-        // The anti-spoofing rules need the `bridge` family.
+        // Apply an empty set of anti-spoofing rules to check that nftables supports the `bridge` family, which those
+        // rules need.
         host.nft(&AntiSpoofRules::default().full_script()).await.map_err(failed)
     }
 
@@ -156,7 +157,7 @@ impl Fabric for LinuxFabric {
         let host = self.host_netlink().await?;
         let failed = |reason: String| FabricError::new(format!("use {data_path} as the data path address"), reason);
         let addresses = host.addresses().await.map_err(|error| failed(error.to_string()))?;
-        // The loopback interface has every address of its subnet.
+        // The loopback interface accepts every address in its subnet. For example, 127.0.0.2 matches 127.0.0.1/8.
         let is_match =
             |address: &IpNet| address.addr() == data_path || data_path.is_loopback() && address.contains(&data_path);
         let links = host.links().await.map_err(|error| failed(error.to_string()))?;
@@ -203,7 +204,8 @@ impl Fabric for LinuxFabric {
 
     async fn read_ingress(&self) -> Result<Ingress, FabricError> {
         let failed = |error| FabricError::new("read the state of the ingress network", error);
-        // The sysctls have fixed values, so set them again instead of including them in the observed state.
+        // The returned state does not include the sysctls. Their desired values never change, so set them on every read
+        // instead.
         sysctl::set_all().await;
         ingress::read_state(&self.host_netlink().await?).await.map_err(failed)
     }
@@ -228,8 +230,8 @@ impl Fabric for LinuxFabric {
         let v4 = |(_, address): (u32, IpNet)| if let IpAddr::V4(v4) = address.addr() { Some(v4) } else { None };
         let v4: Vec<_> = addresses.into_iter().filter_map(v4).collect();
         let is_taken = move |(protocol, port, host_ip): &PortBinding| {
-            // Check only the IPv4 addresses that the port is bound to. The port's rules do not affect listeners on
-            // other addresses.
+            // Look for listeners only on the IPv4 addresses on which the port is published. The port's nftables rules
+            // do not affect listeners on other addresses.
             let is_covered = |at: &Ipv4Addr| host_ip.is_none_or(|ip| ip == *at || ip == Ipv4Addr::UNSPECIFIED);
             host_ports::is_taken(*protocol, *port, v4.iter().copied().filter(is_covered))
         };

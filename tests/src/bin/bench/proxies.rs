@@ -128,7 +128,8 @@ pub(crate) async fn measure_metrics(rounds: &Rounds, table: &mut ResultTable) {
 }
 
 /// Compares the keep-alive throughput of one proxy process with and without metrics. The difference is smaller than the
-/// noise of one run, so the result is the median of many short pairs of runs in alternating order.
+/// noise of one run, so this measures many short pairs of runs and returns the median ratio. The order within a pair
+/// alternates.
 async fn metrics_ratio(rounds: &Rounds) -> Outcome<Measurement> {
     let dir = tempfile::tempdir().map_err(to_message)?;
     let dir = dir.path();
@@ -372,7 +373,8 @@ http {{
 "
                 ),
             )?;
-            // Use a PID namespace, because nginx's workers would outlive the master and keep the port.
+            // Run nginx in a PID namespace, so that its workers die with its master process. Otherwise, they would keep
+            // the port open.
             let mut nginx = Command::new("unshare");
             nginx.args(["--pid", "--fork", "--kill-child=SIGKILL"]).arg(sbin_path(&from_debian("nginx")?, "nginx"));
             nginx.arg("-p").arg(dir).args(["-c", "nginx.conf"]);

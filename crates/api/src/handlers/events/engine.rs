@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc::error::SendError;
 
-/// How long to wait for the engine's past events. The swarm's events are delayed meanwhile, so that past engine and
-/// swarm events can be merged in time order.
+/// How long to wait for the engine's past events. The swarm's events are held back during this wait, so that the events
+/// from both sources can be merged in time order.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to an unreachable engine.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How far the live stream overlaps the replay of past events. The engine may deliver an event shortly after the
-/// event's timestamp. Without the overlap, such an event could be missing from both.
+/// How far the live stream overlaps the replay of past events. The engine may deliver an event with a short delay.
+/// Without the overlap, the event could be too late for the replay, but have a timestamp before the start of the live
+/// stream.
 const OVERLAP_NS: u64 = 1_000_000_000;
 
 /// One client's subscription to the local engine's events.
