@@ -11,8 +11,8 @@ use seams::Env;
 
 /// Sends messages to a webhook.
 pub trait Sender: Sync {
-    /// Sends one message about the alerts that have not been delivered yet. Some receivers track one incident per
-    /// `group`, so `alerts` must contain all alerts of that group, including those that were already delivered.
+    /// Sends one message about the alerts that have not been delivered yet. `alerts` must still contain every alert of
+    /// `group`, including the delivered ones, because some receivers track the whole group as one incident.
     fn send(
         &self,
         webhook: &Webhook,

@@ -15,8 +15,8 @@ pub struct InjectedBugs {
     pub abandon_volumes: BugSwitch,
     /// A volume move commits without the final copy pass.
     pub skip_final_pass: BugSwitch,
-    /// A scaling step changes the version of the spec, like an update.
+    /// The autoscaler increments the spec version when it scales a service, as if the service had been updated.
     pub scale_as_update: BugSwitch,
-    /// A canary stops the stable task in its slot before the promotion.
+    /// A canary deployment stops the stable (old) task in each canary's slot without waiting for the promotion.
     pub stop_stable_tasks: BugSwitch,
 }

@@ -39,7 +39,8 @@ export function events(main) {
   let last = 0;
   api.reconnectLoop(controller.signal, async (signal) => {
     // After a reconnect, the server resends the events whose timestamp equals `since`. The loop skips these duplicates
-    // by comparing with `before`. Comparing with `last` would also skip new events that share a timestamp.
+    // by comparing with `before`. It cannot compare with `last`, which advances with each event: if two new events had
+    // the same timestamp, the second would be skipped.
     const before = last;
     const since = before ? (before / 1e9).toFixed(9) : 1;
     for await (const event of api.jsonLines(`/events?since=${since}&${api.filterQuery({ scope: ["swarm"] })}`, signal)) {

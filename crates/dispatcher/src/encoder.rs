@@ -6,8 +6,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// An encoding cache shared by all assignment streams of a manager. It pays off when a large service's new payload goes
-/// to many nodes at the same time.
+/// An encoding cache shared by all assignment streams of a manager. It saves work when many nodes receive the same
+/// payload at once, such as a new secret of a large service.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     shared: Mutex<BTreeMap<AssignmentId, Bytes>>,

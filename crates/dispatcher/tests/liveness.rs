@@ -151,7 +151,8 @@ async fn single_node_state_transitions() {
         let (written, guard, wake_at) = evaluate(&[GOOD, GOOD, case], s(led_for), DispatcherBugs::default());
         assert_eq!(written, expected.map(|state| (3, state)).into_iter().collect::<Vec<_>>(), "{name}");
         assert_eq!(guard, None, "{name}");
-        // The healthy nodes are checked again when their sessions would expire.
+        // The healthy nodes are checked again when their sessions would expire. The timeout is 3 s, and their last
+        // heartbeat was 200 ms ago.
         let good = Duration::from_millis(2800);
         assert_eq!(wake_at, Some(wake.map_or(good, |w| w.min(good))), "{name}");
     }
@@ -210,7 +211,8 @@ async fn guard_holds_while_majority_is_unresponsive() {
     assert_eq!((written, guard.is_some(), wake), (vec![], true, Some(Duration::from_secs(1))));
     let (written, ..) = evaluate(&[GOOD, gone(30_000), gone(30_000)], led, DispatcherBugs::default());
     assert_eq!(written, vec![(2, NodeState::Down), (3, NodeState::Down)]);
-    // Under a new leader, two nodes never reported. They count as unresponsive long before their own timeout.
+    // A new leader has received no heartbeat from two nodes. The guard counts them as unresponsive long before they
+    // would be marked down.
     let unheard = case(NodeState::Ready, None, false, true);
     let after = Duration::from_secs(3);
     let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], after, DispatcherBugs::default());
@@ -246,8 +248,8 @@ async fn overwritten_description_is_requested_again() {
     let report = |description_mark| SessionReport { description_mark, ..Default::default() };
     let mut sessions = SessionRecords::default();
     assert!(sessions.record(&id(1), &report(2), named("new"), now));
-    // A delayed report of the old session arrives and overwrites the description, because the leader cannot tell that
-    // it is old.
+    // A delayed report of the old session arrives. The leader cannot tell that the report is old, so it overwrites the
+    // description.
     let later = now + Duration::from_secs(1);
     assert!(sessions.record(&id(1), &report(1), named("old"), later));
     let later = later + Duration::from_secs(1);
@@ -473,7 +475,8 @@ impl Swarm {
 }
 
 /// Only some nodes of a large swarm take part in gossip. When many sessions expire together, the gossip members among
-/// those nodes serve as a sample. If the whole sample is suspected, the other expired nodes are marked down too.
+/// those nodes serve as a sample. If gossip suspects every node in the sample, the expired nodes outside gossip are
+/// marked down too.
 #[tokio::test(start_paused = true)]
 async fn gossip_confirms_an_outage_for_nodes_outside_it() {
     for (name, expired, lost, expected) in [

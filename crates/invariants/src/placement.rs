@@ -39,8 +39,8 @@ pub fn check_drained(
 
 /// S18: no task should run on a node that has been unsuitable for `bound`. A node is unsuitable if it fails the task's
 /// constraints or has a platform that the image does not support. A task of a global service is created for one node,
-/// and all other nodes are unsuitable for it. A paused node keeps its tasks, and requirements that the service has
-/// since dropped are ignored.
+/// and all other nodes are unsuitable for it. There are two exceptions: a task may stay on a paused node, or on a node
+/// that satisfies the service's current spec.
 // Promise: S18
 pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
     let late = tasks_on_unsuitable_nodes(snapshot).filter(|(_, node, _)| now.since(node.meta.updated_at) >= bound);
@@ -133,8 +133,8 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
     }
 }
 
-/// S18: a service has no more tasks on a node than the `max_replicas` of its newly placed tasks. During an update that
-/// changes this limit, tasks with different limits may be placed together, and the largest limit applies.
+/// S18: a service has at most `max_replicas` tasks on a node. The limit comes from the specs of the newly placed tasks.
+/// During an update, these specs may have different limits. The largest limit then applies.
 fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let mut limits: BTreeMap<&ServiceId, u64> = BTreeMap::new();
     for task in placed {
@@ -203,8 +203,8 @@ fn amount(resource: &GenericResource) -> i64 {
     }
 }
 
-/// The tasks of one slot that hold resources on one node. The `running` tasks may run concurrently. The `stopping`
-/// tasks run one at a time and end before the `running` tasks start.
+/// The tasks of one slot that hold resources on one node. The `running` tasks may run concurrently. Only one of the
+/// `stopping` tasks uses resources at a time, and all of them end before the `running` tasks start.
 #[derive(Default)]
 struct SlotTasks<'a> {
     running: Vec<&'a Arc<Task>>,
@@ -240,7 +240,8 @@ fn slots<'a>(snapshot: &'a Snapshot, node: &NodeId) -> BTreeMap<(&'a ServiceId, 
         let slot = slots.entry((&task.service_id, task.slot_key())).or_default();
         if task.should_run() { &mut slot.running } else { &mut slot.stopping }.push(task);
     }
-    // A held-back task starts only after the task that it replaces has stopped. Count that old task as stopping.
+    // A held-back task is a prepared replacement that starts only after the old task has stopped. Count that old task
+    // as stopping.
     for slot in slots.values_mut().filter(|s| s.running.iter().any(|t| t.is_held_back())) {
         slot.stopping.extend(slot.running.extract_if(.., |t| !t.is_held_back()));
     }

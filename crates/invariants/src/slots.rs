@@ -50,8 +50,8 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     }
 }
 
-/// A commit may allow a task to start only if its predecessor has ended. A slot in which two tasks are meant to run at
-/// the same time is checked by `check_state` and `check_commit` instead.
+/// Checks that the commit does not let a task start before its predecessor has ended. The check does not apply if two
+/// tasks of the slot are meant to run at the same time. `check_state` and `check_commit` cover that case.
 // Promise: S17
 pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let starting = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {

@@ -29,7 +29,7 @@ pub struct VolumeCall {
 pub struct OperationFence {
     /// The operation.
     pub operation: VolumeOperationId,
-    /// The version of the stored operation from which the manager derived the request.
+    /// The operation's version in the store when the manager built the request.
     pub version: u64,
 }
 
@@ -93,13 +93,15 @@ pub enum VolumeRequest {
         /// The staging volume.
         staging: StagingVolume,
     },
-    /// Removes a staging volume, unless it holds data that an activation replaced. Returns [`VolumeResponse::Staging`].
+    /// Removes a staging volume, unless an activation has left the real volume's previous data in it. Returns
+    /// [`VolumeResponse::Staging`].
     Discard {
         /// The volume that the staged data would have replaced.
         volume: VolumeName,
         /// The name of the staging volume.
         staging: VolumeName,
-        /// [`StagingVolume::directory_id`]. `None` if it was never stored, in which case no activation has happened.
+        /// [`StagingVolume::directory_id`]. `None` if the manager never stored the ID, in which case no activation has
+        /// happened.
         directory_id: Option<String>,
     },
     /// Removes a volume that no running container mounts. Succeeds if it does not exist. Returns
@@ -130,7 +132,8 @@ pub enum VolumeRequest {
         /// Whether to create the repository if it does not exist.
         create_repository: bool,
     },
-    /// Lists the restorable backups of a volume from any swarm, oldest first. Returns [`VolumeResponse::Backups`].
+    /// Lists the restorable backups of a volume, oldest first. The list includes backups that other swarms made.
+    /// Returns [`VolumeResponse::Backups`].
     ListBackups {
         /// The volume.
         volume: VolumeName,
@@ -147,8 +150,8 @@ pub enum VolumeRequest {
         /// The backup.
         backup: BackupInfo,
     },
-    /// Deletes the backups of a volume that this swarm no longer needs: all [`BackupPass::Preliminary`] backups, and
-    /// the backups that the retention policy does not keep. Returns [`VolumeResponse::Done`].
+    /// Deletes this swarm's expired backups of a volume. These are all [`BackupPass::Preliminary`] backups, and the
+    /// backups that the retention policy does not keep. Returns [`VolumeResponse::Done`].
     ExpireBackups {
         /// The volume.
         volume: VolumeName,
@@ -161,7 +164,7 @@ pub enum VolumeRequest {
     },
 }
 
-/// The kind of a copy pass.
+/// The kind of a copy pass. A move copies a volume in several passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyPass {
     /// Files may change during the pass, so the copy can be inconsistent.
@@ -234,7 +237,7 @@ pub enum VolumeResponse {
         /// The number of bytes of file content that were transferred.
         bytes: u64,
     },
-    /// The state of the node after an activation or a cleanup.
+    /// The result of [`VolumeRequest::Activate`] or [`VolumeRequest::Discard`].
     Staging {
         /// Whether the volume has the staged data.
         activated: bool,
@@ -256,7 +259,7 @@ pub struct VolumeUsage {
     pub files: u64,
     /// The volume's labels.
     pub labels: BTreeMap<String, String>,
-    /// The reason why the volume cannot be moved or restored, such as its driver options.
+    /// The reason why the volume cannot be moved or restored, if any. For example, it may have driver options.
     pub unsupported: Option<String>,
 }
 

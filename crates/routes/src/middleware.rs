@@ -52,9 +52,9 @@ pub(crate) struct Middlewares(BTreeMap<String, Middleware>);
 pub(crate) struct SharedMiddlewares {
     /// The middlewares in the labels of all services.
     pub(crate) labels: Middlewares,
-    /// The middlewares of the dynamic configuration, whose names end in `@file`.
+    /// The middlewares from Traefik's dynamic configuration file. Their names end in `@file`.
     pub(crate) file: Middlewares,
-    /// The Traefik services that `errors` middlewares name.
+    /// The Traefik services that serve error pages for `errors` middlewares.
     pub(crate) error_backends: BTreeMap<String, ErrorBackend>,
     pub(crate) users_files: UsersFiles,
 }
@@ -132,7 +132,8 @@ impl<'a> MiddlewareScope<'a> {
         MiddlewareScope { own, all }
     }
 
-    /// Appends the steps of the middlewares that `label` lists, and returns the errors.
+    /// Appends the steps of each middleware in `names` to the chain, and returns the errors. `names` is the
+    /// comma-separated value of `label`.
     pub(crate) fn apply(&self, names: &str, label: &str, to: &mut MiddlewareChain) -> Vec<LabelProblem> {
         let (mut errors, mut remaining) = (Vec::new(), MAX_PER_ROUTER);
         for name in split_list(names).take(MAX_PER_ROUTER + 1) {
@@ -261,7 +262,8 @@ impl Middleware {
             }
             _ => return Err(format!("`{}` needs both `regex` and `replacement`", self.kind)),
         }
-        // If the CORS options all have their default values, the service handles preflight requests itself.
+        // The proxy answers preflight requests only if a CORS option differs from its default. Otherwise, the service
+        // answers them.
         steps.extend((self.cors != Cors::default()).then(|| MiddlewareStep::Preflight(self.cors.clone())));
         let (average, period, burst) = self.rate;
         // Traefik's defaults are a period of one second and a burst of one. Without an average, there is no limit.
@@ -420,7 +422,7 @@ impl Middleware {
             return Ok(());
         }
         let (name, value) = match (option, parse_bool(value)) {
-            // A custom value takes precedence.
+            // Keep the header if another option, such as `customframeoptionsvalue`, has already set it.
             ("framedeny", Some(true)) if self.response_headers.contains_key("X-Frame-Options") => return Ok(()),
             ("browserxssfilter", Some(true)) if self.response_headers.contains_key("X-XSS-Protection") => {
                 return Ok(());

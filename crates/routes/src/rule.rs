@@ -128,7 +128,7 @@ impl Rule {
         }
     }
 
-    /// Returns the hosts that the rule names, which need certificates.
+    /// Returns the hosts that appear in the rule. These hosts need certificates.
     pub fn hosts(&self) -> Vec<&Host> {
         match self {
             Rule::Host(host) => vec![host],
@@ -144,8 +144,8 @@ impl Rule {
         }
     }
 
-    /// Returns true if the rule matches only hosts that it names. A rule without this restriction could capture the
-    /// requests of every service.
+    /// Returns true if the rule is restricted to explicitly listed hosts. A rule without this restriction could capture
+    /// the requests of every service.
     pub fn names_hosts(&self) -> bool {
         match self {
             Rule::Host(_) => true,
@@ -161,7 +161,8 @@ impl Rule {
         }
     }
 
-    /// Collects the paths and methods in the rule, from which sample requests are built.
+    /// Collects the paths and methods in the rule. The caller builds sample requests from them, to find out whether one
+    /// route overrides another.
     pub(crate) fn samples<'a>(&'a self, paths: &mut Vec<&'a str>, methods: &mut Vec<&'a str>) {
         match self {
             Rule::Path(path) | Rule::PathPrefix(path) => paths.push(path),
@@ -230,7 +231,8 @@ impl Rule {
             let compile = if known == "Path" { Pattern::exact_path_template } else { Pattern::path_template };
             return Ok(any_pattern(name, values, compile));
         }
-        // Traefik compares the value literally, so `/a/..` must not become `/`.
+        // Reject paths with `//` or dot segments. Traefik compares the value literally, so normalizing `/a/..` to `/`
+        // would match different requests.
         let is_literal = |text: &str| !text.contains("//") && !text.split('/').any(|part| matches!(part, "." | ".."));
         let path =
             |text: &String| normal_path(text).filter(|_| is_literal(text)).ok_or_else(|| RuleError::Path(text.clone()));
@@ -250,9 +252,9 @@ impl Rule {
         if rules.is_empty() { Err(RuleError::Values(known, example)) } else { Ok(Rule::Any(rules).simplified()) }
     }
 
-    /// Builds a fallback rule for a text that [`Rule::parse`] rejects. It matches at least the requests that Traefik
-    /// would match. If Traefik rejects the text too, the rule covers the host names found in the text. If that text has
-    /// no host names, the result is `None`.
+    /// Builds a fallback rule for a text that [`Rule::parse`] rejects. If Traefik accepts the text, the rule matches at
+    /// least the requests that Traefik would match. Otherwise, returns a rule for the host names found in the text, or
+    /// `None` if there are none.
     pub(crate) fn conservative(text: &str) -> Option<Rule> {
         let unsupported_rule = Rule::Unsupported(text.to_owned());
         let has_only_hosts =
@@ -371,7 +373,7 @@ type MatcherBuilder = fn(&str, &[String]) -> Result<Rule, RuleError>;
 struct RuleParser<'a> {
     rest: &'a str,
     depth: usize,
-    /// Turns values that only Traefik accepts into unsupported matchers instead of errors.
+    /// If true, a value that only Traefik accepts is not an error. It produces an unsupported matcher instead.
     is_lenient: bool,
     matcher: MatcherBuilder,
 }

@@ -6,12 +6,12 @@ use crate::tls::RouteTls;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
-/// A rule that selects TLS connections, with their destination.
+/// A rule that selects TLS connections, and the destination of those connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TcpRoute {
     /// The Traefik router's name.
     pub name: String,
-    /// The rule, whose host matchers test the server name.
+    /// The parsed rule. Its host matchers apply to the TLS server name.
     pub rule: Rule,
     /// The rule as the label gives it.
     pub rule_text: String,

@@ -1,7 +1,8 @@
 //! Creates and caches the gRPC channels from this node to managers.
 //!
-//! Channels use mutual TLS with the node's [`Identity`]: its certificate, key and trusted root CAs. A manager also
-//! checks the *attestation* in the server's certificate, which proves that the swarm's managers issued it.
+//! Channels use mutual TLS with the node's [`Identity`]: its certificate, key and trusted root CAs. If this node is a
+//! manager, it also checks the *attestation* in the server's certificate. The attestation proves that the swarm's
+//! managers issued that certificate.
 
 use crate::connector::{ConnectError, Connector, TlsSource};
 use crate::proto::ca::GetRootCertificateRequest;
@@ -23,7 +24,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
-/// The maximum number of cached channels. A cluster has at most a dozen managers; the cache is cleared when it is full.
+/// The maximum number of cached channels. The cache is cleared when it is full. This is rare, because a cluster has at
+/// most a dozen managers.
 const MAX_CACHED_CHANNELS: usize = 128;
 /// The size limit for a root certificate response. A root certificate is about 600 bytes.
 const MAX_ROOT_RESPONSE_BYTES: usize = 64 * 1024;
@@ -74,8 +76,9 @@ impl Default for ChannelTimings {
     fn default() -> Self {
         ChannelTimings {
             connect_timeout: Duration::from_secs(3),
-            // Detects a dead connection in 6 s. Elections and sessions react sooner, through their own timeouts.
-            // Shorter values would disconnect overloaded hosts that get CPU time only every few seconds.
+            // The ping interval and timeout together detect a dead connection within 6 s. Elections and sessions react
+            // sooner, through their own timeouts. Shorter values would disconnect overloaded hosts that get CPU time
+            // only every few seconds.
             keep_alive_interval: Duration::from_secs(2),
             keep_alive_timeout: Duration::from_secs(4),
             fetch_root_timeout: Duration::from_secs(10),
@@ -202,8 +205,8 @@ impl Channels {
         Ok(response.certificate_pem)
     }
 
-    /// For a joining node that has the root certificate: returns an uncached channel, without a client certificate, to
-    /// a manager of that cluster.
+    /// Returns an uncached channel that presents no client certificate, for use by a joining node. The server must be a
+    /// manager whose certificate chains to `root_pem`.
     ///
     /// # Errors
     /// [`InvalidAddress`].
@@ -255,8 +258,8 @@ impl Channels {
             let attestation_key = shared.upgrade().and_then(|shared| shared.attestation_key.borrow().clone());
             let identity = identity.borrow().clone().ok_or(ConnectError::NoIdentity { to })?;
             let subject = format!("this node ({})", identity.node_id);
-            // Check only the expiry. Members accept a certificate that is not valid yet, because the issuer's clock may
-            // have been ahead.
+            // Check only whether this node's certificate has expired. Other nodes accept a certificate that is not
+            // valid yet, because the issuer's clock may have been ahead.
             if let Some(reason) =
                 ca::validity_error(&subject, (Duration::ZERO, identity.validity().1), clock.unix_now())
             {

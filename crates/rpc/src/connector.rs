@@ -91,8 +91,8 @@ pub(crate) struct EstablishedStream {
     tls: TlsStream<BoxStream>,
 }
 
-/// The handshake timeout as a multiple of the connect timeout. The handshake gets more time because it takes two round
-/// trips, and each needs CPU time on hosts that may be overloaded.
+/// The handshake timeout as a multiple of the connect timeout. The handshake takes two round trips. Each needs CPU
+/// time, which an overloaded host may be slow to provide.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 /// The buffer size for the server's first bytes, an HTTP/2 SETTINGS frame of a few dozen bytes.
 const FIRST_BYTES_MAX: usize = 1024;

@@ -6,7 +6,7 @@
 //!     ]
 //! ```
 //!
-//! Docker accepts this, but YAML 1.2, and therefore our parser, requires the last line to be indented further.
+//! Docker accepts this. Our parser follows YAML 1.2, which requires the last line to be indented further.
 
 /// The most spaces that are added to a line. No valid file is indented this deeply.
 const MAX_INDENT: usize = 256;

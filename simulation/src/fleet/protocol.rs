@@ -71,7 +71,8 @@ pub(super) fn resident_bytes() -> Result<u64, String> {
 pub(super) fn cpu_ms() -> Result<u64, String> {
     let stat =
         std::fs::read_to_string("/proc/self/stat").map_err(|e| format!("failed to read /proc/self/stat: {e}"))?;
-    // Skip the command name, which may contain spaces. The next field is number 3; `utime` and `stime` are 14 and 15.
+    // Skip the command name, which may contain spaces. The rest starts at field 3, so skip 11 more fields to reach
+    // `utime` (14) and `stime` (15).
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
     Ok(ticks * 1000 / TICKS_PER_SECOND)

@@ -23,7 +23,7 @@ const REPLICAS: usize = 6;
 /// running. A `BAD_IMAGE` container exits with code 3 after a second.
 const GOOD_IMAGE: &str = "good:1";
 const BAD_IMAGE: &str = "exit:3";
-/// The minimum time between starting an update and the kill, so that the update is acknowledged.
+/// The minimum time between starting an update and the kill, so that the leader can acknowledge the request.
 const MIN_OFFSET: Duration = Duration::from_millis(100);
 /// The timeout for an update and its rollback, including a leader change.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! Tests the unmodified `docker exec` through managers whose engine does not have the container. The container runs on
-//! a worker with a separate engine. Only one of the two managers has a session with the worker. The second manager must
-//! relay exec requests through the first.
+//! a worker with a separate engine. Only one of the two managers has a session with the worker. The manager without the
+//! session must relay exec requests through the other manager.
 
 use super::check_contains;
 use std::process::Command;
@@ -63,7 +63,8 @@ impl ExecCluster {
     async fn container_on_worker(&self, cli: &Cli) -> Outcome<String> {
         let [one, _] = &self.managers;
         for manager in &self.managers {
-            // Requesting events makes a new manager start recording them.
+            // A new manager starts to record events after a short delay. Request events to start the recording now,
+            // because `check_event_replay` needs them later.
             cli.ok(manager, &["events", "--since", "1", "--until", "1"]).await?;
             cli.ok(one, &["node", "update", "--availability", "drain", &manager.id]).await?;
         }

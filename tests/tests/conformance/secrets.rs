@@ -185,7 +185,7 @@ async fn any_container(manager: &Node) -> Outcome<String> {
     container_names(manager, "app").await?.pop().ok_or_else(|| "the service app has no running container".into())
 }
 
-/// Checks that only its owner can read a file with mode 0400.
+/// Checks that a file with mode 0400 is readable only by its owner.
 async fn check_file_owners(manager: &Node) -> Outcome<()> {
     let (docker, name) = (Cli::docker(), any_container(manager).await?);
     let key = "/run/secrets/keys/api";
@@ -220,7 +220,8 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
     if cli.name() == "swarmlite" {
         cli.ok(manager, &["secret", "update", "--label-add", "stage=prod", "--label-rm", "plain", "db"]).await?;
     } else {
-        // Call the API directly. `docker` has no `secret update` command, but `docker stack deploy` sends this request.
+        // `docker` has no `secret update` command, so call the API directly. `docker stack deploy` updates secrets with
+        // the same request.
         spec["Labels"] = serde_json::json!({ "stage": "prod" });
         api.post(&format!("/secrets/db/update?version={}", secret["Version"]["Index"]), &spec).await?;
     }

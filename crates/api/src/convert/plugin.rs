@@ -33,7 +33,7 @@ pub(super) fn plugin_in(p: docker_api::PluginSpec, auth: Option<RegistryAuth>) -
         )));
     }
     if let Some(bad) = p.env.iter().position(|e| e.split_once('=').is_none_or(|(key, _)| key.is_empty())) {
-        // Report only the index, because the entry may be a password without its variable name.
+        // Report only the entry's index. Its text may be a password for which the user forgot the `KEY=` prefix.
         return Err(Failure::invalid(format_args!("PluginSpec: entry {bad} of Env is not KEY=value")));
     }
     let privileges =

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use store::{Snapshot, Transaction};
 use tokio::sync::Semaphore;
 
-/// The maximum number of concurrent dry runs and diagnoses per manager. They are expensive: a dry run scans all tasks
-/// and simulates how the control loops react to the change.
+/// The maximum number of concurrent dry runs and diagnoses (such as `service why`) per manager. They are expensive: a
+/// dry run scans all tasks and simulates how the control loops react to the change.
 pub(crate) const COMPUTATIONS_MAX: usize = 2;
 
 /// Records the transactions of a dry run, which are validated against a snapshot but never proposed.

@@ -53,8 +53,8 @@ const MAX_LISTED_NODES: usize = 3;
 /// How long the progress display waits for an explanation.
 const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The text in the daemon's `left out: ` line that shows that a node is excluded because it is down. Such a node will
-/// run tasks again when it returns.
+/// The daemon lists excluded nodes in a line that starts with `left out: `. In that line, this text marks a node that
+/// is down. Such a node will run tasks again when it returns.
 const NODE_DOWN_MARKER: &str = ": down";
 /// The daemon's explanation starts with one of these prefixes if a global service or global job has no eligible nodes.
 const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];

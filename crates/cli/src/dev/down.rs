@@ -107,7 +107,8 @@ pub(super) async fn clean_up_containers(
 }
 
 /// Returns whether a container belongs to a task on the node. The name is checked as well as the labels, because
-/// `docker commit` copies a task's labels into an image. Every container started from that image has those labels.
+/// `docker commit` copies a task's labels into an image. A container started from that image has the labels but is not
+/// a task.
 fn is_task_of(container: &ContainerSummary, node: &str) -> bool {
     let has_label = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
     has_label(NODE_LABEL, node) && has_label(TASK_NAME_LABEL, &container.name)

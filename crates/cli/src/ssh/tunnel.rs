@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// The timeout for reaching `sshd` while another manager remains to be tried.
+/// The SSH connect timeout that applies when there is another manager to fall back to.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The shell's exit code for a program that does not exist.
 const EXIT_NOT_FOUND: i32 = 127;

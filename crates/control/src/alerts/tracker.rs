@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
-/// The maximum number of stored alerts of one kind. Any others are replaced by one alert that reports their number.
+/// The maximum number of stored alerts of one kind. Alerts beyond the limit are replaced by one summary alert that says
+/// how many were omitted.
 pub const ALERTS_PER_KIND_MAX: usize = 30;
 /// The subject of the summary alert that replaces the alerts beyond [`ALERTS_PER_KIND_MAX`].
 pub(super) const OVERFLOW_SUBJECT: &str = "(others)";
@@ -50,7 +51,8 @@ pub struct DeliveryError {
 
 /// Returns true if there are changes to send, and no backoff delays them.
 pub fn is_delivery_due(state: &AlertState, webhook: &Webhook, now: Timestamp) -> bool {
-    // Ignore a `retry_at` that is more than `RETRY_AFTER_MAX` away, which means that the clock has moved backward.
+    // No retry delay exceeds `RETRY_AFTER_MAX`. If `retry_at` is further away, the clock has moved backward, so ignore
+    // `retry_at`.
     let waits = |failure: &DeliveryFailure| {
         failure.webhook_version == webhook.version
             && now < failure.retry_at
@@ -105,7 +107,7 @@ fn covers(alert: &Alert, condition: &Condition) -> bool {
 // === impl AlertTracker ===
 
 impl AlertTracker {
-    /// Advances the timers, and returns the alert state that the leader must store if it differs from the snapshot's.
+    /// Advances the timers. Returns the new alert state for the leader to store, or `None` if it is unchanged.
     pub fn step(&mut self, snapshot: &Snapshot, managers: &RaftGroup, now: Timestamp) -> Option<AlertState> {
         let (before, settings) = (&snapshot.cluster()?.alerts, AlertSettings::of(snapshot));
         if settings.secret.is_none() {

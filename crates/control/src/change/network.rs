@@ -17,7 +17,8 @@ const INGRESS_NAME: &str = "ingress";
 /// Creates a network and allocates its subnets and its VXLAN network identifier (VNI).
 ///
 /// # Errors
-/// Fails if the name or a subnet is taken, if no subnet is free, or if a manager runs a release without networks.
+/// Fails if the name or a subnet is taken, if no subnet is free, or if a manager runs a release without network
+/// support.
 pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp) -> Result<Transaction, Rejection> {
     let cluster = state.cluster().ok_or(Rejection::NoCluster)?;
     let name = spec.name.to_string();
@@ -46,8 +47,8 @@ pub fn initial_ingress(cluster: &Cluster, id: NetworkId) -> Result<(Cluster, Net
     build_network(&Snapshot::default(), cluster, id, ingress_spec())
 }
 
-/// Returns true if the swarm was initialized by a release without networks and has never had an ingress network. If a
-/// user removed the ingress network, it is not re-created automatically.
+/// Returns true if the swarm has never had an ingress network, because it was initialized by a release without network
+/// support. Returns false if a user removed the ingress network, so that it is not re-created.
 pub fn needs_initial_ingress(state: &Snapshot) -> bool {
     state.cluster().is_some_and(|c| !c.ingress_made) && endpoint::ingress(state).is_none()
 }
@@ -57,7 +58,7 @@ pub fn create_ingress_after_upgrade(state: &Snapshot, id: NetworkId, now: Timest
     if !needs_initial_ingress(state) {
         return None;
     }
-    // A user may already have given the name to another network.
+    // Use a fallback name if a user has already created a network named `ingress`.
     let is_free = |name: &NetworkName| state.named(Kind::Network, name.as_str()).is_none();
     let names = [INGRESS_NAME, "ingress-mesh"].into_iter().filter_map(|name| name.parse().ok());
     let name = names.into_iter().find(is_free)?;
@@ -137,8 +138,9 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
         requests.insert(0, SubnetSpec::default());
     }
     // Avoid subnets that appear in a node's routing table. An overlay network with such a subnet would keep its
-    // containers from reaching the real hosts in that subnet. The ingress network is exempt, since it routes each
-    // address individually. If the routes cover all pools, as in a large corporate network, any free subnet is used.
+    // containers from reaching the real hosts in that subnet. The ingress network is exempt, because it adds routes for
+    // single addresses instead of its whole subnet. If the nodes' routes cover all pools, as in a large corporate
+    // network, any free subnet is used.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
     let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
     let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {
@@ -182,8 +184,8 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
 fn build_subnet(requested: SubnetSpec, subnet: IpNet) -> Subnet {
     let reserved = requested.reserved.into_values().collect();
     let mut result = Subnet { subnet, range: requested.range, gateway: subnet.network(), reserved };
-    // The default gateway is the first assignable address. It must be within the allocation range, because addresses
-    // outside that range may belong to other hosts.
+    // If no gateway is requested, use the first assignable address. That address must be within the allocation range,
+    // because addresses outside that range may belong to other hosts.
     let first_assignable = || address::next_free(&result, None, |_| false);
     result.gateway = requested.gateway.or_else(first_assignable).unwrap_or(result.gateway);
     result

@@ -84,8 +84,8 @@ impl DockerEngine {
         match self.raw_request("inspect a plugin", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
             RawResponse::Complete(status, body) if status.is_success() => {
                 match serde_json::from_slice::<Value>(&body) {
-                    // The ID is required: nothing else distinguishes this plugin from a manually installed one with the
-                    // same name.
+                    // Require an ID. Only the ID distinguishes a plugin that the swarm installed from a manually
+                    // installed one with the same name.
                     Ok(json) if json["Id"].as_str().is_some_and(|id| !id.is_empty()) => Ok(Some(json)),
                     _ => Err(invalid_response()),
                 }
@@ -207,8 +207,9 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// Returns the `KEY=VALUE` settings that must change to apply `env` and to reset all other variables to their defaults.
-/// The engine rejects unknown or read-only settings.
+/// Returns the `KEY=VALUE` settings to send to the engine. They apply `env` and reset all other variables to their
+/// defaults. Unchanged values are omitted. `env` is not validated here: the engine rejects unknown or read-only
+/// settings.
 fn changes(json: &Value, env: &[String]) -> Vec<String> {
     let current: Vec<&str> = strings(&json["Settings"]["Env"]).collect();
     let key = |line: &str| line.split_once('=').map_or(line, |(key, _)| key).to_owned();

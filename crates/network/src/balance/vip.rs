@@ -79,7 +79,7 @@ impl VipRules {
         self.services.extend(other.services.iter().map(|(address, backends)| (*address, backends.clone())));
     }
 
-    /// Redirects the container's DNS queries to these ports. `None` leaves them to the engine.
+    /// Redirects the container's DNS queries to these ports. With `None`, the engine's resolver answers the queries.
     pub fn set_dns_redirect(&mut self, dns: Option<DnsRedirect>) {
         self.dns = dns;
     }
@@ -91,9 +91,9 @@ impl DnsRedirect {
     /// Queries from this source address bypass the redirection and reach the engine.
     pub const ENGINE_QUERY_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 
-    /// Returns true for a UDP flow that was answered by an earlier DNS server in the container. Such a flow must be
-    /// deleted, or a client that reuses its socket would keep sending to that server's closed port. An unanswered flow
-    /// is kept, because its answer may still arrive.
+    /// Returns true if `flow` is a conntrack entry for UDP queries that the container's previous DNS server answered.
+    /// Such a flow must be deleted. Otherwise, a client that reuses its socket would keep sending to that server's
+    /// closed port. An unanswered flow is kept, because its answer may still arrive.
     fn supersedes(self, flow: &Flow) -> bool {
         flow.protocol == protocol_number(Protocol::Udp)
             && flow.has_reply
@@ -125,7 +125,7 @@ impl Rules for VipRules {
             }
             let rule = format!("{table} daddr vmap @services");
             let balance = nat_chains("balance", "output", -105, &rule);
-            // Forwarded traffic comes from a VPN, for example, or from nested containers.
+            // Also balance the traffic that the container forwards, for example from a VPN or from nested containers.
             let passing = nat_chains("balance_passing", "prerouting", -105, &rule);
             let _ = write!(
                 text,
@@ -212,9 +212,9 @@ delete chain {table} swarmlite {chain}
         })
     }
 
-    /// An established connection may continue while its container is behind the VIP. Other flows to a VIP, such as UDP,
-    /// must go to a ready container. Flows to a removed VIP or to a replaced DNS server are forbidden. Unrelated flows
-    /// are allowed.
+    /// An established connection may continue while its backend is ready or draining. Other flows to a VIP, such as
+    /// UDP, must go to a ready backend. Flows to a removed VIP or to a replaced DNS server are forbidden. Unrelated
+    /// flows are allowed.
     fn allows(&self, before: Option<&VipRules>, flow: &Flow) -> bool {
         if self.dns.is_some_and(|dns| dns.supersedes(flow)) {
             return false;

@@ -93,7 +93,7 @@ struct PortBody {
 /// An error from parsing a driver request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
-    /// The method is not implemented. The engine treats it as optional.
+    /// The method is not implemented. The engine treats unimplemented methods as optional.
     #[error("Swarmlite's network driver has no method `{0}`")]
     UnknownMethod(String),
     /// The body is not valid for the method.

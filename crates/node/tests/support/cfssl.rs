@@ -40,7 +40,8 @@ pub enum CaBehavior {
     OtherRoot,
     /// Issues a manager certificate for every request.
     Promotes,
-    /// Omits the attestation: the last subject alternative name, which proves that a manager made the request.
+    /// Omits the attestation, which proves that a manager requested the certificate. The attestation is the last
+    /// subject alternative name.
     Unattested,
     /// Cannot issue CA certificates, because its `CA` profile has no `ca_constraint`.
     Unconstrained,

@@ -40,8 +40,8 @@ impl RaftService {
             .max_encoding_message_size(crate::MESSAGE_BYTES_MAX)
     }
 
-    /// Rejects calls for another Raft ID. A node that rejoins gets a new Raft ID but may keep its address, and it must
-    /// not respond to calls for its old ID.
+    /// Rejects a call that is addressed to a different Raft ID. A node that rejoins gets a new Raft ID but may keep its
+    /// address, and it must not respond to calls for its old ID.
     fn check_target<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let target = request.metadata().get(TARGET_HEADER).and_then(|v| v.to_str().ok()).unwrap_or("nobody");
         match target.parse() == Ok(self.raft.raft_id()) {
@@ -184,7 +184,7 @@ impl RaftRpc for RaftService {
 
 type AppendSource = (Streaming<proto::AppendRequest>, watch::Sender<ReceiveProgress>);
 
-/// Returns the next append, reassembled from its chunks. The stream ends with the connection or at an invalid message.
+/// Returns the next append, reassembled from its chunks. Returns `None` if the connection ends or a message is invalid.
 async fn next_append(
     (mut from, progress): AppendSource,
 ) -> Option<(AppendEntriesRequest<TypeConfig<TokioRuntime>>, AppendSource)> {

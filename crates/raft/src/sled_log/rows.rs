@@ -47,8 +47,8 @@ fn checksum(index: u64, entry: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&index.to_be_bytes()), entry)
 }
 
-/// Encodes a metadata record, such as the vote, as one row. `number` is the count of votes written for a vote record,
-/// and the last purged index for a purge record.
+/// Encodes a metadata record, such as the vote, as one row. In a vote record, `number` counts how often the vote has
+/// been written. In a purge record, it is the last purged log index.
 pub(super) fn record(number: u64, value: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(RECORD_HEADER_BYTES + value.len());
     row.extend_from_slice(&number.to_le_bytes());

@@ -28,7 +28,8 @@ fn image_platform(machine: &str) -> String {
 }
 
 impl NodePlatforms {
-    /// Counts all nodes, including those that are down, so that an outage does not change the platform of a build.
+    /// Counts the nodes of each platform. Nodes that are down count too, so that an outage does not change the platform
+    /// that images are built for.
     pub(crate) async fn read(ctx: &Context) -> Result<NodePlatforms, CliError> {
         let mut counts = BTreeMap::new();
         for node in ctx.client.get::<Vec<Node>>("/nodes", &[]).await? {

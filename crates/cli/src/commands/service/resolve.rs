@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// The timeout for the registry lookup. After a timeout, the service is created without a digest.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of consecutive timeouts after which a command stops querying a registry, so that a stack deployment does
-/// not wait for a timeout on every service.
+/// A command stops querying a registry after this many consecutive timeouts. Otherwise, a stack deployment would wait
+/// for a timeout on every service.
 const MAX_TIMEOUTS: u32 = 2;
 
 /// The response of `GET /distribution/{image}/json`.
@@ -130,8 +130,8 @@ fn is_auth_error(error: &ClientError) -> bool {
     matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
 
-/// Converts an image platform to a placement platform. The architecture `arm` is cleared, because it cannot be matched
-/// against nodes without its variant (such as `v7`).
+/// Converts an image platform to a placement platform. The architecture `arm` is cleared, so that any architecture
+/// matches. Comparing `arm` with a node's architecture would require the variant (such as `v7`).
 pub(crate) fn platform(os: String, architecture: String) -> Platform {
     let architecture = if architecture.eq_ignore_ascii_case("arm") { String::new() } else { architecture };
     Platform { architecture, os }
