@@ -182,7 +182,7 @@ impl StandaloneContainers {
 
     async fn request_address(&self, address_request: &AddressRequest, deadline: Instant) -> AddressReply {
         let mut session = self.session.subscribe();
-        loop {
+        while Instant::now() < deadline {
             let is_lost = self.engine_lost.get().is_some_and(|lost| *lost.borrow());
             let wait_limit = if is_lost { deadline.min(Instant::now() + POLL_INTERVAL) } else { deadline };
             let connected = timeout_at(wait_limit, session.wait_for(Option::is_some)).await;
@@ -208,6 +208,7 @@ impl StandaloneContainers {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        AddressReply::Unavailable
     }
 }
 

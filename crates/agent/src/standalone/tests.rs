@@ -172,3 +172,16 @@ async fn addresses_are_reused_without_managers() {
     assert_eq!(standalone.allocate(request(Some("10.0.1.5"))).await, Ok("10.0.1.5/24".parse().unwrap()));
     assert_eq!(before.elapsed(), Duration::ZERO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn address_request_times_out_while_the_session_stays_open() {
+    type Connection = std::io::Result<hyper_util::rt::TokioIo<tokio::io::DuplexStream>>;
+    let stalled = tower::service_fn(|_| std::future::pending::<Connection>());
+    let channel = tonic::transport::Endpoint::from_static("http://manager").connect_with_connector_lazy(stalled);
+    let containers = StandaloneContainers::default();
+    let session = ManagerSession { client: DispatcherClient::new(channel), session_id: "s".into() };
+    containers.session.send_replace(Some(session));
+    let request = AddressRequest { network: id(1), address: None, is_ipv6: false };
+    let result = timeout(ALLOCATION_TIMEOUT + RPC_TIMEOUT, containers.allocate(request)).await;
+    assert!(result.expect("the request must end at its deadline").unwrap_err().starts_with(NO_MANAGER));
+}
