@@ -51,14 +51,18 @@ fn has_upper(s: &str) -> bool {
 }
 
 fn is_domain(domain: &str) -> bool {
-    let (host, port) = domain.split_once(':').map_or((domain, None), |(h, p)| (h, Some(p)));
+    let (host, port) = domain.rsplit_once(':').filter(|_| !domain.ends_with(']')).map_or((domain, None), |(h, p)| (h, Some(p)));
     let label = |l: &str| {
         !l.is_empty()
             && l.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-')
             && !l.starts_with('-')
             && !l.ends_with('-')
     };
-    host.split('.').all(label) && port.is_none_or(|p| !p.is_empty() && p.bytes().all(|c| c.is_ascii_digit()))
+    let is_host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(ipv6) => !ipv6.is_empty() && ipv6.bytes().all(|c| c.is_ascii_hexdigit() || c == b':'),
+        None => host.split('.').all(label),
+    };
+    is_host && port.is_none_or(|p| !p.is_empty() && p.bytes().all(|c| c.is_ascii_digit()))
 }
 
 /// Checks a path component: lowercase letters and digits, separated by `.`, `_`, `__` or dashes.
@@ -84,6 +88,8 @@ mod tests {
             "library/nginx",
             "localhost:5000/a/b_c:v1",
             "registry.example.com/team/app@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
+            "[fd00::1]/app",
+            "[fd00::1]:5000/app:1",
             "a__b/c--d.e",
             "app:latest@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
         ] {
@@ -100,6 +106,9 @@ mod tests {
             "a/",
             "-a",
             "a..b",
+            "fd00::1/app",
+            "[]:5000/app",
+            "[fe80::1%eth0]/app",
             "a b",
             "nginx@sha256:12",
             "a:b/c:d:e",
