@@ -25,8 +25,8 @@ use tonic::Streaming;
 
 /// Maximum number of concurrent calls.
 const MAX_CALLS: usize = 64;
-/// Maximum number of concurrent rejections. A call that exceeds `MAX_CALLS` gets an error response, or no response if
-/// this limit is also reached.
+/// Calls beyond `MAX_CALLS` are rejected with an error response. At most this many such responses are sent
+/// concurrently. Any further call gets no response.
 const MAX_REJECTIONS: usize = 16;
 /// Messages buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const MESSAGE_BUFFER: usize = 4;
@@ -45,16 +45,16 @@ struct CallError(proto::Failure);
 
 type MessageSender = mpsc::Sender<proto::AgentMessage>;
 
-/// Creates the limiter for exec calls, which successive sessions share.
+/// Creates the limiter for exec calls. The agent keeps the same limiter when it starts a new session with a manager.
 pub(crate) fn new_limiter() -> RequestLimiter {
     RequestLimiter::new(MAX_CALLS, MAX_REJECTIONS)
 }
 
 /// Serves calls for as long as the manager sends them.
 ///
-/// A running call outlives the agent's session for as long as the call's connection stays open. Renewing the node's
-/// certificate therefore does not close a user's terminal. Rotating the root CA does end all running calls, because the
-/// rotation must lock out a compromised manager.
+/// A call runs for as long as its connection stays open, even if the agent's session with the manager ends. A user's
+/// terminal therefore stays open if the agent reconnects with a renewed certificate. Rotating the root CA does end all
+/// running calls, because the rotation must lock out a compromised manager.
 pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = rpc::exec_client(node.channel.clone());
     let calls = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();

@@ -203,7 +203,7 @@ async fn attack_16_json_bombs_are_rejected() {
 #[tokio::test]
 async fn attack_17_bodies_are_never_decompressed() {
     let world = manager().await;
-    // The gzip encoding of 2 bytes. It must be parsed as is, and rejected as invalid JSON.
+    // `{}`, compressed with gzip. The server must not decompress it, and therefore rejects it as invalid JSON.
     let gzip = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03\xab\xae\x05\x00\x43\xbf\xa6\xa3\x02\x00\x00\x00";
     let head = post(
         "/services/create",
@@ -585,7 +585,7 @@ async fn attack_31_viewer_cannot_write_or_read_secrets() {
     world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201);
     let before = world.store.local().index();
     let port = Port::open(&world, VIEWER);
-    // Skip the viewer's streaming routes, which never end.
+    // Skip the streaming routes that a viewer may use, because their responses never end.
     for route in TABLE.iter().filter(|route| !route.streaming || route.access == AccessLevel::Admin) {
         let (status, text) = port.request(1, route.method, &sample_path(route)).await;
         assert_eq!(status == 403, route.access == AccessLevel::Admin, "{} {}: {text}", route.method, route.path);

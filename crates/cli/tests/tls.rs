@@ -125,7 +125,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
     assert!(finish(wrong_name).await.stderr.contains("Cannot connect to the Swarmlite daemon at tcp://localhost:1"));
 }
 
-// The number refers to the list of attacks in `docs/internals/security.md`.
+// The number in the test's name refers to the list of attacks in `docs/internals/security.md`.
 #[tokio::test]
 async fn attack_29_daemon_rejects_tcp_without_tls() {
     let run = finish(swarmlite(&["daemon", "--engine", "embedded", "--api-addr", "127.67.29.2:2376"])).await;

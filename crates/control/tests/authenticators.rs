@@ -124,7 +124,7 @@ fn both_services_are_warned_of_an_overriding_router() {
     }
 }
 
-/// Creates the config `dynamic`, and names it in the swarm's settings.
+/// Creates the config `dynamic`, and makes it the swarm's Traefik dynamic configuration.
 fn use_config(world: &mut World, text: &str, defaults: &[&str]) -> Result<Dependency, String> {
     world.commit(|tx| {
         let config = testing::config("dynamic");

@@ -104,7 +104,8 @@ export async function call(method, path, body, signal) {
   if (body !== undefined) headers["content-type"] = "application/json";
   const response = await fetch(`/api${path}`, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body) });
   if (response.ok) return response;
-  // A 401 without this header comes from elsewhere, such as a registry, and does not end the session.
+  // The dashboard's own 401 has a `WWW-Authenticate` header. Any other 401, such as one from a registry, does not end
+  // the session.
   if (response.status === 401 && response.headers.has("www-authenticate")) {
     signOut();
     dispatchEvent(new Event("signed-out"));

@@ -26,7 +26,7 @@ pub struct NewNetwork {
 /// An existing network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkState {
-    /// The engine's id.
+    /// The ID that the engine assigned to the network.
     pub id: String,
     /// Its name, which is not necessarily unique on an engine.
     pub name: String,
@@ -80,8 +80,8 @@ pub trait Networks: Send + Sync + 'static {
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError>;
     /// Lists the running containers on the network with this ID. Empty if the network does not exist.
     async fn network_members(&self, id: &str) -> Result<Vec<NetworkMember>, EngineError>;
-    /// Lists the containers on the named network that failed to start. A container is included only if it has a restart
-    /// policy and its error message contains one of `reasons`.
+    /// Lists the containers that use the named network and failed to start. A container is included only if it has a
+    /// restart policy and its error message contains one of `reasons`.
     async fn network_failed_starts(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
     /// Returns the sockets of a container that has its own network namespace, or `None` if this process cannot see
     /// them.

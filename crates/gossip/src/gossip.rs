@@ -22,8 +22,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 /// The delay between restart attempts after chitchat fails.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// How long the set of suspects stays empty once this node's view of the cluster may be incomplete. The period begins
-/// when chitchat starts, and again whenever a node is ignored because too many are known (the member limit).
+/// A grace period in which no node is suspected to be dead, because this node may not have heard of all live nodes. It
+/// begins when chitchat starts. It begins again whenever gossip ignores a node because it cannot track any more nodes.
 const SUSPICION_GRACE: Duration = Duration::from_secs(5);
 /// The timeout for stopping, which only closes a socket.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,8 +35,8 @@ const STATE_BYTES_MAX: usize = 32 << 20;
 #[derive(Clone)]
 pub struct Gossip {
     shared: Arc<Shared>,
-    /// Used only as a stop signal. The tasks run in the group passed to [`Gossip::start`], so that the shutdown of that
-    /// group waits for them.
+    /// Used only as a stop signal. Gossip's tasks run in the parent group, which was passed to [`Gossip::start`], so
+    /// that the parent waits for them when it shuts down.
     stop: Tasks,
     ended: watch::Receiver<bool>,
 }
@@ -151,9 +151,9 @@ impl Gossip {
         self.shared.is_muted.store(is_muted, Ordering::Relaxed);
     }
 
-    /// Returns the nodes whose fast heartbeats have just stopped. In a swarm of a few hundred nodes, a lost node
-    /// appears within 1.5 s and stays for at most a minute. False positives occur, so use the set only to prefer other
-    /// nodes. Never use it as the only evidence that a node is dead.
+    /// Returns the nodes whose fast heartbeats have just stopped. In a swarm of a few hundred nodes, a lost node enters
+    /// the set within 1.5 s and stays in it for at most a minute. False positives occur, so use the set only to prefer
+    /// other nodes. Never use it as the only evidence that a node is dead.
     pub fn unresponsive(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.fast_heartbeat.unresponsive.subscribe()
     }
@@ -366,8 +366,8 @@ impl Runner {
         let members = self.config.members.borrow().clone();
         let mut nodes = BTreeSet::new();
         let (mut metadata, mut listeners) = (NodeMetadata::new(), BTreeMap::new());
-        // A restarted node can appear once per generation (start). `live` is sorted by node ID and then generation, so
-        // the latest generation overwrites the earlier ones.
+        // Each start of a node has a new generation number, so a restarted node can appear more than once. `live` is
+        // sorted by node ID and then generation, so the latest generation overwrites the earlier ones.
         for (id, state) in live {
             let Ok(node) = id.node_id.parse::<NodeId>() else { continue };
             if !members.is_empty() && !members.contains(&node) && node != self.config.node_id {

@@ -39,9 +39,9 @@ pub struct ManagerMetrics {
     pub lag: u64,
     /// The number of leader elections observed since this node became a manager.
     pub elections: u64,
-    /// Host names of HTTP routes whose last TLS certificate order or renewal failed.
+    /// The number of route host names whose TLS certificate could not be ordered or renewed at the last attempt.
     pub failing_certificates: u64,
-    /// The earliest expiry among the certificates that fail to renew, since the Unix epoch.
+    /// The earliest expiry among the certificates that fail to renew, as a Unix timestamp.
     pub failing_certificate_expiry: Option<Duration>,
     /// The volumes and backups.
     pub volumes: VolumeMetrics,
@@ -62,7 +62,7 @@ pub struct VolumeMetrics {
     /// The health of swarm state backups, with one entry per possible status: 1 for the current status, 0 for the
     /// others.
     pub state_backup_health: Vec<(&'static str, u64)>,
-    /// The time of the last successful backup of the swarm's state, since the Unix epoch.
+    /// The time of the last successful backup of the swarm's state, as a Unix timestamp.
     pub state_backup_time: Option<Duration>,
 }
 

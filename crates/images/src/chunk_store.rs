@@ -105,7 +105,8 @@ impl ChunkStore {
         Err(ImageError::Missing(digest.clone()))
     }
 
-    /// Returns the digests that are not stored. If `lease` is set, it replaces the lease of the stored chunks.
+    /// Returns the digests that are not stored. If `lease` is set, each listed chunk that is already stored gets this
+    /// lease in place of its current one.
     pub(crate) async fn missing(&self, digests: &[Digest], lease: Option<Duration>) -> Result<Vec<Digest>, ImageError> {
         let (mut leases, mut missing) = (self.leases().await?, Vec::new());
         for digest in digests {

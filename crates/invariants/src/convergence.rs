@@ -82,7 +82,8 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
         let follows = |u: &&mut Divergence| u.message.ends_with("is outdated") || u.message == UPDATE_IN_PROGRESS;
         of_service.iter_mut().filter(follows).for_each(|u| u.explained = true);
     }
-    // Unschedulable tasks also explain a job's unfilled slots, because they count toward its concurrency limit.
+    // A job's unschedulable tasks count toward its concurrency limit, and can keep it from creating more tasks. They
+    // therefore also explain the job's unfilled slots.
     if service.spec.mode.is_job() && of_service.iter().any(|u| u.explained) {
         of_service.iter_mut().filter(|u| u.slot.is_none()).for_each(|u| u.explained = true);
     }
@@ -222,7 +223,7 @@ fn runs_somewhere(snapshot: &Snapshot, task: &Task) -> bool {
     up && !task.status.state.is_terminal()
 }
 
-/// Returns true if the slot may be left without a new task, according to the restart policy of any of its tasks.
+/// Returns true if at least one of the slot's tasks has a restart policy that may leave the slot without a new task.
 fn may_end(tasks: &[&Arc<Task>]) -> bool {
     tasks.iter().any(|t| {
         let policy = t.spec.restart_policy();
@@ -235,9 +236,9 @@ fn may_end(tasks: &[&Arc<Task>]) -> bool {
     })
 }
 
-/// The number of finished tasks that a slot may keep during an update. The updater needs the previous task, the first
-/// and last failed tasks, the newest task by timestamp, and the newest task by log index. Timestamps and log indexes
-/// can disagree if a clock was set back.
+/// The number of finished tasks that a slot may keep during an update. The updater needs the last outdated task and up
+/// to four of the update's own tasks: the first to fail, the last to fail, the last created (by timestamp), and the
+/// last modified (by Raft log index). Timestamps and log indexes can give different orders if a clock was set back.
 const UPDATE_HISTORY_MAX: u64 = 5;
 
 /// S30: each slot keeps a bounded number of finished tasks. The bound is the cluster's history limit, or more if the

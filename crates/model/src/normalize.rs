@@ -113,8 +113,8 @@ fn capability(name: &str) -> String {
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }
 
-/// Normalizes a health check. If `test` is empty, the image's health check applies. Its timings are unknown here, so no
-/// defaults are filled in.
+/// Normalizes a health check. If `test` is empty, the image's health check applies. The image's timings are unknown
+/// here, so no defaults are filled in.
 fn normalize_healthcheck(mut h: Healthcheck) -> Healthcheck {
     let non_zero = |own: Option<Duration>| own.filter(|d| !d.is_zero());
     if h.test.first().is_some_and(|t| t == "NONE") {

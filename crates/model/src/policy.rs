@@ -22,7 +22,8 @@ pub struct ClusterPolicy {
     /// The settings of the HTTP proxy.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub routes: RoutePolicy,
-    /// The ACME server for the certificates of route hosts. `None` if users provide their own certificates.
+    /// The ACME server that issues certificates for the host names in routes. `None` if users provide their own
+    /// certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<AcmePolicy>,
     /// Image cleanup and log rotation.
@@ -38,9 +39,9 @@ pub struct RoutePolicy {
     pub ignores_traefik: bool,
     /// Whether the access log is enabled.
     pub is_logged: bool,
-    /// Load balancers in front of the nodes that send the client address with the PROXY protocol.
+    /// The load balancers in front of the nodes. They use the PROXY protocol to pass on the client's address.
     pub balancers: Vec<IpNet>,
-    /// HTTP proxies in front of the nodes whose forwarding headers are trusted.
+    /// The HTTP proxies in front of the nodes. Forwarding headers from these proxies are trusted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<IpNet>,
     /// Host names that are reserved for the routes of services with a certain label.
@@ -165,8 +166,8 @@ impl ClusterPolicy {
 // === impl HostPolicy ===
 
 impl HostPolicy {
-    /// Checks that the policy allows all requested access. It applies when a spec is submitted, so tightening the
-    /// policy does not stop running services.
+    /// Checks that the policy allows all requested access. The check runs only when a spec is submitted, so tightening
+    /// the policy does not stop running services.
     pub fn check(&self, requested: &HostAccess) -> Result<(), HostAccessDenied> {
         if requested.privileged && !self.privileged {
             return Err(HostAccessDenied::Privileged);

@@ -12,8 +12,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The mark of packets to ingress containers, and the ID of their routing table.
 pub const TO_CONTAINERS: u32 = 0x5200_0000;
-/// The base value of the per-node marks. A node's mark is this value with the node's number in the low bits, and is
-/// also a routing table ID. That table routes a reply back to the node that the client connected to.
+/// The base value of the per-node marks. Each node gets a unique number, which fills the low 24 bits of its mark. The
+/// mark is also the ID of a routing table that leads to that node. Replies use these tables to return to the node that
+/// the client connected to.
 pub const TO_NODES: u32 = 0x5300_0000;
 /// The bits of [`TO_NODES`] that are not part of the node's number.
 pub const TO_NODES_MASK: u32 = 0xff00_0000;

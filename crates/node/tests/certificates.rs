@@ -505,7 +505,8 @@ async fn attack_08_removed_certificate_is_denied() {
     })
     .await;
     // The test does not add the node to the list of removed nodes. The manager must still reject both certificates. Its
-    // state is more recent than the certificates, so a node that is missing from the state must have been removed.
+    // copy of the state is newer than the certificates, so it has already seen the node join. If the node is missing
+    // now, it must have been removed.
     for (what, identity) in [("worker", worker), ("manager", manager)] {
         let channels = channels(&hosts[0], identity);
         let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);

@@ -57,7 +57,7 @@ impl<RT: AsyncRuntime> EntryCache<RT> {
         }
     }
 
-    /// Empties the cache. Call this when the end of the log is unknown.
+    /// Empties the cache. Call this when the log's last entry is unknown, such as after a failed append.
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }

@@ -21,8 +21,8 @@ pub type SnapshotFn = Box<dyn FnOnce() -> Vec<u8> + Send>;
 /// Applies committed commands one at a time, in log order. It starts empty; after a restart, the last snapshot is
 /// restored and the entries after it are applied again.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies the command of a log entry and returns the response for the proposer. It must be deterministic. Report a
-    /// rejected command in the response, because an error stops this member.
+    /// Applies the command of a log entry and returns the response for the proposer. It must be deterministic. To
+    /// reject a command, return `Ok` with the rejection in the response. Returning `Err` stops this Raft member.
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError>;
     /// Advances past an entry without a command, such as a new leader's first entry or a membership change.
     fn advance(&self, index: u64);

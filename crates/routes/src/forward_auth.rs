@@ -30,7 +30,7 @@ pub struct AuthService {
     pub port: u16,
     /// The protocol that the tasks serve on that port.
     pub protocol: Protocol,
-    /// The service that the manager resolved the host to.
+    /// The service that `host` refers to, as resolved by the manager.
     pub resolution: Resolution,
 }
 

@@ -62,7 +62,8 @@ fn segment_of(key: &str) -> (&str, &str) {
     found.filter(|_| !is_for_all).unwrap_or(("", key))
 }
 
-/// Builds a segment's route, which is closed if it has any error. A segment without a rule has no route, as in Traefik.
+/// Builds a segment's route. Any error in the segment's labels closes the route. A segment without a rule has no route,
+/// as in Traefik.
 fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
         let text = "this label is missing: set it to a rule such as Host:app.example.org".to_owned();
@@ -110,8 +111,8 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
     let middlewares = &mut route.middlewares;
     middlewares.steps.extend(middlewares.to_https.take().map(MiddlewareStep::RedirectToHttps));
     middlewares.steps.sort_by_key(position);
-    // The default cookie name must differ from those of the host's other routes. Derive it from the backend name, or
-    // from the rule if the backend has no name.
+    // Routes on the same host need different default names for their sticky-session cookies. Derive the name from the
+    // backend name, or from the rule if the backend has no name.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
     route.middlewares.cookie = route.middlewares.cookie.map(|cookie| cookie.with_default_name(server));
     if !has_errors && let Err(text) = route.check_rule("Host:app.example.org", settings.allows_any_host) {
@@ -126,7 +127,7 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
     (Some(route), errors)
 }
 
-/// The position of a step in Traefik 1, where the order is fixed.
+/// Returns a step's position in the middleware chain. Traefik 1 always runs middlewares in this order.
 fn position(step: &MiddlewareStep) -> u8 {
     match step {
         MiddlewareStep::AllowList(_) => 0,

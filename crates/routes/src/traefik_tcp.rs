@@ -23,7 +23,8 @@ type Options<'a> = BTreeMap<String, (&'a str, &'a str)>;
 pub(crate) struct TcpMiddlewares(BTreeMap<String, Result<Vec<IpNet>, String>>);
 
 impl TcpMiddlewares {
-    /// Adds the middlewares in a service's labels or in the dynamic configuration. Only the latter defines `NAME@file`.
+    /// Adds the middlewares that `labels` define. `is_file` is true if the labels come from Traefik's dynamic
+    /// configuration file rather than from a service. Only that file can define names of the form `NAME@file`.
     pub(crate) fn add(&mut self, labels: &Labels, is_file: bool) {
         let all = section(labels, "traefik.tcp.middlewares.");
         for (name, options) in all.into_iter().filter(|(name, _)| name.contains('@') == is_file) {

@@ -5,12 +5,13 @@
 //! everywhere, including for hash map seeds, `rand::rng()` and tokio's `Instant::now()`. A thread gets simulated values
 //! after it calls [`arm`]. On all other threads, the functions forward to the kernel.
 //!
-//! `syscall` is overridden because *ring* uses it to get randomness for keys and signatures. ECDSA signatures vary in
-//! length. A longer certificate takes longer to cross a slow simulated link, which can reorder later events.
+//! `syscall` is overridden because *ring* uses it to get randomness for keys and signatures. That randomness affects
+//! the length of an ECDSA signature, and thus of a certificate. A longer certificate takes longer to cross a slow
+//! simulated link, which can reorder later events.
 //!
 //! Link this crate only into simulator and test binaries, and keep it small. It is the project's only crate with unsafe
-//! code, which is required to define C functions and write through their pointers. It cannot intercept system calls
-//! that bypass the C library.
+//! code, which is required to define C functions and write through their pointers. The crate cannot intercept system
+//! calls that bypass the C library.
 #![allow(unsafe_code)] // see the crate documentation
 
 use std::cell::Cell;

@@ -157,8 +157,8 @@ const WITHOUT_DIGEST: [[&str; 3]; 3] = [
     ["my/away:1@sha256:aaaa", "the service keeps its current version", "\"Image\":\"my/away:1@sha256:aaaa\""],
 ];
 
-/// Responds to updates of the [`WITHOUT_DIGEST`] images. The engine reports a registry's denial with status 500, not
-/// 401.
+/// Responds to updates of the [`WITHOUT_DIGEST`] images. Here, the mock engine returns status 500 instead of 401 when
+/// the registry denies access, as a real engine can.
 fn respond_without_digest(request: &str) -> Option<MockResponse> {
     let failed =
         |reason: &str| MockResponse::json(500, &json!({"message": format!("Head \"https://registry/v2/\": {reason}")}));

@@ -81,8 +81,8 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     let raft = swarm.raft().unwrap_or_default();
     let mut group = raft.group();
     block.managers_may_fail = group.fault_tolerance().map(|n| n as u64);
-    // For the advice of the autopilot (automatic replacement of managers), count only the managers that are known to be
-    // reachable.
+    // So far, `group.reachable` also includes managers whose reachability is unknown. Remove them before asking for
+    // advice from autopilot, the feature that replaces lost managers.
     group.reachable.retain(|id| raft.managers.get(id).is_some_and(|m| m.reachability == Reachability::Reachable));
     block.autopilot = autopilot::advise(&snapshot, &group, api.now()).lines;
     if block.managers == 2 {

@@ -19,8 +19,8 @@ const CRASH_LOOP_FAILURES: u32 = 5;
 /// A slot is in a slow crash loop if this many of its long-running tasks crash within [`SLOW_CRASH_WINDOW`].
 const SLOW_CRASHES: usize = 3;
 const SLOW_CRASH_WINDOW: Duration = Duration::from_secs(30 * 60);
-/// The limit on both the run time and the restart delay of a task in an exit loop (see [`exit_loop`]). A task that
-/// cycles more slowly is assumed to do periodic work.
+/// A task counts toward an [`exit_loop`] only if both its run time and its restart delay are within this limit. A task
+/// that cycles more slowly is assumed to do periodic work.
 const QUICK_EXIT: Duration = Duration::from_secs(10);
 /// How long a task may take to pull its image, wait for its dependencies and become healthy. A task that replaces a
 /// failed task gets no such grace period.
@@ -87,8 +87,8 @@ pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
             by_slot.entry(task.slot_key()).or_default().push(task);
         }
     }
-    // Starting an alert takes `SLOW_CRASHES` crashes. One fewer is enough to keep an existing alert firing, so that it
-    // does not resolve between two crashes.
+    // Starting an alert takes `SLOW_CRASHES` crashes. With one crash fewer, return a condition with an infinite wait.
+    // It starts no new alert, but keeps an existing alert from resolving between two crashes.
     let crashes = by_slot.into_values().max_by_key(Vec::len).filter(|crashes| crashes.len() + 1 >= SLOW_CRASHES)?;
     let wait = if crashes.len() >= SLOW_CRASHES { Duration::ZERO } else { Duration::MAX };
     let (name, count, minutes) = (service.spec.name.as_str(), crashes.len(), SLOW_CRASH_WINDOW.as_secs() / 60);

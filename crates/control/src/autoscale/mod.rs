@@ -3,8 +3,9 @@
 //! A scaling step changes the count in the stored spec, but not the spec's version. It is therefore not an update: it
 //! leaves the update status and the rollback target in place, and does not conflict with a user's change.
 //!
-//! The leader keeps the recently recommended replica counts only in memory, because their only use is to delay a
-//! scale-down. A new leader has no such history, so it waits for the full delay before it scales a service down.
+//! To delay a scale-down, the leader remembers the replica counts that the autoscaler recently recommended. This
+//! history has no other use, so it is kept only in memory. A new leader has no such history, so it waits for the full
+//! delay before it scales a service down.
 
 mod autoscaler;
 pub mod driver;

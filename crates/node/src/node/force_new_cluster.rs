@@ -18,7 +18,7 @@ use store::StoreClient as _;
 /// How long to wait for a majority of the managers to respond. If a majority is still alive, forcing a new cluster
 /// would result in two clusters with the same nodes.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the only manager waits to become the leader.
+/// How long this manager waits to become the leader of the new cluster.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 // === impl Node (force new cluster) ===
@@ -39,7 +39,7 @@ impl Node {
         self.set_state(State::Pending(intent.advertise_addr.ip().to_string()));
         member.stop().await;
         drop(member);
-        // Start the member again from its disk. The start finds the `ForceNewIntent` saved above and carries it out.
+        // Restart the member from disk. During startup, it finds the `ForceNewIntent` saved above and carries it out.
         let failed = match self.resume_with(keys.clone()).await {
             Ok(member) => {
                 self.set_state(State::Active(member.clone()));
@@ -68,9 +68,9 @@ impl Node {
         Err(SwarmError::Internal(text))
     }
 
-    /// Retries starting the member after a failure. A rollback is not possible at this point, because the new group may
-    /// already be on disk with a new Raft ID. If the retry fails too, the next daemon start completes any remaining
-    /// steps.
+    /// Retries starting the member after a failure. A rollback is not possible at this point, because the new Raft
+    /// group may already be on disk with a new Raft ID. If the retry fails too, the next daemon start completes any
+    /// remaining steps.
     async fn finish(&self, keys: DiskKeys, failed: &OpenError) -> Result<NodeId, SwarmError> {
         match self.resume_with(keys).await {
             Ok(member) => {
@@ -102,8 +102,8 @@ impl Node {
     fn intent(&self, member: &Member, options: &InitOptions) -> Result<ForceNewIntent, SwarmError> {
         let now = member.membership();
         let (old_listen, old_advertise) = (now.listen_addr.to_string(), now.advertise_addr.to_string());
-        // An address that the user did not specify keeps its current value. Docker's client sends its default listen
-        // address in that case, so the default counts as not specified.
+        // An address that the user did not specify keeps its current value. If the user omits `--listen-addr`, Docker's
+        // client sends the default address, so treat the default as unspecified too.
         let listen = if addr::is_default_listen(&options.listen_addr) { &old_listen } else { &options.listen_addr };
         let advertise = if options.advertise_addr.is_empty() { &old_advertise } else { &options.advertise_addr };
         let (config, context) = (&self.inner.config, &self.inner.context);

@@ -157,11 +157,11 @@ fn check(ctx: &Context, args: &MigrateArgs, swarm: &mut DockerSwarm) -> Findings
     findings
 }
 
-/// Copies the state directory of every running node, and updates the record to match the copies.
+/// Copies the state directory of every running node, and updates `migration.record` to match the copies.
 ///
-/// The nodes are paused first, so that Docker cannot move tasks. The copies record the pause, so it also applies after
-/// an undo. When all copies are complete, each node compares its copy with its live state. If no node finds a
-/// difference, the copies form a crash-consistent snapshot of the whole swarm.
+/// The nodes are paused first, so that Docker cannot move tasks. The pause is part of the copied state, so the nodes
+/// start out paused if an undo restores the copies. When all copies are complete, each node compares its copy with its
+/// live state. If no node finds a difference, the copies form a crash-consistent snapshot of the whole swarm.
 async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration) -> Result<(), CliError> {
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
         nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()
