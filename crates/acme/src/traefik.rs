@@ -62,7 +62,7 @@ fn read_entry(entry: &Value) -> Result<StoredCertificate, String> {
     Ok(StoredCertificate { pem, parsed })
 }
 
-/// Returns a field regardless of its case, which differs between releases of Traefik.
+/// Looks up a field case-insensitively, because Traefik releases capitalize field names differently.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
     fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or(&Value::Null, |(_, value)| value)

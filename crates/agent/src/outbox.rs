@@ -33,7 +33,8 @@ pub(crate) struct Batch {
 // === impl Outbox ===
 
 impl Outbox {
-    /// Queues a status, replacing the task's previous one. Ignores a status with an earlier state.
+    /// Queues a status, replacing the task's previous one. Does nothing if the queued status is already at a later
+    /// state of the task lifecycle.
     pub(crate) fn push(&self, task: TaskId, status: TaskStatus) {
         let mut pending = self.pending.lock();
         if pending.by_task.get(&task).is_some_and(|(_, old)| old.state > status.state) {

@@ -55,8 +55,8 @@ async fn lost_node_is_unresponsive_within_1500_ms() {
             "occasional packet loss is tolerated"
         );
         cluster.net.lose_one_in(0);
-        // Wait for a heartbeat that is sent without packet loss, so that it can be replayed below. Injecting a
-        // heartbeat that was lost would be a first delivery, not a replay.
+        // Packet loss is now off. Wait until another heartbeat is delivered, so that it can be replayed below.
+        // Injecting a heartbeat that was lost would be a first delivery, not a replay.
         tokio::time::sleep(Duration::from_secs(1)).await;
 
         let recorded = cluster.net.captured().into_iter().rfind(|(from, ..)| *from == lost.addr).unwrap();
@@ -100,7 +100,7 @@ async fn heartbeats_survive_a_clock_set_back() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     let mut unresponsive = node.gossip.unresponsive();
     other.clock_offset.send_replace(Duration::ZERO);
-    // Wait until long after the clock has caught up.
+    // The clock of `other` has jumped back by `ahead`. Wait until it is well past the time that it showed before.
     tokio::time::sleep(2 * ahead).await;
     assert!(!unresponsive.has_changed().unwrap(), "the node was reported as unresponsive");
     cluster.net.cut(other.addr, true);
@@ -193,8 +193,8 @@ async fn key_rotation_keeps_all_nodes_live() {
     let all_nodes: BTreeSet<_> = (0..5).map(node_id).collect();
     let mut live: Vec<_> = nodes.iter().map(|n| n.gossip.live()).collect();
     live.iter_mut().for_each(|l| l.mark_unchanged());
-    // The new key is first secondary, then primary, and finally the only key. Each step reaches the nodes seconds
-    // apart.
+    // The new key is first secondary, then primary, and finally the only key. The nodes apply each step one at a time,
+    // two seconds apart.
     for keys in [vec![key(1), key(2)], vec![key(2), key(1)], vec![key(2)]] {
         for node in &nodes {
             node.keys.send_replace(keys.clone());

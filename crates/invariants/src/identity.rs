@@ -33,12 +33,12 @@ pub struct ObservedCall {
     pub access: AccessClass,
     /// The RPC path, for messages.
     pub path: String,
-    /// Whether the call was authorized, meaning any response other than a denial.
+    /// Whether the call was authorized. Any response other than a denial counts as authorized.
     pub admitted: bool,
 }
 
 /// Checks S25 and S27 for one call. `before` is the state that the manager had applied when the call was sent. The
-/// manager must have enforced the access rights in that state.
+/// manager must deny any call that this state forbids.
 // Promise: S25, S27
 pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
     if !call.admitted || call.access == AccessClass::Anyone {

@@ -73,8 +73,8 @@ pub(crate) async fn run_while_leader(leader: LeaderParts) {
 /// Acts as the leader of `term` until the future is dropped. This manager notices the end of its term only after a
 /// delay. Every decision therefore goes through [`LeaderStore`], which rejects proposals once `term` has ended.
 async fn lead(leader: &LeaderParts, term: u64) {
-    // Before this leader decides anything, it must apply everything that earlier leaders committed. Those entries
-    // precede this term's first entry, so waiting for a read index is enough.
+    // Before this leader decides anything, it must apply everything that earlier leaders committed. Applying the log up
+    // to a read index is enough: that index covers this term's first entry, and therefore all entries of earlier terms.
     while let Err(reason) = catch_up(leader).await {
         tracing::debug!(reason, "this manager was elected leader and is waiting for a majority to confirm it");
         tokio::time::sleep(STEP_RETRY_DELAY).await;

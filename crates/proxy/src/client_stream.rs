@@ -38,7 +38,7 @@ pub(crate) struct ClientStream<S> {
     unscanned: Bytes,
     /// Scanned bytes that hyper has not read yet.
     scanned: Bytes,
-    /// The rest of the interim responses that are being written.
+    /// Bytes of interim responses that have been taken from the queue but not written yet.
     interim: Bytes,
 }
 
@@ -118,7 +118,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
                 this.scanner.resume(this.control.framing.lock().take());
             }
             if this.unscanned.is_empty() {
-                // Bytes that pass unchanged are not copied.
+                // Read directly into hyper's buffer, to avoid copying bytes that need no encoding.
                 let start = buf.filled().len();
                 ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
                 let end = start + this.scanner.advance(&buf.filled()[start..]);
@@ -159,9 +159,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
 
     /// Writes the queued interim responses, and flushes the stream.
     ///
-    /// hyper calls this after each poll of the request handler, but only when its own write buffer is empty. While a
-    /// handler runs, the call therefore comes between two HTTP messages, where it is safe to insert an interim
-    /// response.
+    /// hyper calls this after each poll of the request handler, but only when its own write buffer is empty. If the
+    /// handler is still running, the previous response is therefore fully written and the next has not started. It is
+    /// then safe to insert an interim response.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_write_interim(cx))?;
         let queued = std::mem::take(&mut *self.control.interim.lock());

@@ -60,12 +60,13 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// Scales the timeouts for members with higher latency: the heartbeat interval by `heartbeat_tick`, and the
-    /// election timeouts by `election_tick / 10`. `with_ticks(1, 10)` changes nothing.
+    /// Scales the timeouts for members with higher latency. Multiplies the heartbeat interval by `heartbeat_tick`, and
+    /// the election timeouts by `election_tick / 10`. `with_ticks(1, 10)` changes nothing.
     ///
     /// `election_tick` is raised to at least ten times `heartbeat_tick`, which keeps `election_min` above `heartbeat`.
-    /// Both settings are also request timeouts: `election_min` for votes, and `heartbeat` for heartbeats. With a
-    /// smaller `election_min`, vote requests could keep timing out on a network that is fast enough for heartbeats.
+    /// This matters because vote requests time out after `election_min`, and heartbeat requests after `heartbeat`. If
+    /// `election_min` were the shorter one, vote requests could keep timing out on a network that is fast enough for
+    /// heartbeats.
     #[must_use]
     pub fn with_ticks(self, heartbeat_tick: u32, election_tick: u32) -> RaftConfig {
         let beats = heartbeat_tick.max(1);
@@ -84,7 +85,8 @@ impl RaftConfig {
         }
     }
 
-    /// Returns how long a leader may go without a response from a majority before it has probably been replaced.
+    /// Returns the quorum timeout. A leader that has not heard from a majority for this long has probably been
+    /// replaced.
     pub fn quorum_timeout(&self) -> Duration {
         self.election_max.saturating_mul(5) / 2
     }
@@ -113,7 +115,7 @@ impl RaftConfig {
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_add(self.keep_behind_snapshot),
             // Disables openraft's automatic purging in favor of `purge_due`. Automatic purging assumes that the log is
-            // never purged further than its policy allows, and on-demand compaction breaks that assumption.
+            // never purged further than its policy allows, but `Raft::compact_through` can purge further.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             // A removed leader hands over as soon as its removal has reached the followers.

@@ -119,7 +119,7 @@ async fn dead_member_is_dialed_with_backoff() {
     };
     assert!(tokio::time::timeout(WATCHED, counting).await.is_err());
     cluster.write("without it").await;
-    // Heartbeats dial every 150 ms, and appends at most every 50 ms.
+    // The leader dials every 150 ms to send a heartbeat, and at most once every 50 ms to send log entries.
     assert!((1..100).contains(&calls), "{calls} calls in {WATCHED:?}");
 }
 
@@ -333,8 +333,8 @@ async fn proposal_outcomes_are_reported_accurately() {
 }
 
 // Promise: raft-patience
-/// A read keeps waiting for slow members. A retry would take longer, because it could not use responses to heartbeats
-/// that were sent before the retry.
+/// A read keeps waiting for slow members. Retrying would take longer: a read is confirmed only by heartbeats sent after
+/// it began, so a retry could not use those already in flight.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_waits_for_a_slow_majority() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;

@@ -84,7 +84,7 @@ pub struct Route {
     pub rule_text: String,
     /// False if a label of the route is invalid or unsupported. A closed route rejects all requests.
     pub is_open: bool,
-    /// False if the proxy cannot reach the service's tasks. The route still blocks the requests that it matches.
+    /// False if the proxy cannot reach the service's tasks. An inactive route still matches requests, and rejects them.
     pub is_active: bool,
     /// The router's service is `noop@internal`: its middlewares run, and no task receives the request.
     pub is_noop: bool,
@@ -234,8 +234,8 @@ impl Route {
         !self.is_open && (self.rule.unsupported_matcher().is_some() || !self.rule.names_hosts())
     }
 
-    /// Checks that the rule is supported and matches only hosts that it names. A rule may match any host only if the
-    /// route is a redirect to HTTPS or `allows_any_host` is set.
+    /// Checks that the rule is supported and matches only hosts that it names. The rule need not name hosts if the
+    /// route only redirects to HTTPS, or if `allows_any_host` is set.
     pub(crate) fn check_rule(&self, example: &str, allows_any_host: bool) -> Result<(), String> {
         match self.rule.unsupported_matcher() {
             Some(condition) => Err(format!("`{condition}` is not supported")),

@@ -41,8 +41,8 @@ pub fn describe(status: &Status) -> String {
 }
 
 /// Returns true if the call certainly had no effect: the connection was never established, or the server denied the
-/// caller before any handler ran. Returns false for a message size error, because the oversized message may have been
-/// the response. After any other transport failure, the call may or may not have taken effect.
+/// caller before any handler ran. Returns false for a message size error, because the handler may have run and produced
+/// an oversized response. After any other transport failure, the call may or may not have taken effect.
 pub fn not_sent(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) || find_connect_error(status).is_some()
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// The override files that `docker compose` merges into the default file. They usually hold development settings, so
-/// the loader does not merge them and only adds a note.
+/// the loader does not merge them and only tells the user about them.
 const OVERRIDE_FILES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
@@ -37,7 +37,7 @@ const IGNORED: &[(&str, &str)] = &[
     ("COMPOSE_STATUS_STDOUT", ONLY_FOR_COMPOSE),
 ];
 
-/// Reads the defaults of variables from the files in `COMPOSE_ENV_FILES`, or else from `.env`.
+/// Reads default values for variables from the files listed in `COMPOSE_ENV_FILES`, or else from `.env`.
 pub(crate) fn read_defaults(loader: &mut Loader<'_>) {
     let Some(list) = from_environment(loader, ENV_FILES) else { return read_dot_env(loader) };
     let mut defaults = BTreeMap::new();
@@ -69,7 +69,8 @@ pub(crate) fn read_dot_env(loader: &mut Loader<'_>) {
     loader.variables.defaults = defaults;
 }
 
-/// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first default file.
+/// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first readable file
+/// in [`DEFAULT_FILES`].
 pub(crate) fn find_sources(loader: &mut Loader<'_>) -> Vec<Source> {
     let Some(list) = setting(loader, FILE) else { return find_default_file(loader).into_iter().collect() };
     let separator = setting(loader, "COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());

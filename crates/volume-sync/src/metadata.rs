@@ -16,7 +16,7 @@ use crate::wire::{Decoder, Encode as _, hash};
 /// The unit in which content is compared and sent. It is a common page size of databases.
 pub(crate) const BLOCK: usize = 8192;
 pub(crate) const BLOCK_BYTES: u64 = BLOCK as u64;
-/// The number of blocks in one read, which is small enough to stay in the processor's cache.
+/// The number of blocks in one read. It is small enough that the data stays in the processor's cache.
 const BLOCKS_PER_READ: u64 = 32;
 const MAX_XATTR_BYTES: usize = 256 << 10;
 /// This extended attribute is not copied, because each host assigns it according to its own policy.
@@ -143,8 +143,8 @@ impl Stat {
         hash(&bytes)
     }
 
-    /// Like [`Stat::version`], but without the change time and the device number, so that a new hard link or a reboot
-    /// does not change the value.
+    /// Like [`Stat::version`], but without the change time and the device number, which can change while the file stays
+    /// the same. A new hard link updates the change time, and a reboot can renumber devices.
     pub(crate) fn fingerprint(&self) -> u128 {
         self.metadata.digest() ^ u128::from(self.id.1)
     }

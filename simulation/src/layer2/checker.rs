@@ -1,7 +1,7 @@
 //! Checks the safety invariants at every step of a run. IDs such as S3 refer to `docs/internals/specification.md`.
 //!
 //! The *mass-failure guard* stops a leader from marking nodes down while more than half of the ready nodes are
-//! unresponsive. A *decision* is a Raft command that a leader's control loops or failure detection propose.
+//! unresponsive. A *decision* is a Raft command proposed by a leader's control loops or by its failure detection.
 
 use super::worker::HEARTBEAT;
 use crate::coverage::Coverage;
@@ -19,8 +19,8 @@ use tokio::time::Instant;
 /// After this long without a heartbeat, every leader must consider a node unresponsive.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 /// A node that has sent no heartbeat for this long may be marked down even while the mass-failure guard is active. The
-/// value is below the dispatcher's own limit to allow a margin. A leader may have missed heartbeats that the checker
-/// saw, and then measures a longer gap.
+/// leader's own limit is 30 heartbeat periods (30 s). This value is lower because the leader may have missed heartbeats
+/// that the checker saw, and so may reach its limit sooner.
 const GUARD_MIN_DURATION: Duration = Duration::from_secs(25);
 
 /// Observes all managers and workers, and keeps the history needed to check the invariants.
@@ -247,8 +247,8 @@ impl Checker {
     }
 }
 
-// The checker must not consider a node unresponsive before the leader does. 4.75 heartbeat periods are enough for that.
-// `UNRESPONSIVE_AFTER` adds a margin for network delay.
+// The checker must not consider a node unresponsive before the leader does. The leader needs at most 4.75 (19 / 4)
+// heartbeat periods, and `UNRESPONSIVE_AFTER` adds a margin for network delay.
 const _: () = assert!(UNRESPONSIVE_AFTER.as_millis() >= HEARTBEAT.as_millis() * 19 / 4);
 
 fn hash(command: &[u8]) -> u64 {

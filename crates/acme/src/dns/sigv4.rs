@@ -31,8 +31,8 @@ pub(super) fn signed_request(
     query.sort_by_key(|&parameter| parameter.split_once('='));
     let canonical = format!("{method}\n{}\n{}\n{lines}\n{names}\n{}", url.path(), query.join("&"), sha256(body));
 
-    // Compute a chain of HMACs in which each result is the key for the next. The parts of the scope turn the secret
-    // into the signing key, and the last step signs `text` with that key.
+    // Compute a chain of HMACs in which each result is the key for the next. The first key is the secret. Signing each
+    // part of `scope` in turn yields the signing key, which then signs `text`.
     let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(&canonical));
     let secret = format!("AWS4{}", keys.secret_access_key).into_bytes();
     let signature = scope.split('/').chain([text.as_str()]).fold(secret, |key, part| {

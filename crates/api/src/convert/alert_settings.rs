@@ -7,7 +7,7 @@ use docker_api::Failure;
 use model::{Cluster, Data, Dependency, DependencyKind};
 use store::Snapshot;
 
-/// Checks changed alert settings: every manager must support them, and the secret must contain a URL.
+/// Checks changed alert settings: every manager must support them, and the webhook's secret must contain a URL.
 pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), Failure> {
     let settings = AlertSettings::from_labels(&cluster.spec.labels).map_err(Failure::invalid)?;
     if settings == AlertSettings::of(state) || settings == AlertSettings::default() {
@@ -19,7 +19,7 @@ pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Resul
     settings.webhook(state).map_or(Ok(()), |webhook| webhook.url.map(drop).map_err(Failure::invalid))
 }
 
-/// Checks the new data of a secret if the alert settings name that secret.
+/// If `secret` holds the URL of the alert webhook, checks that its new data is a valid URL.
 pub(crate) fn check_alert_secret(state: &Snapshot, secret: &Dependency, data: &Data) -> Result<(), Failure> {
     if holds_url(state, secret) {
         parse_url(secret.spec.name.as_str(), data.expose()).map_err(Failure::invalid)?;

@@ -30,7 +30,8 @@ impl Api {
         store.current().await.map_err(read_failure)
     }
 
-    /// Like [`Api::read`], but fails fast without a leader, for requests that the engine can also serve.
+    /// Like [`Api::read`], but fails fast if there is no leader. Use it for requests that the container engine can also
+    /// serve.
     pub(crate) async fn read_fail_fast(&self, request: &Request) -> Result<Snapshot, Failure> {
         if request.wants_stale() { Ok(self.store()?.local()) } else { self.current_fail_fast().await }
     }

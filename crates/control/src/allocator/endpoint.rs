@@ -1,8 +1,9 @@
 //! Allocates network addresses to services and tasks, and ingress ports to services.
 //!
 //! The leader builds one plan at a time. A plan is a set of changes that are committed in one transaction.
-//! [`Allocations`] tracks what the current plan has allocated but not yet committed. Standalone containers get
-//! addresses concurrently (`change::attachment`), so a plan checks at commit time that its addresses are still free.
+//! [`Allocations`] tracks what the current plan has allocated but not yet committed. Meanwhile, `change::attachment`
+//! may give one of those addresses to a standalone container, so a plan checks at commit time that its addresses are
+//! still free.
 
 use crate::{InjectedBugs, allocator::address};
 use ipnet::IpNet;
@@ -32,7 +33,8 @@ pub(crate) struct Allocations {
 struct NetworkAllocations {
     addresses: BTreeSet<IpAddr>,
     /// The nodes' own addresses, set only for the ingress network. They may lie inside the ingress subnet, but must not
-    /// be allocated. A node would deliver packets for its own address locally instead of to the task.
+    /// be allocated. If a task had a node's address, that node would treat the task's packets as its own and would not
+    /// forward them.
     nodes: BTreeSet<IpAddr>,
     /// The last allocated IPv4 and IPv6 address.
     newest: [Option<IpAddr>; 2],
@@ -73,7 +75,7 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
 /// - The task is attached to a removed network.
 /// - The ingress network exists and the service needs it, but the task was assigned to a node without being attached.
 ///
-/// The service's specific ports and routes are not compared.
+/// It matters only whether the service needs the ingress network, not which ports and routes it has.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
     let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
@@ -87,7 +89,7 @@ pub(crate) fn allocation_error(snapshot: &Snapshot, service: &Service) -> Option
     allocations.attach(snapshot, &Service { endpoint, ..service.clone() }).err()
 }
 
-/// Returns the service's ingress ports that are not allocated, because another service has them.
+/// Returns the ingress ports that the service requested but did not get because another service has them.
 pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
     let ports = service.spec.match_mesh_ports(&service.endpoint.ports);
     ports.filter_map(|(requested, allocated)| allocated.is_none().then_some(requested))
@@ -190,7 +192,8 @@ impl Allocations {
         for attachment in attachments {
             let Some(allocated) = self.networks.get_mut(&attachment.network) else { continue };
             attachment.addresses.iter().for_each(|a| _ = allocated.addresses.remove(&a.addr()));
-            // Reset the cursor, so that the next task gets the same address.
+            // The search for a free address starts after `newest`. Reset it, so that the next task gets the released
+            // address.
             (allocated.newest, allocated.is_full) = ([None; 2], false);
         }
     }

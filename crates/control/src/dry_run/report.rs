@@ -253,7 +253,8 @@ impl Notes {
         }
     }
 
-    /// Adds a note if the change loses the managers' quorum, in which case none of the predicted steps could happen.
+    /// Adds a note if the change would leave the managers without a quorum. None of the predicted steps could then
+    /// happen.
     fn managers(&mut self, base: &Snapshot, changed: &Snapshot) {
         let managers = |s: &Snapshot| s.nodes().filter(|n| n.spec.role == Role::Manager).count();
         let up = |s: &Snapshot| {

@@ -23,8 +23,8 @@ pub const PORT_PUBLISHED: &str = "its port is published";
 const OVERRIDES_MAX: usize = 10;
 
 /// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
-/// conflict. The list is empty if no node serves routes. The swarm-wide route settings are merged into the labels, but
-/// not repeated for every service. Always parse the whole list together.
+/// conflict. The list is empty if no node serves routes. Always parse the whole list together, because only the first
+/// service's labels include the swarm-wide route settings.
 pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
     let Some(policy) = policy else { return Vec::new() };
@@ -107,7 +107,7 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
 }
 
 /// Returns a warning for each override that involves a route of the service `id`. In an override, one route rejects or
-/// redirects requests that are meant for another route. Traefik might have served these requests.
+/// redirects requests that are meant for another route. This differs from Traefik, which might serve these requests.
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
@@ -167,14 +167,16 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     errors.chain(override_warnings(snapshot, id)).chain(ports).chain(hidden).collect()
 }
 
-/// Returns true if the service publishes this TCP port, which takes precedence over all routes.
+/// Returns true if the service publishes this TCP port. The service then receives all traffic on the port, bypassing
+/// the routes.
 pub(crate) fn publishes(service: &Service, port: u16) -> bool {
     let specified = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let is_match = |p: &PortConfig| p.protocol == Protocol::Tcp && p.published_port == port;
     service.endpoint.ports.iter().chain(specified).any(is_match)
 }
 
-/// Returns a host reservation that the spec violates: the spec has a route for the host, but lacks the required label.
+/// Returns a host reservation that the spec violates: the spec has a route for the host, but lacks the label that the
+/// reservation requires.
 pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Option<&'a ReservedHost> {
     if policy.reserved.is_empty() || !spec.has_routes() {
         return None;

@@ -16,7 +16,7 @@ use tokio::net::UdpSocket;
 const HEADER_BYTES: usize = 16;
 /// The size of `nfgenmsg`, which follows the header of netfilter messages: family, version and two unused bytes.
 pub(super) const NFGENMSG_BYTES: usize = 4;
-/// The flag in the type of a nested attribute.
+/// The bit in an attribute's type that marks the attribute as nested.
 pub(super) const NESTED: u16 = 0x8000;
 const REQUEST: u16 = 1;
 const ACKNOWLEDGE: u16 = 4;

@@ -16,7 +16,7 @@ pub(crate) fn desired_ingress(desired: &DesiredNetworks, state: &DriverState, up
         result.containers.extend(containers.map(|(name, endpoint)| (name, endpoint.ingress_container())));
     }
     let network = desired.networks.values().find(|network| network.spec.ingress);
-    // A swarm without published ports or HTTP routes leaves the host unchanged.
+    // Leave the host's network unchanged if the swarm has no published ports or HTTP routes.
     let is_used =
         |network: &&std::sync::Arc<Network>| !result.containers.is_empty() || desired.uses_ingress(&network.id);
     if let Some(network) = network.filter(is_used).filter(|n| !n.spec.is_encrypted()) {

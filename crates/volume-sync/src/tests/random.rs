@@ -1,5 +1,5 @@
-//! Randomized tests of the volume copy protocol. They run it repeatedly, change the source between and during these
-//! passes, and interrupt some passes. After the final pass, the copy must equal the source.
+//! Randomized tests of the volume copy protocol. A *pass* is one run of the protocol. The tests run many passes, change
+//! the source between and during them, and interrupt some. After the final pass, the copy must equal the source.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -11,7 +11,8 @@ use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags};
 use super::{Fixture, Rng, cut_after, settle};
 use crate::Pass;
 
-/// Picks from a small set of paths, so that a path often changes its file type and hard links often form and break.
+/// Picks from a small set of paths, so that a path often changes its file type and hard links are often created and
+/// removed.
 fn random_path(root: &Path, rng: &mut Rng) -> PathBuf {
     (0..=rng.below(2) * rng.below(3)).fold(root.to_owned(), |path, _| path.join(["a", "a.b", "b", "c"][rng.below(4)]))
 }

@@ -19,8 +19,8 @@ use usage::ResourceUsage;
 
 const USAGE: &str = "cargo xtask soak [--minutes N]   duration of the test (default: 120)";
 const DEFAULT_MINUTES: u64 = 120;
-/// The number of rounds that establish the baseline. After these rounds, the task histories are full, and every node
-/// that the workload disrupts has had a fault.
+/// The number of rounds that establish the baseline. After these rounds, the task histories are full, and the workload
+/// has disrupted each of its target nodes at least once.
 const WARM_UP_ROUNDS: usize = 4;
 /// How long the cleanup after a round may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);

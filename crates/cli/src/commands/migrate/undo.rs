@@ -87,7 +87,7 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
     if phase <= Phase::Undoing {
         ctx.line("Stopping the Swarmlite swarm")?;
         migration.enter(Phase::Undoing).await?;
-        // All daemons stop first, so that none replaces a stopped task.
+        // Stop all daemons before stopping any task, because a running daemon could replace a stopped task.
         migration.everywhere("stop the daemon", "stop_daemon", "").await?;
         migration.everywhere("leave the Swarmlite swarm", "leave_swarmlite", &migration.grace_periods()).await?;
         // If the migration was interrupted, some nodes may still be in the Docker swarm. They must leave too, because
@@ -130,11 +130,11 @@ async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
     }
 }
 
-/// Keeps tasks on the nodes that have their local data. If a task did not restart, Docker may schedule its replacement
-/// on any node once the nodes are active again.
+/// Keeps tasks on the nodes that have their local data. The nodes are still paused at this point. Once they are active,
+/// Docker may use any of them to replace a task that did not restart.
 ///
-/// A service with one replica is constrained to the node that has its data. For a service with more replicas, this
-/// fails unless `force` is set.
+/// If such a task has local data and is its service's only replica, this function constrains the service to the task's
+/// node. If the service has more replicas, the function fails unless `force` is set.
 async fn keep_tasks_with_data(
     ctx: &Context,
     migration: &Migration,
@@ -144,8 +144,9 @@ async fn keep_tasks_with_data(
     let (swarm, mut problems) = (&migration.record.swarm, Vec::new());
     for service in &swarm.services {
         let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
-        // Find the tasks that should run again, which `last_tasks` marks as `shutdown`. A task that exited just before
-        // the migration is included if Docker had not scheduled its replacement yet.
+        // Find the tasks that should run again. In the result of `last_tasks`, `shutdown` means that the task's slot
+        // still needs a running task. A task that exited just before the migration is included if Docker had not
+        // scheduled its replacement yet.
         let to_run = swarm.last_tasks(service).into_iter().filter(|(_, state)| *state == "shutdown");
         // For a global service, keep only the tasks that were running. The other tasks may be left over on nodes where
         // the service no longer runs.

@@ -81,7 +81,8 @@ async fn attack_24_files_are_in_memory_with_strict_modes() {
     }
 }
 
-/// A node's first tasks start concurrently. One task's mount must not hide the files of another.
+/// A node's first tasks may start concurrently, but only one may mount the shared tmpfs. A second mount would hide the
+/// files in the first.
 // Promise: secret-memory
 #[test]
 fn attack_24_concurrent_tasks_share_one_mount() {
