@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 /// A target is reset after this many inputs, so that replaying a failure needs only the inputs since the last reset.
 pub const INPUTS_PER_ROUND: u64 = 64;
 const INPUT_TIME_MAX: Duration = Duration::from_secs(2);
-/// How often a slow input is timed again before it is reported, in case the host was busy.
+/// The number of times to rerun a slow input before reporting it. The first run may have been slow only because the
+/// host was busy.
 const SLOW_INPUT_RETRIES: usize = 3;
 /// An input that takes this long is considered to hang.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);

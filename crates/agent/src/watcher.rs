@@ -39,7 +39,8 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
             Some(Err(error)) => {
                 tracing::info!("failed to follow the engine's events: {error}");
                 failures += 1;
-                // A busy engine may be slow to list containers, so try another call before considering it unavailable.
+                // Listing containers can time out on an engine that is only busy. Probe the engine with a different
+                // call before marking it unavailable.
                 !error.is_unavailable() || last_response.elapsed() >= UNAVAILABLE_AFTER && is_responsive(&context).await
             }
         };

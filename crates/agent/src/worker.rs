@@ -25,7 +25,8 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 /// The worker's initial state and output channels.
 pub(crate) struct WorkerInit {
     pub(crate) saved: SavedState,
-    /// Publishes the received network state, which is then saved and used in assignment requests.
+    /// Publishes the network state received from the managers. The agent saves this state to disk. It also includes the
+    /// state's versions in assignment requests, so that a manager can send only the changes.
     pub(crate) network_state: watch::Sender<ReceivedNetworks>,
     pub(crate) view: Arc<Mutex<Vec<Task>>>,
 }
@@ -43,7 +44,7 @@ pub(crate) struct Worker {
     synced: bool,
     /// Whether the leftover secret and config files of deleted tasks have been cleaned up.
     files_swept: bool,
-    /// Containers without a task that are being removed.
+    /// The orphaned containers (those without a task) whose removal is in progress.
     orphans: BTreeSet<String>,
     /// The plugins that were installed for tasks of this node.
     plugins: OwnedPlugins,
@@ -316,8 +317,8 @@ impl Worker {
     fn resend_newer_statuses(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(runner_handle), Some(task)) = (self.runners.get(&id), self.set.task(&id)) else { continue };
-            // Also resend the status if the manager's copy lacks its listeners (listening ports), because managers of
-            // earlier releases drop that field.
+            // Managers of earlier releases drop the `listeners` field (the task's listening ports). Also resend the
+            // status if the manager's copy lacks that field.
             let lacks_listeners = runner_handle.status.listeners.is_some() && task.status.listeners.is_none();
             let is_newer = (runner_handle.status.state, lacks_listeners) > (task.status.state, false);
             if is_newer && !self.handle.outbox.has(&id) {
@@ -423,8 +424,8 @@ impl Worker {
         self.plugins.claim(claim, supersedes)
     }
 
-    /// Removes the plugins that no task needs. An assigned task needs its plugin unless the task is being removed. A
-    /// task that is still stopping also needs its plugin, in order to disable it.
+    /// Removes the plugins that no task needs. An assigned task needs its plugin unless the task is being removed. The
+    /// plugin is also kept while its task is stopping, because the runner must disable it.
     fn sweep_plugins(&mut self) {
         if !self.synced || self.plugins.0.is_empty() {
             return;

@@ -85,7 +85,7 @@ async fn init_forwards_options_and_returns_node_id() {
         world.post("/swarm/init", &body).await.is(400, text);
     }
     assert_eq!(world.swarm.inits.lock().len(), 1);
-    // The node, not the API, decides whether a new cluster can be forced.
+    // The API passes `ForceNewCluster` on to the node, which decides whether to allow it.
     world.post("/swarm/init", &with("ForceNewCluster", json!(true))).await.ok(200);
     assert!(world.swarm.inits.lock()[1].force_new_cluster);
 }
@@ -295,7 +295,7 @@ async fn raft_settings_are_stored_and_returned() {
         (json!({"ElectionTick": 3}), json!([0, 500, 3, 1])),
         (json!({"KeepOldSnapshots": 2, "LogEntriesForSlowFollowers": 20}), json!([2, 20, 3, 1])),
         (json!({"ElectionTick": 40, "HeartbeatTick": 4}), json!([2, 20, 40, 4])),
-        // 0 is a valid number of old snapshots, but means "unchanged" for the ticks.
+        // `KeepOldSnapshots` can be set to 0. For the two tick settings, 0 keeps the current value.
         (json!({"KeepOldSnapshots": 0, "ElectionTick": 0, "HeartbeatTick": 0}), json!([0, 20, 40, 4])),
     ] {
         let version = world.version_of("/swarm").await;
@@ -389,7 +389,7 @@ async fn node_removal_requires_a_down_worker() {
     world.store.propose(tx).await.expect("an update");
     world.delete("/nodes/host2").await.ok(200);
     world.get(&format!("/nodes/{two}")).await.is(404, &format!("node {two} not found"));
-    // The node's certificate may still be valid, so it is revoked.
+    // Removing the node must revoke its certificate, which may not have expired yet.
     let cluster = world.store.local().cluster().expect("the cluster").clone();
     assert!(cluster.removed_nodes.contains_key(&two));
     assert!(cluster.security.gossip_rotation.asked, "removing a node must rotate the gossip key");

@@ -146,7 +146,8 @@ fn task_waits_for_a_down_or_drained_node() {
     world.node_up(&a);
     world.settle();
     assert_eq!(hosts(&world, &db), "a");
-    // These nodes run an earlier release, so the drain cannot move the volume.
+    // By default, `World` simulates nodes of an earlier release that cannot move volumes. The drain therefore leaves
+    // the volume on `a`.
     world.set_availability(&a, Availability::Drain);
     world.settle();
     assert_pending(&world, &db, "which is drained; run `swarmlite node update --availability active a`");
@@ -277,7 +278,9 @@ fn failed_start_leaves_the_node_only_if_the_volume_is_new() {
         world.settle();
     };
     let port_in_use = "starting container failed: port is already allocated";
-    // A container that was removed before it became healthy may have written to the volume.
+    // After a port conflict, the container never ran, so the service can move to `b`. "No such container" means that
+    // the container was removed before it became healthy. It may have written to the volume, so the service stays on
+    // `a`.
     for (error, host) in [(port_in_use, "b"), ("No such container: db.1", "a")] {
         let mut world = world();
         let db = world.create_service("db", 1, mounting(&["rows"]));
@@ -510,8 +513,8 @@ fn upgrade_keeps_separate_copies_of_one_name() {
         let (service, node_id) = (world.service(&id), Some(node(&world, host)));
         let (service_id, service_name, spec) = (id.clone(), service.spec.name, service.spec.task);
         let task = Task { id: testing::id(900 + n), service_id, service_name, spec, node_id, ..testing::task() };
-        // Set up running tasks without volume records, as an earlier release would have left them. `World::apply` would
-        // reject a task that is created as running.
+        // Set up running tasks without volume records, as an earlier release would have left them. This needs
+        // `apply_unchecked`, because `World::apply` rejects a new task that is already running.
         (id, task)
     });
     let mut tx = Transaction::new(world.now);

@@ -41,7 +41,7 @@ pub(crate) async fn forward(
             parts.headers.remove(TRANSFER_ENCODING);
             Response::from_parts(parts, Either::Left(body))
         }
-        // Once the request has been sent, its outcome is unknown.
+        // `take_message` returns the request only if it was never sent. Otherwise, the daemon may have applied it.
         Err(mut error) => match error.take_message() {
             Some(_unsent) => daemon_unreachable(error.error()),
             None => error_response(
@@ -81,8 +81,8 @@ where
     Ok(sender)
 }
 
-/// Builds a 401 whose `WWW-Authenticate` header makes the page discard its token. The status alone is ambiguous,
-/// because the API also passes on a registry's 401.
+/// Builds a 401 whose `WWW-Authenticate` header makes the page discard its token. The page cannot rely on the status
+/// alone, because the API also forwards 401 responses from image registries.
 fn sign_in_required() -> Response<Body> {
     let mut rejection =
         error_response(StatusCode::UNAUTHORIZED, "you are not signed in, or your session has expired; sign in again");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The delay per node, about ten times as long as it takes to process a node.
 const DELAY_PER_NODE: Duration = Duration::from_micros(20);
-/// Smaller swarms are not throttled, because a pass finishes before the next event arrives.
+/// A pass over fewer nodes than this is not throttled, because it finishes before the next event arrives.
 const MIN_THROTTLED_NODES: usize = 100;
 
 /// Sleeps in proportion to `nodes`, the number of nodes that the last pass processed.

@@ -1,4 +1,4 @@
-//! Sends task statuses and session reports from a manager to the leader. A separate loop sends each of the two. Updates
+//! Sends task statuses and session reports from a manager to the leader. Each kind of report has its own loop. Updates
 //! that arrive while a report is in flight are batched into the next report.
 
 use crate::pace;
@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_REPORT_STATUSES: usize = 2_000;
 /// Maximum size of the statuses in one report.
 const MAX_REPORT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 2;
-/// Capacity of the queue of agents' requests.
+/// Maximum number of agent requests in the status queue.
 const QUEUE_CAPACITY: usize = 4_096;
 
 /// The sending side of the status queue.

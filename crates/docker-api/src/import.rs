@@ -39,15 +39,15 @@ bodies! {
         "Volumes" volumes: BTreeMap<String, String>, "omit";
     }
 
-    /// A task that has ended.
+    /// A task from the Docker swarm. It is always imported in a terminal state, even if it was running in Docker.
     pub struct ImportedTask {
         /// The task's ID.
         "ID" id: String;
         /// The slot number, which is 0 in a global service.
         "Slot" slot: u64;
-        /// The ID of the Swarmlite node on whose host the task ran, if any.
+        /// The host that ran the task, identified by its new Swarmlite node ID. Empty if there is no such node.
         "NodeID" node_id: String, "omit";
-        /// The final state: `complete`, `failed` or `shutdown`. `shutdown` means that the task must be restarted.
+        /// The final state: `complete`, `failed` or `shutdown`. `shutdown` means that the slot needs a new task.
         "State" state: String;
         /// The volumes on the task's node that keep their data on shared storage.
         "NonLocalVolumes" non_local_volumes: Vec<String>, "omit";

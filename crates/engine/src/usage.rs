@@ -41,9 +41,11 @@ pub struct UsageReading {
 pub trait Usage {
     /// Returns one entry for each target. An entry is `None` if the container is not running or cannot be measured.
     async fn container_usage(&self, targets: &[UsageTarget]) -> Vec<Option<UsageReading>>;
-    /// Measures the engine's host. Returns `None` if this process cannot see it.
+    /// Measures the engine's host. Returns `None` if the host's counters cannot be read, for example because the engine
+    /// is remote.
     async fn host_usage(&self) -> Option<UsageReading>;
-    /// Returns one sample of Docker's `GET /containers/{id}/stats`, as JSON without the previous CPU sample.
+    /// Returns one sample of Docker's `GET /containers/{id}/stats` as JSON. Docker's `precpu_stats` field (the previous
+    /// CPU sample) is not filled in.
     async fn container_stats(&self, id: &str) -> Result<Bytes, EngineError>;
 }
 

@@ -114,7 +114,7 @@ async fn error_in_progress_stream_fails_the_pull() {
         matches!(&error, EngineError::Rejected(message) if message.starts_with("incorrect privileges: ")),
         "{error}"
     );
-    // The name was taken during the pull.
+    // Another plugin with the same name was installed during the pull.
     let error = failed(&["{\"error\":\"plugin net:latest already exists\"}"]).await;
     assert_eq!(error, EngineError::Conflict("plugin net:latest already exists".into()));
 }

@@ -112,14 +112,14 @@ impl EncryptedSocket {
 impl Socket for EncryptedSocket {
     /// Never fails: chitchat would only log the error, and gossip tolerates lost datagrams.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        // chitchat periodically contacts dead nodes. After a restart, it treats this node's previous instance as a dead
-        // node with the same address. Datagrams sent there would come back and be counted as replays, which looks like
-        // an attack.
+        // Never send to this node's own address. chitchat tries to, because it periodically contacts dead nodes. After
+        // a restart, it treats this node's previous instance as a dead node with the same address. Datagrams sent there
+        // would come back and be counted as replays, which looks like an attack.
         if to == self.config.advertise_addr || !self.enabled.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // Do not send an empty `Ack`. It is the last of a round's three messages and serves only to carry changes, so
-        // the peer does not wait for it.
+        // Do not send an empty `Ack`. A gossip round consists of `Syn`, `SynAck` and `Ack`. The `Ack` only carries
+        // changes, and the peer does not wait for it.
         if message == (ChitchatMessage::Ack { delta: Default::default() }) {
             return Ok(());
         }
@@ -181,8 +181,8 @@ pub(crate) type DropCounter = fn(&mut GossipCounters) -> &mut u64;
 
 impl DatagramReceiver {
     pub(crate) fn new(now: Instant, timings: &GossipTimings, fast_heartbeat: Arc<FastHeartbeat>) -> DatagramReceiver {
-        // chitchat declares an unresponsive node dead after at most `max_interval` times `phi_threshold`, and deletes
-        // it after the grace period.
+        // `retention` is the longest time that chitchat remembers an unresponsive node. chitchat declares the node dead
+        // within `max_interval * phi_threshold`, and deletes it `dead_node_grace` later.
         let retention = timings.dead_node_grace + timings.max_interval.mul_f64(timings.phi_threshold);
         let (replay, reassembly) = (ReplayWindow::default(), Reassembly::default());
         DatagramReceiver {
@@ -199,7 +199,8 @@ impl DatagramReceiver {
         self.limiter.known()
     }
 
-    /// Processes a datagram and returns the message that it completes, if any. Cheap checks come before authentication.
+    /// Processes a datagram. Returns the reassembled message once all its fragments have arrived. Cheap checks come
+    /// before authentication.
     pub(crate) fn accept(
         &mut self,
         datagram: &[u8],

@@ -65,7 +65,8 @@ async fn attack_21_old_key_or_version_is_rejected() {
     }
     let before = nodes[0].gossip.counters();
     assert_eq!(before.unknown_key, 0, "all nodes rotated in step");
-    // Replay a datagram recorded under the first key: unchanged, with the new key's ID, and with other versions.
+    // Replay a datagram that was encrypted with the old key. Send it unchanged, then with the new key's ID in its
+    // header, and then with two unsupported protocol versions.
     cluster.net.inject(&old, addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 1, 2), addr(1), addr(0));
     cluster.net.inject(&with_header(&old, 0, 1), addr(1), addr(0));

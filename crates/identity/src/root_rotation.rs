@@ -104,12 +104,13 @@ fn pending_node(node: &Node, issuer: Option<&RootDescription>, root_pem: &str) -
     Some(PendingNode { node: node.id.clone(), hostname, state: node.status.state, missing })
 }
 
-/// The outcome of a request for a new root, before cross-signing.
+/// How to handle a request for a new root.
 #[derive(Debug)]
 enum RotationPlan {
-    /// No cross-signing is needed. This is the resulting cluster.
+    /// No new rotation starts, because the requested root is already the current root or the rotation's target. Holds
+    /// the updated cluster.
     Immediate(Box<Cluster>),
-    /// Rotate to this root.
+    /// Cross-sign this root, and start a rotation to it.
     RotateTo(RootCa),
 }
 
@@ -165,9 +166,9 @@ fn update_key(root: &mut RootCa, requested: RootCa) -> bool {
     root.has_key() && !had_key
 }
 
-/// Removes the external CAs of the root that signs node certificates. This is called when a user supplies that root's
-/// private key so that the managers can sign locally. If an external CA stayed configured, the managers would keep
-/// calling it, even after it was shut down.
+/// Removes the external CAs that are configured for the signing root (the root that issues node certificates). This is
+/// called when a user supplies that root's private key so that the managers can sign locally. If an external CA stayed
+/// configured, the managers would keep calling it, even after it was shut down.
 fn remove_external_cas(cluster: &mut Cluster) {
     let gone = cluster.external_cas_of(cluster.signing_root());
     let gone: Vec<model::ExternalCa> = gone.into_iter().cloned().collect();
@@ -204,8 +205,8 @@ pub(crate) fn begin(
 fn finish(cluster: &Cluster, rand: &dyn Rand) -> Option<Cluster> {
     let mut cluster = cluster.clone();
     let old = std::mem::replace(&mut cluster.root_ca, cluster.security.root_rotation.take()?.new);
-    // An external CA without an explicit root certificate is assumed to sign for the current root. That assumption is
-    // now wrong, because the CA has only the old root's key. Pin the CA to the old root.
+    // An external CA without an explicit root certificate is assumed to sign for the current root. The current root has
+    // just changed, but the CA has only the old root's key. Pin the CA to the old root.
     for ca in cluster.spec.external_cas.iter_mut().filter(|ca| ca.ca_cert_pem.trim().is_empty()) {
         ca.ca_cert_pem.clone_from(&old.cert_pem);
     }
@@ -447,7 +448,8 @@ mod tests {
         let second = begin(&first, NewRoot::Generated, NOW, &OsRand).unwrap();
         assert_eq!(second.root_ca, before.root_ca);
         assert_ne!(second.signing_root(), first.signing_root());
-        // A node that switched to the first target is still trusted by all, and switches again.
+        // A node that switched to the first target is still trusted by all nodes, but it must switch to the second
+        // target.
         let moved = identity(&first, 1);
         assert!(moved.with_trust(before.root_ca.cert_pem.clone()).is_ok());
         assert!(moved.with_trust(second.trusted_roots_pem()).is_ok());

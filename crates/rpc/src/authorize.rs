@@ -38,16 +38,17 @@ pub(crate) struct Connection {
 pub(crate) struct ClientCert {
     peer: Peer,
     expires_at: Duration,
-    /// Identifies the cluster state from which the certificate was issued.
+    /// The Raft log index at which the certificate claims to have been issued.
     issued: IssuanceClaim,
     chain: Vec<CertificateDer<'static>>,
     /// The cache of `is_trusted`: the server's identity at the last check, and whether its root CAs verified `chain`.
     last_check: Mutex<(Arc<Identity>, bool)>,
 }
 
-/// Passes a request to `inner` only if the authorization table allows it, without reading the body first. Every data
-/// frame of a stream is authorized again, so a removed or demoted node also loses its open streams. A unary call is
-/// also authorized when its request body ends, so a caller that loses access cannot complete a call in progress.
+/// Passes a request to `inner` only if the authorization table allows it. This check runs before the body is read.
+/// Every data frame of a stream is authorized again, so a removed or demoted node also loses its open streams. A unary
+/// call is also authorized when its request body ends, so a caller that loses access cannot complete a call in
+/// progress.
 #[derive(Clone)]
 pub(crate) struct Authorize<S> {
     pub(crate) inner: S,
@@ -88,7 +89,7 @@ impl ClientCert {
         }))
     }
 
-    /// Returns the role in the certificate, which the node may have lost since.
+    /// Returns the role in the certificate. The node's role may have changed since the certificate was issued.
     pub(crate) fn role(&self) -> Role {
         self.peer.role
     }

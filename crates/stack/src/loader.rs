@@ -19,7 +19,8 @@ const MAX_ERRORS: usize = 20;
 /// The variables, budget and diagnostics of one load.
 pub(crate) struct Loader<'a> {
     pub(crate) variables: Variables<'a>,
-    /// The `.env` defaults that apply to included files. Files with identical defaults share one entry.
+    /// The default variable values (from `.env` files) of each included Compose file. Files with identical defaults
+    /// share one entry.
     pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
     /// The first file's directory, to which all paths are relative.
     pub(crate) directory: String,

@@ -1,5 +1,5 @@
-//! Checks the sources, bans, licenses and security advisories of dependencies with cargo-deny. `deny.toml` holds the
-//! policy, and architecture decision record 5 explains the approach.
+//! Runs cargo-deny to check the dependencies for disallowed sources and licenses, banned crates and security
+//! advisories. `deny.toml` holds the policy, and architecture decision record 5 explains the approach.
 
 use crate::run;
 use std::fs;
@@ -56,8 +56,8 @@ pub(crate) fn advisories_command() -> Result<(), String> {
     }
 }
 
-/// Checks sources, bans and licenses. This needs the manifest of every crate in `Cargo.lock`, including crates for
-/// other platforms that no build has downloaded.
+/// Checks sources, bans and licenses. Runs `cargo fetch` first, because cargo-deny needs the manifest of every crate in
+/// `Cargo.lock`. A normal build does not download the crates for other platforms.
 pub(crate) fn check() -> Result<(), String> {
     let tool = install()?;
     let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_TIMEOUT)?;

@@ -12,7 +12,7 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::postgres::{self, Database, RowWriter};
 use swarmlite_tests::{node, programs};
 
-/// The variable that names the directory of an unpacked, current Docker Engine.
+/// The environment variable that holds the directory where a recent Docker Engine release is unpacked.
 const ENV_NEWER_ENGINE: &str = "SWARMLITE_TEST_NEWER_ENGINE";
 const NAMES: [&str; 5] = ["slm1", "slm2", "slm3", "slw1", "slw2"];
 const SUBNET: &str = "10.98.79";
@@ -274,7 +274,8 @@ impl Swarm {
         self.sh("swarmlite swarm unlock <unlock-key")?;
         assert_eq!(self.sh("objects")?, objects);
         self.sh(&format!("swarmlite node rm --force {old_id}"))?;
-        // The new task needs the imported secret and node constraint.
+        // Replace the task of the service `fixed`. The new task starts only if the imported secret and the service's
+        // `node.id` constraint are still valid after the restore.
         self.sh("timeout 100 swarmlite service update --no-resolve-image --secret-add password fixed")?;
         let secret = "docker exec $(docker ps -q -f name=fixed) busybox cat /run/secrets/password";
         assert_eq!(self.hosts[3].sh(secret)?, "correct-horse");
@@ -358,7 +359,7 @@ async fn swarm_of_a_newer_engine() -> Outcome<()> {
     scenario(Some(&std::env::var(ENV_NEWER_ENGINE).map_err(unset)?)).await
 }
 
-/// Only the benchmark suite runs this test. It reads the migration downtime from the output.
+/// Only the benchmark suite runs this test. The suite reads the migration downtime from the test's output.
 #[tokio::test]
 #[ignore = "requires root"]
 async fn first_attempt_migrates_untouched_swarm() -> Outcome<()> {

@@ -3,8 +3,8 @@
 use control::why::{ConnectionTrace, NodeRejection, ServiceExplanation, TaskExplanation, TraceStage, TraceStep};
 use docker_api::{DiagnosedService, NetworkPath, NetworkPathStep, RejectedNode, TaskDiagnosis};
 
-/// The maximum number of tasks in a response, because each may list every node. Other tasks can be queried
-/// individually.
+/// The maximum number of tasks in a response. The limit is needed because each task's diagnosis may list every node.
+/// Other tasks can be queried individually.
 const TASKS_MAX: usize = 200;
 
 /// Converts a diagnosis.

@@ -21,7 +21,8 @@ pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
         spec: TaskSpec { runtime: String::new(), ..task_spec(&t.spec) },
         service_id: t.service_id.to_string(),
         slot: t.slot,
-        // Docker assigns a global task to its node at creation.
+        // In Docker, a global service's task has a node ID as soon as it is created. To match that, report `for_node`
+        // until the task is scheduled.
         node_id: t.node_id.as_ref().or(t.for_node.as_ref()).map(ToString::to_string).unwrap_or_default(),
         generic_resources: assigned_resources(&t.generic),
         job_iteration: t.job_iteration.map(version),

@@ -51,7 +51,7 @@ const SURNAMES: [&str; 40] = [
     "wirth",
 ];
 
-/// Returns a random name for which `taken` is false. If few names are left, it appends a number.
+/// Returns a random name for which `taken` is false. If repeated attempts find no free name, it appends a number.
 pub(crate) fn generate(rand: &dyn Rand, taken: impl Fn(&str) -> bool) -> String {
     for _ in 0..16 {
         let name = pick(rand);

@@ -140,7 +140,7 @@ async fn hung_leader_fails_before_checkers_time_out() {
 async fn idle_connections_time_out_and_block_no_others() {
     let server = TestServer::open();
     let idle: Vec<DuplexStream> = (0..PER_SOURCE_MAX).map(|_| server.connect(CLIENT)).collect();
-    // Each source has its own limit.
+    // Each client address has its own connection limit.
     let request = async |from| {
         let (mut stream, mut response) = (server.connect(from), String::new());
         let _may_be_closed = stream.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;

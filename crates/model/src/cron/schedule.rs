@@ -18,7 +18,8 @@ use std::time::Duration;
 const DAYS_MAX: usize = 366 * 45;
 /// The maximum length of a schedule.
 const BYTES_MAX: usize = 256;
-/// The largest backward clock change in any time zone. The search for the next run starts this much earlier.
+/// The largest backward clock change in any time zone. `next_after` starts its search this many hours before the given
+/// local time, because earlier local times may occur again.
 const SET_BACK_MAX_HOURS: i64 = 3;
 
 /// A crontab schedule: minute, hour, day of the month, month and day of the week.
@@ -213,7 +214,8 @@ impl Field {
         let (from, to) = match range.split_once('-') {
             _ if range == "*" => (self.min, self.max),
             Some((from, to)) => (self.number(from)?, self.number(to)?),
-            // `5/15` continues to the field's maximum.
+            // A single number with a step starts a range that ends at the field's maximum. For minutes, `5/15` means
+            // `5-59/15`.
             None => (self.number(range)?, if step.is_some() { self.max } else { self.number(range)? }),
         };
         let step = usize::try_from(step.unwrap_or(1)).ok()?;

@@ -29,7 +29,8 @@ pub(crate) struct LeaderTask {
     pub(crate) name: &'static str,
     /// The minimum interval between two passes, and the delay before a new leader's first pass.
     pub(crate) min_interval: Duration,
-    /// Whether to log its steps as warnings, because an operator should investigate why they were needed.
+    /// Whether to log the task's committed changes as warnings. Set this if an operator should investigate why a change
+    /// was needed.
     pub(crate) warns: bool,
     /// Decides the next action. Pure, except for the random number generator in its inputs.
     pub(crate) decide: fn(&Snapshot, &TaskInputs<'_>, Timestamp) -> TaskAction,
@@ -59,7 +60,7 @@ pub(crate) enum TaskAction {
 
 /// The leader's resources for running its tasks.
 pub(crate) struct LeaderContext<'a> {
-    /// Accepts proposals only in the leader's term.
+    /// The store. It rejects proposals once this leader's Raft term has ended.
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) env: &'a Env,
     pub(crate) load: SharedLoad,
@@ -111,8 +112,8 @@ impl<'a> TaskRunner<'a> {
             earliest = Instant::now() + self.task.min_interval;
             tokio::select! {
                 biased;
-                // Changes to service tasks are skipped, because no leader task waits for them. A closed store needs no
-                // handling, because the manager then stops and drops this loop.
+                // Ignore commits that change only services' tasks (`model::Task`). No `LeaderTask` waits for such a
+                // change. A closed store needs no handling, because the manager then stops and drops this loop.
                 () = self.changes.next_non_task_change() => {}
                 Ok(()) = self.gossip.changed() => {}
                 () = tokio::time::sleep(delay) => {}

@@ -122,7 +122,8 @@ pub(crate) fn addresses(
     listen: &str,
     advertise: &str,
 ) -> Result<(SocketAddr, SocketAddr), SwarmError> {
-    // Clients send Docker's default if the user specified nothing. The daemon's own setting then applies.
+    // If the user specifies no listen address, clients send Docker's default. Treat that value as unset, and use the
+    // daemon's setting.
     let listen = if addr::is_default_listen(listen) { config.listen_addr.as_str() } else { listen };
     let listen = addr::parse(listen, addr::CONTROL_PORT, &*context.interfaces).map_err(invalid)?;
     let advertise = if advertise.is_empty() { config.advertise_addr.as_str() } else { advertise };
@@ -130,8 +131,8 @@ pub(crate) fn addresses(
     Ok((listen, advertise))
 }
 
-/// Returns the interface of the advertised address, unless the request or the daemon's configuration specifies the
-/// address.
+/// Returns the network interface of an advertised address that was detected automatically. Returns `None` if the
+/// request or the daemon's configuration specifies the address.
 fn detect_advertise_interface(
     config: &NodeConfig,
     context: &NodeContext,

@@ -20,7 +20,8 @@ use tokio::task::JoinHandle;
 
 /// The maximum number of tasks in one request.
 const TASKS_MAX: usize = 1000;
-/// The maximum number of concurrent reads without `follow`. A node serves up to 64 readers.
+/// The maximum number of concurrent reads without `follow`. This is below the limit of 64 concurrent log streams that
+/// each agent enforces.
 const MAX_CONCURRENT_READS: usize = 50;
 /// The delay before reopening the broken stream of a task that is still running.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -31,7 +32,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 type LineResult = Result<LogLine, LogError>;
 
-/// The resolved object whose logs are read.
+/// The service or task whose logs are read.
 #[derive(Debug, Clone)]
 pub(super) enum LogSource {
     Service(ServiceId),
@@ -258,8 +259,8 @@ impl Shared {
         self.api.deps().swarm.logs(request).await
     }
 
-    /// Reads a task's existing logs into the tail buffer. Returns the time up to which they were read, or `None` if the
-    /// node did not respond.
+    /// Reads a task's existing logs into the tail buffer. Returns the timestamp at which `follow` should resume, or
+    /// `None` if the node did not respond.
     async fn read_tail(
         &self,
         task: &Task,
@@ -342,7 +343,7 @@ impl Shared {
     }
 
     /// Reports in mid-stream that a task's logs are unavailable. The warning is sent as an ordinary log line, because
-    /// clients stop at a server error frame.
+    /// an error frame would make the client stop reading.
     async fn send_warning(&self, task: &Task, e: &LogError) {
         let data = incomplete(&reason(task, e)).into();
         let line = LogLine { stderr: true, at_unix_ns: self.api.now().0, data, ..LogLine::default() };

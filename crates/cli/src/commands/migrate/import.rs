@@ -46,8 +46,8 @@ pub(super) async fn services(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) 
         };
         update_node(ctx, id, apply).await?;
     }
-    // If a service had pending tasks in Docker, import it last. The tasks that were running then get their resources
-    // first.
+    // If a service had pending tasks in Docker, import it last. This gives previously running tasks the first claim on
+    // the nodes' resources.
     let mut services: Vec<&Service> = swarm.services.iter().collect();
     services.sort_by_cached_key(|service| swarm.tasks_of(service).any(|task| task.status.state == "pending"));
     for service in services {

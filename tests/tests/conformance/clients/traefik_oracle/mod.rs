@@ -2,8 +2,8 @@
 //! proxy must block every request that Traefik blocks. If the proxy blocks a request that Traefik serves, the proxy
 //! must warn about the labels. `is_documented` lists the two exceptions.
 //!
-//! Traefik has TLS enabled for all routers on port 443, and no redirect on port 80. `SWARMLITE_ORACLE_SEEDS=FIRST..END`
-//! selects other seeds.
+//! Traefik has TLS enabled for all routers on port 443, and no redirect on port 80. The labels and requests are
+//! generated from the seeds in `SEEDS`. Set `SWARMLITE_ORACLE_SEEDS=FIRST..END` to use a different range.
 
 mod features;
 mod generate;
@@ -116,8 +116,8 @@ fn compare(own: &Reply, traefik: &Reply, may_block: bool) -> Option<&'static str
     }
 }
 
-/// Returns true for the two documented cases in which the proxy blocks a request without a warning: 400 for an
-/// ambiguous path, and the HTTPS redirect of a router without entry points.
+/// Returns true for the two documented cases in which the proxy blocks a request without a warning. The proxy responds
+/// with 400 if the path is ambiguous. It redirects to HTTPS if the router's labels name no entry points.
 fn is_documented(table: &RouteTable, probe: &Probe, own: &Reply) -> bool {
     let (host, path) =
         (probe.host.split(':').next().unwrap_or_default(), probe.target.split('?').next().unwrap_or_default());
@@ -148,8 +148,8 @@ async fn start_proxy() -> Fallible<(Arc<Proxy>, [u16; 2])> {
 }
 
 /// Returns a service that responds with `seed` in the `X-Served` header. The test polls this service to detect when
-/// Traefik has loaded the labels for `seed`. The service's router uses `trim@file`, so the response also proves that
-/// Traefik has loaded the dynamic configuration file.
+/// Traefik has loaded the labels for `seed`. The response also proves that Traefik has loaded the dynamic configuration
+/// file, because the router uses a middleware from that file (`trim@file`).
 fn marker(seed: u64) -> (&'static str, Labels) {
     let mut labels = Labels::from([port_label("marker", 1), enable_label("true")]);
     labels.insert("traefik.http.middlewares.marker.headers.customresponseheaders.X-Served".into(), seed.to_string());
