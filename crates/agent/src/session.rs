@@ -223,7 +223,8 @@ impl Session {
         Err(ended)
     }
 
-    /// Waits until `engine_unavailable` equals `unavailable`. The watcher sets that flag after a long engine outage.
+    /// Waits until `engine_unavailable` equals `unavailable`. The `watcher` module sets that flag while the engine has
+    /// been unreachable for a long time.
     async fn wait_for_engine_state(&self, unavailable: bool) {
         // The context owns the sender, so this cannot fail.
         let _ = self.context.engine_unavailable.subscribe().wait_for(|current| *current == unavailable).await;
@@ -247,7 +248,7 @@ impl Session {
     fn apply_session_message(&self, message: proto::SessionMessage) {
         let subnets = |values: &[String]| values.iter().filter_map(|subnet| subnet.parse().ok()).collect();
         let routing = message.routing.map_or(Routing::Off, |routing| Routing::On {
-            // An invalid ID cannot match any secret.
+            // Each entry is the ID of a secret. Skip an invalid ID, because it cannot match any secret.
             certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect(),
             acme_challenges: routing.answers.into_iter().collect(),
             services: routing.services.into_iter().filter_map(routed_service).collect(),
@@ -297,8 +298,8 @@ impl Session {
     async fn send_heartbeats(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut info = self.info.subscribe();
         loop {
-            // Sending blocks if the manager stops reading. Time out, because the manager would then receive no more
-            // heartbeats.
+            // Sending blocks if the manager stops reading. In that case no heartbeat reaches the manager, so end the
+            // session after a timeout.
             match timeout(RPC_TIMEOUT, requests.send(request(Body::Heartbeat(proto::Heartbeat {})))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return SessionEnd::Closed("session"),
@@ -347,7 +348,7 @@ impl Session {
         }
     }
 
-    /// Applies the assignment stream. Returns `Ok` only if the worker is gone.
+    /// Applies the assignment stream. Returns `Ok` only if the worker (the agent's central loop) has stopped.
     async fn try_follow_assignments(&self, channel: &Channel, session_id: &str) -> Result<(), SessionEnd> {
         let mut client = client(channel);
         let mut have = self.worker.position().map(Into::into);
@@ -411,7 +412,8 @@ impl Session {
                     (failures, limit) = (0, (limit * 2).clamp(1, MAX_BATCH));
                     continue;
                 }
-                // A permanently rejected status must not block the others. Halve the batch to find it, then drop it.
+                // A permanently rejected status must not block the others. Halve the batch until it contains only that
+                // status, then drop the status.
                 Ok(Err(status)) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
                     limit = batch.statuses.len() / 2;
                     if let [(task, _)] = &batch.statuses[..] {

@@ -15,8 +15,8 @@ pub struct Csr {
     pub(crate) public_key: SubjectPublicKeyInfo,
     /// The public key as a DER SubjectPublicKeyInfo.
     pub(crate) public_key_der: Vec<u8>,
-    /// The whole CSR in DER, for forwarding to an external CA. The request to the CA specifies the subject and the
-    /// subject alternative names separately, overriding the values in the CSR.
+    /// The whole CSR in DER, for forwarding to an external CA. The subject and the subject alternative names are sent
+    /// alongside the CSR, and override the values in it.
     pub(crate) der: Vec<u8>,
 }
 

@@ -48,14 +48,14 @@ pub struct CronState {
     pub left_out: u64,
     /// The most recently started run ([`crate::JobRun::iteration`]). `None` before the first.
     pub started: Option<u64>,
-    /// The schedule and time zone that this state refers to. They are stored to detect a new schedule, which must not
-    /// trigger runs for past times.
+    /// The schedule and time zone that this state refers to. They are compared with the spec to detect a schedule
+    /// change. A new schedule must not trigger runs for times before the change.
     pub followed: String,
-    /// The last observed [`crate::TaskSpec::force_update`]. Increasing it requests an immediate run.
+    /// The last observed [`crate::TaskSpec::force_update`]. A higher value in the spec starts a run immediately.
     pub forced: u64,
-    /// Maps each open run's iteration to the number of tasks that must complete (0 for a global job). The latest run is
-    /// always open. An earlier run is open if it was unfinished when the latest run started. The number is stored per
-    /// run, because a service update affects only future runs. Empty before the first run.
+    /// The open runs: the latest run, and any earlier runs that were left running when it started. The key is the run's
+    /// iteration. The value is the number of tasks that must complete (0 for a global job). Each run stores that
+    /// number, because a service update affects only future runs. Empty before the first run.
     pub open: BTreeMap<u64, u64>,
 }
 

@@ -52,7 +52,7 @@ pub enum ProposeError {
     /// changed. The new leader decides whether the change is still needed.
     #[error("this manager lost leadership (Raft term {term}) before it could commit the change; nothing was changed")]
     Deposed {
-        /// The term in which the decision was made.
+        /// The term in which this manager prepared the transaction.
         term: u64,
     },
 }

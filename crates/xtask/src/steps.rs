@@ -43,7 +43,8 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
-    // This step comes early, so that Docker is installed during the first build and does not delay `conformance`.
+    // This step comes early, so that Docker is installed while the background lane is building, and does not delay
+    // `conformance`.
     step("docker", "a Docker Engine and the tools that the tests run", Foreground, 10, |c| {
         c.resources.docker_host().map(|_| Outcome::passed(1))
     }),

@@ -3,7 +3,7 @@
 //! to S43 and L14 in `docs/internals/specification.md`).
 //!
 //! The checker derives the expected data only from what users can see: these writes and the outcomes of volume
-//! operations. It does not consult the swarm's own record of the copies.
+//! operations. It does not consult the swarm's own record of where each volume is stored.
 
 use super::host::SimHost;
 use super::volume_user::{REPOSITORY, SERVICES, VOLUMES};
@@ -39,8 +39,8 @@ pub(super) struct VolumeChecker {
     stale: Vec<StaleCopy>,
     /// The node of every task that has mounted a volume, by task ID.
     tasks: BTreeMap<String, NodeId>,
-    /// The tasks on a lost node whose volume was restored on another node. The restore did not wait for these tasks to
-    /// stop, so they may still write to the stale copy.
+    /// The tasks that were left on a lost node when their volume was restored on another node. The restore did not wait
+    /// for these tasks to stop, so they may still write to the stale copy.
     abandoned: BTreeSet<String>,
     /// The restores during which the source node was down or removed.
     lost_source: BTreeSet<VolumeOperationId>,
@@ -56,7 +56,7 @@ pub(super) struct VolumeChecker {
 struct StaleCopy {
     host: usize,
     volume: String,
-    /// The name in the engine, which changes when a later move or restore replaces the data.
+    /// The copy's volume name in the engine. A later move or restore to this host renames the copy.
     name: String,
     writes: Vec<String>,
 }
@@ -146,7 +146,7 @@ impl VolumeChecker {
             OperationKind::Move => WorkloadEvent::Move,
             OperationKind::Restore { .. } if operation.source == operation.target => WorkloadEvent::RestoreInPlace,
             OperationKind::Restore { .. } => WorkloadEvent::RestoreElsewhere,
-            // Every run begins with a backup, so backups are not counted.
+            // The coverage does not count backups, because every simulation run begins with one.
             OperationKind::Backup(method) => return self.check_backup(operation, method, found),
             OperationKind::Remove { copies, .. } => {
                 return self.coverage.count(WorkloadEvent::Removal, !copies.is_empty());
@@ -293,8 +293,8 @@ impl VolumeChecker {
         for operation in state.volume_operations().filter(|operation| operation.phase != OperationPhase::Finished) {
             let lost_target = operation.target.as_ref().is_some_and(|node| down.contains(&self.host_of[node]));
             // Two steps can run only on the target node: replacing the data in place, and cleaning up. If that node is
-            // lost, these steps are allowed to stay unfinished. An unfinished replacement also keeps the database
-            // stopped.
+            // lost, these steps are allowed to stay unfinished. An unfinished replacement keeps the database stopped,
+            // so the services are not checked either.
             if lost_target && is_replacing_in_place(operation) {
                 return Vec::new();
             }

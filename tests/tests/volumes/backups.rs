@@ -154,7 +154,8 @@ async fn use_broken_repositories(cluster: &Cluster, workload: &Workload) -> Outc
     let listed = swarmlite(manager, &["volume", "ls"]).await?;
     ensure(listed.to_lowercase().contains("failed"), format!("`volume ls` does not show the failure:\n{listed}"))?;
 
-    // This repository is a directory, because the S3 server reports a full disk only as an internal error.
+    // Use a local directory as the full repository. The S3 server would report a full disk only as an internal error,
+    // which does not name the cause.
     log_step("backing up to a full repository");
     let mut shell = cluster.private_engines[node].command(Path::new("sh"))?;
     programs::run(shell.args(["-c", "mkdir /run/small && mount -t tmpfs -o size=256k small /run/small"]))?;

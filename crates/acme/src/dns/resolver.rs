@@ -1,4 +1,5 @@
-//! DNS lookups through recursive resolvers, and the propagation check against authoritative servers.
+//! DNS lookups for ACME DNS-01 challenges. The lookups use recursive resolvers. Only the check that a challenge's TXT
+//! record has propagated queries the authoritative name servers directly.
 
 use super::POLL_INTERVAL;
 use super::message::{self, DnsResponse, NAME_ERROR, NO_ERROR, RecordData};
@@ -39,12 +40,13 @@ impl Resolver {
         Resolver { env: env.clone(), servers }
     }
 
-    /// Follows the CNAME records that start at `start`.
+    /// Returns the name that must hold the challenge's TXT record. A CNAME record at `start` can delegate the challenge
+    /// to another name, so this follows the chain of CNAME records.
     pub(super) async fn canonical_name(&self, start: &str) -> Result<String, String> {
         let Some(mut name) = self.cname(start).await? else { return Ok(start.to_owned()) };
-        // Look up a made-up name in the same domain. If it has the same target, the CNAME is a wildcard record for web
-        // traffic and does not delegate the challenge. In that case use `start` itself, because a TXT record with that
-        // exact name takes precedence over the wildcard.
+        // Look up a made-up name in the same domain. If that name has the same CNAME target as `start`, both match a
+        // wildcard record. Such a record is meant for web traffic and does not delegate the challenge. In that case use
+        // `start` itself, because a TXT record with that exact name takes precedence over the wildcard.
         if self.cname(&format!("_not{start}")).await?.as_ref() == Some(&name) {
             return Ok(start.to_owned());
         }
@@ -71,7 +73,8 @@ impl Resolver {
     }
 
     /// Waits until all name servers of the zone have the record. If a server never responds, this waits for the whole
-    /// `limit` and then ignores that server. A firewall may be blocking this host but not the ACME server.
+    /// `limit` and then ignores that server. The ACME server may still reach that name server, because a firewall may
+    /// be blocking only this host.
     pub(super) async fn wait_for(&self, record: &ChallengeRecord, limit: Duration) -> Result<(), String> {
         let deadline = Instant::now() + limit;
         let servers = self.lookup(&record.zone, TYPE::NS).await?;

@@ -56,7 +56,7 @@ fn only_own_engine_networks_are_replaced() {
     ] {
         assert_eq!(required_action(&front, &config, &existing), expected, "{existing:?}");
     }
-    // Nodes on the same host share its engine.
+    // Nodes on the same host share one engine, so a network that another node created is not a conflict.
     (config.hostname, config.data_path) = (Some("worker1".into()), "127.0.77.1:4789".parse().ok());
     assert_eq!(
         required_action(&front, &config, &[found("a", "front", engine_network_for(&front, &id(9)).labels)]),

@@ -19,13 +19,15 @@ pub(super) struct Records(BTreeMap<String, Record>);
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 struct Record {
-    /// The references that the swarm's pulls gave to the image. Any other reference was added by a user.
+    /// The references that the engine added to the image when the swarm pulled it. Any other reference was added by a
+    /// user.
     references: BTreeSet<String>,
-    /// The tags whose latest pull returned this image, normalized by `image_key`. `references` may lack these tags,
-    /// because the engine does not store the tag when it pulls `name:tag@digest`. A deployed stack can still refer to
-    /// such an image as `name:tag`.
+    /// The tags that pointed to this image when they were last pulled. They are normalized by `image_key`. `references`
+    /// may lack these tags, because the engine does not store the tag when it pulls `name:tag@digest`. A deployed stack
+    /// can still refer to such an image as `name:tag`.
     tags: BTreeSet<String>,
-    /// When a manager first confirmed that nothing needs the image. The grace period starts again after a restart.
+    /// When a manager first confirmed that nothing needs the image. This time is not saved, so the grace period starts
+    /// again when the agent restarts.
     #[serde(skip)]
     unused_since: Option<Instant>,
 }
@@ -103,8 +105,8 @@ impl Records {
         }
     }
 
-    /// Returns the ID of the image to remove next: the least recently used one whose grace period is over. An image
-    /// has no grace period if another version from the same repository is in use, because that version replaced it.
+    /// Returns the ID of the image to remove next: the least recently used one whose grace period is over. An image has
+    /// no grace period if it was replaced, which means that another image from the same repository is in use.
     pub(super) fn next_removal(&self, grace: Duration, is_under_pressure: bool, now: Instant) -> Option<String> {
         let grace = if is_under_pressure { grace.min(PRESSURE_GRACE_PERIOD) } else { grace };
         let in_use = self.0.values().filter(|record| record.unused_since.is_none());

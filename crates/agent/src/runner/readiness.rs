@@ -18,11 +18,11 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Replaces `LISTEN_TIMEOUT` for a service that has ingress ports or HTTP routes, and is therefore expected to listen.
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Draining ends after this long without a new connection. While connections keep arriving, some node presumably still
-/// routes to the container. A shorter period could end draining too early under light load, such as 50 connections per
-/// second across four containers.
+/// routes to the container. A shorter period could mistake a gap between connections for the end of the traffic. Such
+/// gaps occur under light load, for example at 50 connections per second across four containers.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Upper limit on the wait for connections to stop, equal to Docker's fixed delay. By then, the swarm no longer directs
-/// clients to the container, so waiting longer would not help.
+/// Upper limit on the wait for new connections to cease. Docker always waits this long before it stops a task's
+/// container. After this time, the swarm no longer directs clients to the container, so waiting longer would not help.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The state of a container's readiness wait and draining.
@@ -127,7 +127,7 @@ fn publishes(task: &Task, desired: &DesiredNetworks) -> bool {
 }
 
 /// Returns the minimum time for which a stopping task keeps running. It is zero if the service is gone or has no other
-/// ready task, because a delay would then help no client.
+/// ready task, because clients then have no other task to switch to.
 fn shutdown_delay(task: &Task, desired: &DesiredNetworks) -> Duration {
     let delays = task.attachments.iter().filter_map(|at| {
         let is_ready_peer =

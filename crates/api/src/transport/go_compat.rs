@@ -24,7 +24,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 use tokio_util::io::poll_read_buf;
 
-/// How long a client may take to send a request head after its first byte. Also the minimum idle timeout.
+/// The timeout for receiving a request head, measured from the head's first byte. An idle connection also stays open
+/// for at least this long.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check whether a client that half-closed its connection has disconnected.
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -59,8 +59,8 @@ pub(super) struct EarlyExit {
 // === impl EarlyExit ===
 
 impl EarlyExit {
-    /// Converts the exit to an error. Unless `ssh` itself failed, the error also quotes standard output, where
-    /// `nologin` prints why it rejected the login. Cloud images that disable root logins do the same.
+    /// Converts the exit to an error. Unless `ssh` itself failed, the error also quotes standard output. The `nologin`
+    /// shell prints its reason for rejecting a login there, and so do cloud images that disable root logins.
     pub(super) fn to_error(&self, destination: &Destination) -> SshError {
         if self.code == Some(EXIT_SSH) {
             return SshError::from_exit(destination, self.code, &self.stderr);
@@ -153,7 +153,7 @@ async fn skip_login_output(output: impl AsyncBufRead + Unpin, last: &mut String)
     }
 }
 
-/// Reads a stream to its end, and keeps the last [`STDERR_TAIL_BYTES`] or slightly more in `tail`.
+/// Reads a stream to its end, and keeps the last [`STDERR_TAIL_BYTES`] in `tail`, or up to twice as many.
 pub(super) async fn read_tail(mut stream: impl AsyncRead + Unpin, tail: &mut Vec<u8>) {
     while stream.read_buf(tail).await.is_ok_and(|count| count > 0) {
         if tail.len() > 2 * STDERR_TAIL_BYTES {
@@ -164,7 +164,8 @@ pub(super) async fn read_tail(mut stream: impl AsyncRead + Unpin, tail: &mut Vec
 
 /// Quotes and joins `words`, so that the remote login shell parses them back unchanged.
 fn shell_command(words: &[&str]) -> String {
-    // Escape both `'` and `\` outside the quotes. The fish shell interprets backslashes even within single quotes.
+    // At each `'` or `\`, close the quotes, add the escaped character, and reopen the quotes. A backslash needs this
+    // because the fish shell interprets it even within single quotes.
     let quote = |word: &&str| {
         let parts: Vec<String> = word.split('\'').map(|part| part.replace('\\', r"'\\'")).collect();
         format!("'{}'", parts.join(r"'\''"))

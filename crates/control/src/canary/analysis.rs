@@ -1,17 +1,18 @@
 //! Compares the canaries' error rate and latency with those of the stable (old) tasks.
 //!
 //! The error check compares the proportion of failed requests in the two groups. The latency check compares the
-//! proportion of slow requests. If the canaries' proportion is higher by more than a tolerance, a regression is
-//! *suspected*, and the promotion waits for more requests. If the gap between the groups' Wilson score intervals also
-//! exceeds the tolerance, the regression is *significant*, and the deployment is rolled back.
+//! proportion of slow requests. If the canaries' proportion exceeds the stable one by more than a tolerance, a
+//! regression is *suspected*, and the promotion waits for more requests. Each proportion also has a confidence interval
+//! (the Wilson score interval). If the gap between the two intervals exceeds the tolerance too, the regression is
+//! *significant*, and the deployment is rolled back.
 
 use super::policy::{AutoPromotion, TimeoutAction};
 use super::traffic::TrafficComparison;
 use model::{LatencyHistogram, RequestCounts};
 use std::time::Duration;
 
-/// The z-score of the confidence intervals. It is high because the test runs every second, and each run could produce a
-/// false positive.
+/// The z-score of the confidence intervals. It is high because the analysis runs every second, and each run could
+/// produce a false positive.
 const Z: f64 = 3.0;
 /// The canaries must serve at least this many requests before a regression can be significant.
 const SIGNIFICANT_REQUESTS_MIN: u64 = 20;
@@ -41,7 +42,8 @@ struct Regression {
 pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Duration) -> AnalysisResult {
     let (canary, stable) = (&traffic.canary, &traffic.stable);
     let errors = regression(traffic, policy.error_increase / 100.0, "failed with a 5xx status", |c| c.errors);
-    // Latency is not evaluated early, because new tasks are often slow until their caches are warm.
+    // Latency is evaluated only once `policy.after` has elapsed, because new tasks are often slow until their caches
+    // are warm.
     let latency = policy.latency_increase.filter(|_| elapsed >= policy.after);
     let latency = latency.and_then(|percent| latency_regression(traffic, percent));
     let has_enough = canary.requests.min(stable.requests) >= policy.min_requests;
@@ -80,8 +82,8 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
 }
 
 /// Prevents a promotion if the canaries served no requests, although their traffic share (`percent`) should have given
-/// them many. The proxies skip a task that does not listen on the route's port. Such a canary causes no errors, so the
-/// error check would miss it.
+/// them many. This happens if a canary does not listen on the route's port, because the proxies then skip it. Such a
+/// canary causes no errors, so the error check would miss it.
 pub(crate) fn check_served(
     policy: &AutoPromotion,
     traffic: &TrafficComparison,

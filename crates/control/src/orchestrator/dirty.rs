@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Caches, by pointer, which task specs are equivalent to the service's. Tasks share their specs, so one comparison
-/// serves many tasks.
+/// Caches whether a task's spec is equivalent to the service's task spec. The key is the spec's address. Tasks share
+/// their specs, so one comparison serves many tasks.
 #[derive(Default)]
 pub(crate) struct SpecMatchCache(RefCell<BTreeMap<*const TaskSpec, (Arc<TaskSpec>, bool)>>);
 
@@ -26,8 +26,8 @@ pub fn is_up_to_date(snapshot: &Snapshot, service: &Service, task: &Task) -> boo
 impl SpecMatchCache {
     /// Like [`is_up_to_date`], but caches results for the tasks of one service.
     pub(crate) fn is_up_to_date(&self, snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
-        // A matching version is not enough while an update is deferred, because tasks with the earlier spec can then
-        // have the same version number.
+        // Equal versions normally mean equal specs. The exception is an update that is waiting for the service's
+        // dependencies: during that wait, the old and the new spec can have the same version.
         if task.spec_version == service.spec_version && service.revision_before_pending_change().is_none() {
             return true;
         }

@@ -33,25 +33,26 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duratio
 /// The delay between attempts while tasks are stopped. All attempts together take about 20 seconds, which is enough
 /// for the nodes to connect to a new leader.
 const HELD_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(500), max: Duration::from_secs(4) };
-/// While tasks are stopped, a failed attempt is repeated only within this time after the start of the phase.
+/// Limits retries while tasks are stopped. Once the phase has lasted this long, a failed attempt is not retried.
 const HELD_RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// Detects an unreachable backup repository. The range is measured from the start of the phase. If a retry fails within
-/// the range, the repository is considered unreachable and no further attempt is made. A later failure is assumed to be
-/// an interrupted long transfer, so the phase gets all [`ATTEMPTS_MAX`] attempts.
+/// The time window for detecting an unreachable backup repository, measured from the start of the phase. If a retry
+/// fails within the window, the repository is considered unreachable and no further attempt is made. Failures before or
+/// after the window are retried, up to [`ATTEMPTS_MAX`] attempts. A failure after the window is assumed to mean that a
+/// long transfer was interrupted.
 const UNREACHABLE_PERIOD: Range<Duration> = Duration::from_secs(30)..Duration::from_secs(120);
 /// The minimum time limit of the final copy pass, which runs while tasks are stopped.
 const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
-/// The time limit of the final pass grows by one second for this many bytes in the volumes.
+/// The assumed speed of the final pass. The time to copy the volumes at this speed is added to the pass's time limit.
 const FINAL_PASS_BYTES_PER_SECOND: u64 = 20 << 20;
 /// The maximum number of live passes, which copy the data while tasks are still running.
 const LIVE_PASSES_MAX: u32 = 4;
 /// If a live pass transfers at most this many bytes, another pass would not shorten the downtime.
 const SMALL_PASS_BYTES: u64 = 16 << 20;
-/// How long an operation that must stop tasks waits for a running job to finish. After this time, the operation fails.
+/// Before an operation stops tasks, it waits for running jobs to finish. It fails if that wait exceeds this limit.
 const JOB_TIMEOUT: Duration = HOUR;
 /// The maximum length of a stored error, in characters.
 const ERROR_CHARS_MAX: usize = 2000;
-/// The text that is appended to the error message of a restore that keeps failing to replace the current copies.
+/// Appended to the error message when a restore keeps failing to replace the current copies.
 const CANCEL_HINT: &str = "; `swarmlite volume cancel` stops the attempts and lets the tasks start, even if only some \
                            volumes are restored";
 
@@ -117,7 +118,8 @@ pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: T
     let deadline = operation.phase_since.plus(timeout(operation));
     if operation.phase == CleaningUp {
         let node = operation.target.as_ref().or(operation.source.as_ref());
-        // The cleanup of a backup blocks other backups, so abandon the cleanup if its node is down.
+        // The cleanup of a backup blocks other backups, so abandon the cleanup if its node is down. A backup is
+        // recognized here by having no `target`.
         let is_lost =
             |id: &NodeId| snapshot.node(id).is_none() || operation.target.is_none() && is_down(snapshot.node(id));
         if now >= deadline || node.is_some_and(is_lost) {
@@ -154,8 +156,8 @@ fn timeout(operation: &VolumeOperation) -> Duration {
         Preparing | Removing | CleaningUp => 2 * HOUR,
         Finalizing => {
             let bytes = operation.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
-            // The size does not account for slow disks or many small files, so also add the duration of the earlier
-            // phases.
+            // An estimate from the size alone is too short for slow disks or many small files. These also slow down the
+            // earlier phases, so add the duration of those phases.
             let earlier_phases = operation.stopped_at.unwrap_or_default().since(operation.meta.created_at);
             let for_size = Duration::from_secs(bytes / FINAL_PASS_BYTES_PER_SECOND);
             (FINAL_PASS_TIMEOUT_MIN + for_size + earlier_phases).min(2 * HOUR)
@@ -165,8 +167,8 @@ fn timeout(operation: &VolumeOperation) -> Duration {
     }
 }
 
-/// Returns true while a restore exchanges the data of the current copy. Aborting could leave some volumes restored and
-/// others not.
+/// Returns true while a restore is swapping its data into the current copies. Aborting at that point could leave some
+/// volumes restored and others not.
 fn is_replacing_in_place(operation: &VolumeOperation) -> bool {
     operation.phase == Activating && operation.source == operation.target
 }
@@ -229,8 +231,8 @@ pub(super) fn complete(
     let mut operation = VolumeOperation { volumes: result.volumes.clone(), ..before.clone() };
     let phase = match (&before.kind, before.phase) {
         (_, CleaningUp) => return Some(finish_cleanup(snapshot, enter(operation, Finished, now), result, now)),
-        // A backup uses the `Copying` phase even if no task is running. If the whole upload ran while the volume is
-        // held, a new task could not start until the upload had finished.
+        // A backup does not skip `Copying`, even if no task is running. That phase uploads the data without holding the
+        // volume. If it were skipped, a new task would have to wait for the whole upload.
         (_, Preparing) => Copying,
         (OperationKind::Move, Copying) => {
             operation.live_passes += 1;
@@ -274,8 +276,9 @@ fn proceed(snapshot: &Snapshot, operation: VolumeOperation, phase: OperationPhas
         // operation only has to wait for tasks that already exist.
         records::fence_nodes(snapshot, &mut transaction, operation.source.iter().chain(&operation.target));
         if operation.target.is_some() {
-            // An in-flight failover could assign a task to a third node. Its transaction also checks the service's
-            // version, so increment the services' versions too.
+            // A failover (`on-node-loss=start-empty`) may also be in flight. It could assign a task to a node other
+            // than the source and the target. Its transaction checks the service's version, so increment the services'
+            // versions to make it fail.
             let services: BTreeMap<_, _> = group.services.iter().map(|service| (&service.id, service)).collect();
             services.values().for_each(|service| _ = transaction.update(model::Service::clone(service)));
         }
@@ -435,8 +438,8 @@ fn abort_to(
         });
     }
     if let Some(target) = operation.target.as_ref().filter(|_| operation.phase == Activating) {
-        // The target may already have activated the staged data and may never be able to report that, so record a stale
-        // copy there.
+        // Record a stale copy on the target. The target may already have activated the staged data, and its report may
+        // never arrive.
         for name in operation.volumes.keys() {
             let mut volume = records::read(snapshot, name);
             records::add_stale(snapshot, &mut volume, target, operation.meta.created_at);

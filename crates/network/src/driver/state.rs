@@ -17,9 +17,9 @@ pub struct DriverState {
     /// The endpoints.
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
-    /// The node's data path address, recorded once it has been seen on an interface of this host. An address that is on
-    /// no interface is normally assumed to belong to a NAT router. If the recorded address disappears, it is treated as
-    /// lost instead.
+    /// The node's data path address, recorded once it has been seen on an interface of this host. The record matters
+    /// when no interface has the data path address. If the address was recorded, the host has lost it, for example
+    /// because a VPN is down. Otherwise, the address is assumed to belong to a NAT router.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_address: Option<IpAddr>,
 }
@@ -66,7 +66,7 @@ pub struct Endpoint {
     /// The MAC address.
     pub mac: Mac,
     /// The path of the container's network namespace, or `None` while no container is attached. Older engines create
-    /// the namespace only after `Join`.
+    /// the namespace only after they have sent the `Join` request to the driver.
     #[serde(default)]
     pub sandbox: Option<String>,
     /// Whether the container has custom DNS servers.

@@ -2,7 +2,7 @@
 
 use super::frame::{Reassembler, Segment};
 
-/// Splits a frame, which begins with its offload header, into encoded segments.
+/// Splits a frame into encoded segments. `frame` must begin with the offload header (`struct virtio_net_hdr`).
 pub fn split_frame(frame: &[u8]) -> Vec<Vec<u8>> {
     let encode = |segment: Segment<'_>| {
         let mut bytes = Vec::new();

@@ -73,8 +73,8 @@ struct EncryptedLogs {
 // === impl DiskKeys ===
 
 impl DiskKeys {
-    /// Creates the first data key and writes the key file, locked from the start with `unlock_key` if there is one.
-    /// `context` must provide the raw disk, without encryption.
+    /// Creates the first data key and writes the key file. If `unlock_key` is given, the file is locked from its first
+    /// write. `context` must provide the raw disk, without encryption.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -138,7 +138,7 @@ impl DiskKeys {
         self.store.is_locked_with(unlock_key.map(to_lock).as_ref()).await
     }
 
-    /// Locks the key file with the cluster's unlock key, or unlocks it. Returns true if that changed it.
+    /// Locks the key file with `unlock_key`, or unlocks the file for `None`. Returns true if the file changed.
     pub(crate) async fn set_lock(
         &self,
         unlock_key: Option<&model::UnlockKey>,
@@ -147,8 +147,9 @@ impl DiskKeys {
         self.store.relock(unlock_key.map(to_lock), now).await
     }
 
-    /// Unlocks the key file after a demotion. The deleted Raft log may still be recoverable from the disk, so its keys
-    /// must never be written in plaintext. They are therefore replaced and deleted before the file is unlocked.
+    /// Unlocks the key file after a demotion. An unlocked file stores the data keys in plaintext. It must never contain
+    /// the keys that encrypted the Raft log, because the deleted log may still be recoverable from the disk. This
+    /// function therefore first switches to a new data key and deletes the older keys.
     pub(crate) async fn unlock_worker(&self, now: Duration, tasks: &Tasks) -> Result<(), RetireError> {
         // The key file holds a limited number of keys, and each retry of this function may add one. Retire the older
         // keys first, so that there is always room for the new key.
@@ -173,8 +174,8 @@ impl DiskKeys {
         }
         // Anything written from now on uses this key or a newer one.
         let keep = keyring.current();
-        // The Raft log is skipped because it is compacted below instead. A worker skips the whole Raft directory, which
-        // its demotion is about to remove.
+        // The Raft log is skipped because it is compacted below instead. A worker skips the whole Raft directory: if
+        // the directory exists, the node was demoted and is about to remove it.
         let skip = if is_manager { self.layout.raft_log() } else { self.layout.raft() };
         let copies = raft::old_snapshots(self.disk.clone(), self.layout.snapshots()).await?;
         let files = self.disk.reencrypt(&[skip, self.layout.images()], &copies).await?;

@@ -1,7 +1,7 @@
 //! Tests of `SledLog`: reads, writes, reopening and the detection of damage.
 //!
-//! The fence is a file that is used to detect data loss. It records how many votes were written and which index the log
-//! had reached (the floor).
+//! The fence is a file that is used to detect data loss. It records the number of votes written and the *floor*: the
+//! last index that the log is known to have reached.
 
 use super::fence::FenceFile;
 use super::*;

@@ -47,8 +47,8 @@ struct DataStream {
     end_reason: Arc<OnceLock<String>>,
 }
 
-/// Opens a new connection to the channel's manager, and returns a stream to the other node once that node has connected
-/// too. The connection's tasks run on the caller's runtime.
+/// Opens a new connection to `channel.manager`. Waits until the other node has connected too, and returns a stream to
+/// that node. The connection's tasks run on the caller's runtime.
 ///
 /// Shutting the stream down closes only the writing direction, and the other node then reads the end of the stream. If
 /// the stream is dropped without a shutdown, the other node reads all written bytes and then an error.
@@ -104,8 +104,8 @@ pub async fn connect(channels: &Channels, channel: &DataChannel) -> Result<BoxSt
 async fn receive(mut responses: Streaming<DataMessage>, received: &mpsc::Sender<Body>) -> String {
     loop {
         match responses.message().await {
-            // After the stream is dropped, messages are discarded. Closing the connection instead could lose bytes that
-            // the other node has not read yet.
+            // The send fails once the `DataStream` is dropped. Discard the message and keep the connection open,
+            // because the other node may not have read all of this node's bytes yet.
             Ok(Some(DataMessage { body: Some(body) })) => _ = received.send(body).await,
             Ok(Some(DataMessage { body: None })) => return "the other node sent an unknown message".into(),
             Ok(None) => return PEER_CLOSED.into(),

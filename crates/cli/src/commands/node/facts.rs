@@ -24,7 +24,8 @@ pub(crate) struct Facts {
     /// The output of `uname -m`.
     architecture: String,
     glibc: Option<(u32, u32)>,
-    /// Identifies the running system. Unlike the machine ID, it differs between clones of one image.
+    /// The kernel's boot ID, used to identify the machine. Unlike `/etc/machine-id`, it differs between machines that
+    /// were cloned from one disk image.
     pub(super) boot_id: String,
     /// The programs and features that are present.
     present: BTreeSet<String>,
@@ -164,7 +165,7 @@ impl Facts {
     pub(super) fn choose<'a>(&self, software: &'a [Software]) -> Result<&'a Software, String> {
         let architecture = &self.architecture;
         let candidates = software.iter().filter(|software| software.architecture == architecture.as_str());
-        // Prefer the kind of file that is already installed.
+        // Prefer a package if Swarmlite was installed from a package, and a binary otherwise.
         let chosen = candidates.min_by_key(|software| software.is_package != self.has("package"));
         let chosen =
             chosen.ok_or_else(|| format!("its architecture is {architecture}: pass a build for it with --package"))?;

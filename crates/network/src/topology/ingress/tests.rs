@@ -74,7 +74,8 @@ fn node_behind_nat_uses_alias_address() {
 #[test]
 fn local_container_gets_return_routes() {
     let found = desired_ingress(&desired_state(true).0, &attached_state(), UPLINK);
-    // Each of the two peers adds one policy and one return route.
+    // The node always has six policies, and one route to the remote container. For the local container's replies, it
+    // adds one policy and one return route for each of the two peers.
     assert_eq!((found.containers.len(), found.policies.len(), found.routes.len()), (1, 6 + 2, 1 + 2));
     let container = found.containers.values().next().unwrap().as_ref().unwrap();
     assert_eq!(container.address.to_string(), "10.0.0.5");
@@ -88,7 +89,7 @@ fn unused_ingress_leaves_host_unchanged() {
         0,
         "the ingress network gets no overlay bridge"
     );
-    // A container that is still running keeps its connectivity.
+    // A running container stays attached even after the ingress network is removed.
     let mut gone = desired_state(false).0;
     gone.networks.clear();
     assert_eq!(desired_ingress(&gone, &attached_state(), UPLINK).containers.len(), 1);
