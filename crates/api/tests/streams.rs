@@ -181,6 +181,23 @@ async fn follow_logs_warns_once_then_resumes() {
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "out\n".to_owned())]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn follow_logs_outlasts_a_long_crash_loop() {
+    let world = manager().await;
+    world.service("web", 1).await;
+    let mut body = follow(&world, "/services/web/logs?stdout=1&follow=1").await;
+    // One request can read at most 1,000 tasks at a time.
+    for n in 1..=1001 {
+        world.swarm.logs.lock().insert(id('t', n).parse().unwrap(), Ok(vec![line("crash\n", false)]));
+        let task = add_task(&world, n, true).await;
+        assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "crash\n".to_owned())]);
+        world.swarm.logs.lock().remove(&task);
+        let mut tx = store::Transaction::new(model::Timestamp(1));
+        tx.changes.push(store::Change::Remove((&task).into()));
+        world.store.propose(tx).await.unwrap();
+    }
+}
+
 /// Returns a line with the given timestamp.
 fn at(second: u64, text: &'static str) -> LogLine {
     LogLine { at_unix_ns: second * 1_000_000_000, ..line(text, false) }

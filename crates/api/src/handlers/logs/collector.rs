@@ -43,7 +43,7 @@ pub(super) enum LogSource {
 pub(super) struct LogCollector {
     shared: Arc<Shared>,
     source: LogSource,
-    /// The tasks whose logs have been opened.
+    /// The tasks whose logs have been opened. A deleted task is removed, so that it does not count toward `TASKS_MAX`.
     opened: BTreeSet<TaskId>,
     readers: Tasks,
     reading: FuturesUnordered<JoinHandle<()>>,
@@ -214,14 +214,18 @@ impl LogCollector {
             match event {
                 Event::Commit(commit) => {
                     for delta in &commit.deltas {
-                        if let Some(Object::Task(task)) = &delta.after
-                            && self.concerns(task)
-                        {
-                            self.open(store, task, options);
+                        match (&delta.before, &delta.after) {
+                            (_, Some(Object::Task(task))) if self.concerns(task) => self.open(store, task, options),
+                            (Some(Object::Task(task)), None) => _ = self.opened.remove(&task.id),
+                            _ => {}
                         }
                     }
                 }
-                Event::Resync => self.open_all(store, &store.local(), options),
+                Event::Resync => {
+                    let snapshot = store.local();
+                    self.opened.retain(|id| snapshot.task(id).is_some());
+                    self.open_all(store, &snapshot, options);
+                }
                 Event::Closed => return self.reading.clear(),
             }
         }
@@ -250,7 +254,11 @@ impl LogCollector {
 
 impl Shared {
     fn record_missing(&self, reason: String) {
-        self.missing.lock().insert(reason);
+        let mut missing = self.missing.lock();
+        // Bound the memory of a `follow` request, which can see any number of tasks over time.
+        if missing.len() <= TASKS_MAX {
+            missing.insert(reason);
+        }
     }
 
     async fn request_logs(&self, task: &Task, options: LogOptions) -> Result<BoxStream<'static, LineResult>, LogError> {
