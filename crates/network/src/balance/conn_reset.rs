@@ -5,7 +5,7 @@
 //! connection's conntrack entry. The host's kernel therefore treats the reply as part of an unknown connection, and
 //! answers with an RST that has the right sequence number.
 
-use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket};
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sendto, socket_with};
 use std::io;
 use std::net::SocketAddrV4;
 
@@ -16,7 +16,7 @@ const ACK: u8 = 0x10;
 
 /// Sends the out-of-window ACK. `server` is the address that the client connected to.
 pub(super) fn provoke_reset(client: SocketAddrV4, server: SocketAddrV4) -> io::Result<()> {
-    let socket = socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;
+    let socket = socket_with(AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::RAW))?;
     sendto(&socket, &packet(server, client), SendFlags::empty(), &client)?;
     Ok(())
 }

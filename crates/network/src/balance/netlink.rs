@@ -6,7 +6,7 @@
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket, socket_with,
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket_with,
 };
 use std::io;
 use std::os::fd::OwnedFd;
@@ -117,7 +117,7 @@ pub(super) struct NetlinkSocket(OwnedFd);
 
 impl NetlinkSocket {
     pub(super) fn open(protocol: rustix::net::Protocol) -> io::Result<NetlinkSocket> {
-        let socket = socket(AddressFamily::NETLINK, SocketType::RAW, Some(protocol))?;
+        let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
         set_socket_timeout(&socket, Timeout::Recv, Some(Duration::from_secs(5)))?;
         Ok(NetlinkSocket(socket))
     }
