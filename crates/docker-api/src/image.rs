@@ -51,7 +51,8 @@ fn has_upper(s: &str) -> bool {
 }
 
 fn is_domain(domain: &str) -> bool {
-    let (host, port) = domain.rsplit_once(':').filter(|_| !domain.ends_with(']')).map_or((domain, None), |(h, p)| (h, Some(p)));
+    let (host, port) =
+        domain.rsplit_once(':').filter(|_| !domain.ends_with(']')).map_or((domain, None), |(h, p)| (h, Some(p)));
     let label = |l: &str| {
         !l.is_empty()
             && l.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-')

@@ -62,7 +62,9 @@ pub fn allocate(
     let taken = |address| AttachError::Taken { network: network.spec.name.clone(), address };
     let address = match request.address {
         Some(address) if state.is_held(&network.id, address) => return Err(taken(address)),
-        Some(address) => with_prefix(network, address).filter(|a| !address::is_reserved(a)).ok_or_else(|| taken(address))?,
+        Some(address) => {
+            with_prefix(network, address).filter(|a| !address::is_reserved(a)).ok_or_else(|| taken(address))?
+        }
         None => {
             let full = || AttachError::Exhausted(endpoint::exhausted_error(network).to_string());
             find_free_address(state, network, request.is_ipv6, &id).ok_or_else(full)?

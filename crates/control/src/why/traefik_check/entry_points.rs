@@ -35,7 +35,9 @@ pub(super) fn compare(comparison: &mut Comparison<'_>, traefik: Option<&Service>
             .or_else(|| find(&|entry| served_as(&comparison.settings, &entry.name) == Some(role)));
         let Some(entry) = found.and_then(|at| all.get_mut(at)) else { continue };
         entry.role = Some(role);
-        if !entry.published.contains(&port) && let Some(other) = entry.published.first().copied().or(entry.port).filter(|other| *other != port) {
+        if !entry.published.contains(&port)
+            && let Some(other) = entry.published.first().copied().or(entry.port).filter(|other| *other != port)
+        {
             let message = format!("Traefik serves port {other}, and the proxy serves port {port} by default");
             let fix = format!("start the daemons with --{role}-port {other}");
             comparison.report(Note, &entry.key("address"), message, fix);

@@ -54,7 +54,9 @@ pub(super) fn is_within(path: &str, directory: &str) -> bool {
 
 fn from_container(snapshot: &Snapshot, container: &ContainerSpec) -> Result<(StaticConfig, Option<Finding>), String> {
     let unreadable = |reason: &str| {
-        let message = format!("{reason}, so Traefik's options were not checked; the proxy may serve requests that Traefik rejects");
+        let message = format!(
+            "{reason}, so Traefik's options were not checked; the proxy may serve requests that Traefik rejects"
+        );
         Ok((StaticConfig::default(), Some(Finding::new(Severity::Exposed, SUBJECT, message, PASS_FILE))))
     };
     let mut flags = from_flags(container);

@@ -102,7 +102,8 @@ impl ProgressTracker {
             }
             (_, Some(_), ..) => {
                 // During an update or a rollback, a stopped task may still get a replacement.
-                let tasks = known.filter(|t| is_updating(service) || !finished_tasks.vacated_nodes.contains(&node_key(t)));
+                let tasks =
+                    known.filter(|t| is_updating(service) || !finished_tasks.vacated_nodes.contains(&node_key(t)));
                 self.global(lines, &PollState { tasks: tasks.collect(), active, rolling_back, succeeded })
             }
             (_, _, Some(job), _) => {
