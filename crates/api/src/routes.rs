@@ -52,8 +52,8 @@ pub(crate) enum Handler {
     Write(WriteFn),
     /// Proxies the request to the local engine.
     Engine,
-    /// Combines the local engine and the swarm. The function calls `Api::proxy`, and rewrites the response or serves
-    /// objects that the engine does not know.
+    /// Combines the local engine and the swarm. The handler can forward the request with `Api::proxy` and rewrite the
+    /// response. It can also serve objects that the engine does not know.
     Both(WriteFn),
 }
 

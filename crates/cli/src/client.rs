@@ -25,7 +25,7 @@ pub(crate) const DEFAULT_HOST: &str = "unix:///run/swarmlite.sock";
 pub(crate) const API_VERSION: &str = "1.52";
 /// How long to wait before telling the user that the daemon has not responded yet.
 const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(5);
-/// Timeout for opening a connection, including the TLS handshake.
+/// Timeout for opening a connection. The TLS handshake has a separate timeout of the same length.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the headers of a streamed response, or for a complete buffered response. The daemon has shorter timeouts
 /// for joining (20 s) and for finding a leader during a write, so its more specific error arrives first.

@@ -138,7 +138,8 @@ fn restart_window_bounds_kept_history() {
     let policy = RestartPolicy { delay, window, max_attempts: Some(1_000), ..RestartPolicy::default() };
     let id = world.create_service("web", 1, with_policy(image("crash"), policy));
     world.run_for(SECOND * 600);
-    // Failed tasks are kept for the restart window plus one minute for clock skew. Six of the 21 are that recent.
+    // A task fails every 30 s. Failed tasks are kept for 160 s: the restart window plus one minute for clock skew. Six
+    // tasks have failed within that time.
     assert_eq!(world.tasks(&id).len(), 6 + 1, "including the replacement");
 }
 

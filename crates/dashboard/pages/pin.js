@@ -4,11 +4,11 @@
 import { call, ApiError } from "./api.js";
 import { withoutDigest } from "./words.js";
 
-/** The timeout for a registry lookup. After it, the change is planned without a new digest. */
+/** The timeout for a registry lookup. If it expires, the image gets no new digest. */
 const REGISTRY_TIMEOUT_MS = 5000;
 /**
- * Matches a registry's "access denied" message. Docker Engine may wrap the message in an error with status 500. The
- * message then follows a URL.
+ * Matches a registry's "access denied" message. The message need not start the error text: Docker Engine may return
+ * status 500 and put a URL before it.
  */
 const ACCESS_DENIED = /(?:^|[:\n])\s*(?:unauthorized|denied|no basic auth credentials)/;
 
@@ -73,7 +73,8 @@ export async function pin(task, input) {
 }
 
 /**
- * Converts a registry platform to a placement platform. `arm` is omitted, because it does not identify the variant.
+ * Converts a registry platform to a placement platform. The architecture `arm` becomes an empty string, because it
+ * does not identify the ARM variant.
  * @param {{architecture?: string, os?: string}} found
  */
 function platform({ architecture = "", os = "" }) {

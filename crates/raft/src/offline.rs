@@ -35,8 +35,9 @@ const INDEXES_AHEAD: u64 = 1 << 36;
 /// terms per second, faster than any group holds elections. A new group therefore starts ahead of all earlier groups,
 /// even if it is created from an old copy of the disk.
 const TERMS_PER_MS: u64 = 1;
-/// Like [`TERMS_PER_MS`], for log indexes: no group writes a million entries per second. Clients see indexes as JSON
-/// numbers, which are exact up to 2^53. Indexes stay below that limit until the year 2248.
+/// Like [`TERMS_PER_MS`], for log indexes. The minimum index grows by about a million per second, faster than any group
+/// writes entries. Clients see indexes as JSON numbers, which are exact up to 2^53. Indexes stay below that limit until
+/// the year 2248.
 const INDEXES_PER_MS: u64 = 1 << 10;
 /// The maximum number of entries per read. The log reader also limits the bytes.
 const READ_BATCH_ENTRIES: u64 = 4096;
@@ -163,8 +164,8 @@ impl OfflineStorage {
     async fn restore(&self, machine: &dyn StateMachine) -> Result<u64, OfflineError> {
         let newest = self.files.newest::<RT>().await.map_err(OfflineError::Read)?;
         let covered = newest.as_ref().and_then(|s| s.meta.last_log_id).map_or(0, |id| id.index);
-        // The snapshot must cover every purged entry. Otherwise, a newer snapshot is missing. The older snapshot must
-        // not be used instead, even if no log entry remains to reveal the gap.
+        // Entries are purged only after a snapshot covers them. If this snapshot ends before the last purged entry, a
+        // newer snapshot has been lost. Fail here, because the check in `replay` misses the gap if the log is empty.
         let purged = self.log.clone().get_log_state().await.map_err(OfflineError::Read)?.last_purged_log_id;
         if let Some(purged) = purged.filter(|purged| purged.index > covered) {
             return Err(OfflineError::Gap { first: purged.index + 1, snapshot: covered });
@@ -204,7 +205,7 @@ impl OfflineStorage {
         };
         let mut log = self.log.clone();
         log.save_vote(&Vote::<RT>::new(at.term, raft_id)).await.map_err(OfflineError::Write)?;
-        // Keep as many old snapshots as there are now, because only a running member knows the configured limit.
+        // Only a running member knows how many old snapshots it is configured to keep, so keep the current number.
         let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
         self.files.write::<RT>(&meta, state, keep_old).await.map_err(OfflineError::Write)?;
         if let Err(error) = log.purge(log_id).await {

@@ -62,7 +62,7 @@ impl Root {
 
     pub(crate) fn apply(&self, path: &Path) -> Result<()> {
         let dir = open(path)?;
-        // The value -1 is not an ID.
+        // Reject `u32::MAX` (-1), which tells `fchown` to leave the owner or group unchanged.
         let id = |id: u32| (id != u32::MAX).then_some(id).ok_or(Errno::INVAL);
         rustix::fs::fchown(&dir, Some(Uid::from_raw(id(self.uid)?)), Some(Gid::from_raw(id(self.gid)?)))?;
         for (name, value) in &self.xattrs {
@@ -92,12 +92,14 @@ pub(crate) fn sync(path: &Path) -> Result<()> {
     rustix::fs::syncfs(open(path)?)
 }
 
-/// Measures a volume, and makes restic read the files that were modified at or after the Unix time `since`.
+/// Measures a volume, and ensures that restic does not skip any file that was modified at or after the Unix time
+/// `since`.
 ///
-/// restic skips a file whose times are the same as in the previous backup. A write through `mmap` updates the times
-/// only if the page was clean. The previous backup made all pages clean by calling [`sync`] at about `since`. A file
-/// that was modified later can have dirty pages, and further writes to those pages leave its times unchanged. The scan
-/// therefore sets the access time of such a file. This also updates the change time, so restic reads the file again.
+/// restic skips a file whose times are the same as in the previous backup. However, a write through `mmap` updates the
+/// times only if the memory page was clean (already written to disk). The previous backup made all pages clean by
+/// calling [`sync`] at about `since`. A file that was modified later can have dirty pages, and further writes to those
+/// pages leave its times unchanged. The scan therefore sets the access time of such a file. This also updates the
+/// change time, so restic reads the file again.
 ///
 /// The scan never follows a symbolic link. It is canceled when the last strong reference to `caller` is dropped.
 pub(crate) fn prepare(path: &Path, since: Option<i64>, caller: &Weak<()>) -> Result<Scan> {

@@ -31,13 +31,14 @@ use tokio::time::Instant;
 
 /// The name of the file in a snapshot of the swarm's state.
 const STATE_FILE: &str = "swarm.bak";
-/// The name of the placeholder in a snapshot without data.
+/// The name of the placeholder file in a snapshot without data.
 const EMPTY_FILE: &str = ".swarmlite-empty";
 /// The time for which a command waits for another process to release its lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between attempts to take the lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(500);
-/// The idle timeout for deletions, which transfer almost no data.
+/// The idle timeout for deletions. It is long, because a deletion transfers almost no data even while it makes
+/// progress.
 const DELETE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// The maximum number of snapshot IDs on one command line.
 const IDS_MAX: usize = 500;
@@ -70,7 +71,7 @@ pub struct BackupOptions {
     pub swarm: ClusterId,
     /// The time that the backup is labeled with.
     pub time: Timestamp,
-    /// The kind of backup. A preliminary one is never listed.
+    /// The kind of backup. A preliminary backup only uploads data for the next one, so [`Restic::list`] omits it.
     pub pass: BackupPass,
     /// Whether to create the repository if it does not exist.
     pub create_repository: bool,
@@ -300,8 +301,8 @@ async fn snapshots(session: &Session<'_>, subject: &Subject) -> Result<Vec<Snaps
     Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
 }
 
-/// Returns the backup that was just saved with this ID. `restic tag` exits with 0 even if it fails, so this also checks
-/// that the backup is restorable.
+/// Returns the backup that was just saved with this ID. Also checks that the backup is marked as complete, because
+/// `restic tag` exits with 0 even if it fails to remove the `PRELIMINARY` tag.
 async fn saved_backup(session: &Session<'_>, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
     let saved = snapshots(session, subject).await?.into_iter().find(|s| s.is_complete && s.has_id(id));
     let incomplete = || Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again"));
@@ -358,8 +359,9 @@ async fn expire(
     let mut all = own_snapshots().await?;
 
     // The first pass removes the `PRELIMINARY` tag from the snapshots that a placeholder confirms as complete (see
-    // `CONFIRMS`). The second pass deletes all snapshots that still have the tag, which include the placeholders.
-    // Otherwise, the retention policy could keep a preliminary snapshot instead of a complete one.
+    // `CONFIRMS`). The second pass deletes all snapshots that still have the tag, which include the placeholders. Both
+    // passes must precede the retention policy, which could otherwise keep a preliminary snapshot instead of a complete
+    // one.
     for is_complete in [true, false] {
         let command: &[&str] = if is_complete { &["tag", "--remove", PRELIMINARY, "--"] } else { &["forget", "--"] };
         let is_pending = |snapshot: &Snapshot| snapshot.has(PRELIMINARY) && snapshot.is_complete == is_complete;
@@ -398,7 +400,8 @@ async fn expire(
     }
     // Prune even if no snapshot was deleted, because an upload or an earlier prune may have been interrupted.
     match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {
-        // Repacking needs free space, because it writes new files before it deletes the old ones. Retry without it.
+        // `prune` repacks files that are only partly used. This needs free space, because it writes the new files
+        // before it deletes the old ones. Retry without repacking.
         Err(error) if error.cause == Cause::RepositoryFull => {
             run_with_lock(session, &["prune", "--max-repack-size=0"], settings).await.map(drop)
         }

@@ -22,7 +22,8 @@ pub const PORT_LABEL: &str = "swarmlite.route.port";
 /// The prefix that is added to the `traefik.http.services.*` labels of a swarm service without active routers. These
 /// labels are kept because such a service can still provide error pages.
 const BACKEND_PREFIX: &str = "swarmlite.route.backend.";
-/// Marks the Traefik labels of a service whose tasks the proxy cannot reach. Proxies of earlier releases ignore such labels.
+/// The prefix that is added to a service's Traefik labels if the proxy cannot reach its tasks. Proxies of earlier
+/// releases ignore labels with this prefix.
 const INACTIVE_PREFIX: &str = "swarmlite.route.inactive.";
 
 /// Everything outside a service's own labels that affects its routes.
@@ -84,7 +85,8 @@ impl RouteSettings {
 }
 
 /// Returns the indexes of the services that provide the pages of an `errors` middleware. `services` holds each
-/// service's labels before [`RouteSettings::apply`] has changed them, and `file` is the dynamic configuration.
+/// service's labels before [`RouteSettings::apply`] has changed them, and `file` is Traefik's dynamic configuration
+/// file, converted to labels.
 pub fn error_page_services(services: &[&Labels], file: &Labels) -> BTreeSet<usize> {
     error_backends(services, file).values().map(|backend| backend.service).collect()
 }
@@ -228,7 +230,8 @@ fn apply_default_middlewares(chain: &mut MiddlewareChain, swarm: &SwarmContext) 
         let text = "the swarm's default middlewares and the router's own set different CORS options: keep only one set";
         errors.push((MIDDLEWARES_LABEL.to_owned(), text.to_owned()));
     }
-    // A leading redirect stays first, so that a client is not asked for a password before it has TLS.
+    // If the route's first step redirects to HTTPS, insert the defaults after it. Otherwise, a default middleware could
+    // ask for a password over plain HTTP.
     let at = usize::from(matches!(chain.steps.first(), Some(MiddlewareStep::RedirectToHttps(_))));
     chain.steps.splice(at..at, defaults.steps.iter().cloned());
     chain.default_checks = defaults.access_checks().count();

@@ -214,9 +214,10 @@ impl HttpLabels<'_> {
         }
         route.is_open = errors.is_empty();
         if router.entry_points.is_none() {
-            // Traefik's static configuration may enable TLS for all routers. A router that restricts access therefore
-            // also applies on port 443, even if it has no `tls` label. Skip this if a TLS router has the same rule and
-            // priority.
+            // In Traefik, a router without a `tls` label may still serve HTTPS, because the static configuration can
+            // enable TLS for all routers. If this router restricts access, apply it on port 443 too, so that HTTPS
+            // requests cannot bypass it. Skip this if a TLS router with the same rule and priority handles those
+            // requests.
             let is_twin = |other: &Router<'_>| {
                 other.tls == Some(true)
                     && other.priority == router.priority
@@ -236,7 +237,7 @@ impl HttpLabels<'_> {
     }
 
     /// Returns a router's entry points. A TLS router never matches plain HTTP. A router that specifies neither TLS nor
-    /// entry points gets both ports, unless another router of the service uses TLS.
+    /// entry points normally gets both ports. It gets only the HTTP port if another router of the service uses TLS.
     fn entry_points(&self, router: &Router<'_>) -> EntryPoints {
         let others = self.routers.values().any(|router| router.tls == Some(true));
         match (router.tls, router.entry_points) {
@@ -276,7 +277,8 @@ impl<'a> Router<'a> {
                 Err(_) if value.trim().is_empty() => {}
                 Err(text) => self.unserved = Some((label.to_owned(), text)),
             },
-            // Treat an invalid priority as the highest, so that requests cannot fall through to another route.
+            // An invalid priority closes the route. Give the route the highest priority, so that no other route can
+            // serve its requests.
             "priority" => self.priority = Some(value.parse().unwrap_or(i64::MAX)),
             "service" => self.service = Some(value),
             "middlewares" => self.middlewares = Some((label, value)),

@@ -182,9 +182,9 @@ impl KeyStore {
 
     /// Locks the file with `lock`, or unlocks it if `lock` is `None`. Returns true if anything changed.
     ///
-    /// A new lock also adds a new data key in the same write, because anyone who could read the file before may know
-    /// the old data key. The new key encrypts from now on. Older keys only decrypt, until [`KeyStore::retire_older`]
-    /// removes them.
+    /// Anyone who could read the file until now may know the current data key. Setting a new lock therefore also adds a
+    /// new data key, in the same write. The new key encrypts from now on. Older keys only decrypt, until
+    /// [`KeyStore::retire_older`] removes them.
     ///
     /// # Errors
     /// Fails if the file cannot be written. The write may still have reached the disk, in which case the change takes
@@ -196,7 +196,7 @@ impl KeyStore {
         }
         let mut next = State { lock, ..state.clone() };
         // Locking must succeed even if the file already holds `KEYS_MAX` keys, so add no data key in that case. The
-        // caller is already retiring old keys.
+        // daemon removes the old keys separately, with `retire_older`.
         if next.lock.is_some() && next.keys.len() < KEYS_MAX {
             next.keys.push(next.new_key(&*self.file.rand, now));
         }

@@ -65,8 +65,8 @@ fn parse(listing: &str) -> BTreeMap<String, String> {
 fn is_allowed(expression: &str) -> bool {
     // Old manifests write `MIT/Apache-2.0` for `MIT OR Apache-2.0`.
     let expression = expression.replace('/', " OR ").replace(['(', ')'], " ");
-    // Precedence is ignored: every operand of `AND` must contain an allowed alternative. For `A OR B AND C`, this is
-    // stricter than the SPDX grammar.
+    // Ignore parentheses, split at every `AND`, and require an allowed license in each part. This reads `A OR B AND C`
+    // as `(A OR B) AND C`, which is stricter than the SPDX meaning.
     expression.split(" AND ").all(|part| part.split(" OR ").any(|license| ALLOWED.contains(&license.trim())))
 }
 

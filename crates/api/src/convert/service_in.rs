@@ -250,8 +250,8 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
             return Err(Failure::invalid("EndpointSpec: duplicate published ports provided"));
         }
     }
-    // A container with ingress ports uses the ingress network as its gateway. Host-mode ports of such a container get
-    // no automatic port number, so the spec must set `published_port`.
+    // A container with ingress ports uses the ingress network as its gateway. The engine cannot choose a host port for
+    // such a container, so each host-mode port must set `published_port`.
     let automatic = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
     if let Some(automatic) = automatic.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
         return Err(Failure::invalid(format_args!(

@@ -43,8 +43,8 @@ pub fn create(state: &Snapshot, new: Dependency, data: Data, now: Timestamp) -> 
 /// Replaces the labels of a secret or config, and adds a new data version if the request has different data.
 ///
 /// # Errors
-/// Fails if a user changed it after the requested version, if it belongs to another stack, or if a new version would
-/// exceed a limit.
+/// Fails if a user has changed the secret or config since `request.version`, if it belongs to another stack, or if a
+/// new version would exceed a limit.
 pub fn update(
     state: &Snapshot,
     old: &Dependency,
@@ -119,7 +119,8 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
 }
 
 /// Verifies that removing or updating a secret leaves every routed host with a TLS certificate. Also makes `tx` check
-/// that the remaining certificates are unchanged at commit time. `new` is the secret's data after an update.
+/// that the remaining certificates are unchanged at commit time. `new` is the secret's new data, or `None` for a
+/// removal.
 ///
 /// # Errors
 /// Fails if a host would lose its last certificate.

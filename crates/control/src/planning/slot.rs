@@ -246,8 +246,9 @@ impl Slot {
     /// yields an ID that is already taken. In that case, another ID is derived from the taken one.
     fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
         let node = self.key.node().and_then(|id| context.snapshot.node(id));
-        // A slot's first canary and its first stable task both lack a predecessor, so they would get the same ID. To
-        // keep the IDs distinct, a canary's seed uses the bitwise complement of the service version.
+        // A canary deployment plans the canaries (new spec) separately from the stable tasks (old spec). Within a slot,
+        // the first task of each kind has no predecessor, so both would get the same ID. To keep the IDs distinct, a
+        // canary's seed uses the bitwise complement of the service version.
         let (version, is_canary) = (context.service.meta.version, context.service.progress.canary.is_some());
         let seed = TaskIdSeed {
             service: &context.service.id,
@@ -265,8 +266,9 @@ impl Slot {
 
     /// Returns the task from which the next ID is derived, normally the last one in the slot.
     ///
-    /// In a start-first update, the old task sorts last once its replacement has failed. Deriving an ID from the old
-    /// task again would repeat the failed replacement's ID, so the latest replacement is returned instead.
+    /// If a replacement fails during a start-first update, the old task keeps running and therefore sorts last.
+    /// Deriving an ID from the old task again would repeat the failed replacement's ID, so the latest replacement is
+    /// returned instead.
     fn predecessor(&self) -> Option<&SlotTask> {
         let age = |i: &&SlotTask| (i.task.spec_version, i.task.meta.created_at);
         match self.items.last() {

@@ -26,14 +26,14 @@ pub(super) struct Leaf<'a> {
     pub(super) values: Vec<&'a str>,
     /// The number of the service's active tasks on the node. They count even if the node cannot take another.
     pub(super) service_tasks: usize,
-    /// The node's rank, or `None` if it does not fit.
+    /// The node's rank, or `None` if the task does not fit on the node.
     pub(super) rank: Option<Rank>,
 }
 
 /// A branch of the decision tree.
 #[derive(Debug)]
 pub(super) enum DecisionTree {
-    /// The nodes below the last preference, best first.
+    /// The bottom level of the tree: swarm nodes with the same value for every preference, best first.
     Nodes(BinaryHeap<Reverse<Rank>>),
     /// One branch for each value of a preference.
     Fork {

@@ -56,11 +56,12 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
     }
     let sockets = NetlinkSocket::open(netlink::SOCK_DIAG)?;
     for (flow, key) in &chosen {
-        // A client that has received no reply can keep its socket: it retransmits its SYN, which then goes to another
-        // backend.
+        // Close only established connections. A client that is still connecting retransmits its SYN, which then goes to
+        // another backend.
         if flow.protocol == protocol_number(Protocol::Tcp) && flow.has_reply {
-            // Destroy the client's socket, so that a blocked read fails immediately. Errors are harmless: either the
-            // socket is already closed, or the client gets a reset when it next sends a packet.
+            // If the client is in this namespace, destroy its socket, so that a blocked read fails immediately. Errors
+            // are harmless: either the socket is already closed, or the client gets a reset when it next sends a
+            // packet.
             let _ = sockets.request(DESTROY_SOCKET, &flow.sock_diag_request());
         }
         let family = if flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6

@@ -1,6 +1,6 @@
-//! Connectivity probes on the data path port. Probes are sent as ordinary UDP datagrams. A UDP socket cannot receive
-//! them, because the kernel's VXLAN tunnels have already bound the port. They are received with a raw socket instead,
-//! which sees every UDP packet that the host's firewall admits.
+//! Connectivity probes on the data path port, the UDP port that carries overlay traffic. Probes are sent as ordinary
+//! UDP datagrams. A UDP socket cannot receive them, because the kernel's VXLAN tunnels have already bound the port.
+//! They are received with a raw socket instead, which sees every UDP packet that the host's firewall admits.
 
 use super::LinuxFabric;
 use crate::fabric::{Fabric as _, FabricError};
@@ -28,7 +28,8 @@ const IPV6_HEADER_BYTES: usize = 40;
 /// The receive buffer, for bursts of probes from many nodes.
 const RECV_BUFFER_BYTES: usize = 4 << 20;
 
-/// The maximum number of routes to report to the managers. Only a router is expected to have more.
+/// The maximum number of routes to report to the managers. A host is unlikely to have more, unless it is a network
+/// router.
 const MAX_ROUTES: usize = 100;
 
 struct LinuxProbes {
@@ -116,7 +117,8 @@ fn probe_filter(at: SocketAddr) -> Vec<SockFilter> {
     let (port, magic) = (u32::from(at.port()), u32::from_be_bytes(MAGIC));
     let magic_offset = (UDP_HEADER_BYTES + TUNNEL_HEADER.len()) as u32;
     let mut program = match at.is_ipv4() {
-        // Raw sockets see the variable-length IPv4 header, but not the IPv6 header.
+        // Load the UDP destination port. On a raw socket, an IPv4 packet starts with a variable-length IP header, which
+        // must be skipped. An IPv6 packet starts at the UDP header.
         true => vec![SockFilter::new(0xb1, 0, 0, 0), SockFilter::new(0x48, 0, 0, 2)],
         false => vec![SockFilter::new(0x28, 0, 0, 2)],
     };

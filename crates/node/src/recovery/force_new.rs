@@ -2,8 +2,8 @@
 //! --force-new-cluster`) or from a backup. The state is kept, but the Raft group is new and contains only this node,
 //! under a new Raft ID.
 //!
-//! A `--force-new-cluster` request is first recorded in a file ([`ForceNewIntent`]) and carried out when the node
-//! starts: either by the call that requested it, or by the next daemon start after a crash.
+//! A `--force-new-cluster` request is first recorded in a file ([`ForceNewIntent`]). The node carries out the request
+//! when it next starts. Normally, the same API call starts the node. After a crash, the restarted daemon does.
 
 use crate::context::NodeContext;
 use crate::recovery::volume_operations;
@@ -69,8 +69,8 @@ pub(crate) struct NewManager {
 }
 
 /// Returns the transaction that turns the state into the new cluster's: this node is the only manager, all others are
-/// workers until they are promoted again, gossip has a new key, and unfinished volume operations end. Returns `None`
-/// if the state has no cluster. Pure.
+/// workers until they are promoted again, gossip has a new key, and unfinished volume operations end. Returns `None` if
+/// the state has no cluster. Has no side effects.
 pub(crate) fn new_cluster_transaction(
     state: &Snapshot,
     new_manager: &NewManager,
@@ -79,8 +79,8 @@ pub(crate) fn new_cluster_transaction(
 ) -> Option<Transaction> {
     let mut cluster = model::Cluster::clone(state.cluster()?);
     let newest = cluster.gossip_keys.iter().map(|k| k.id).max().unwrap_or_default();
-    // The ID is at least the Unix time in seconds, so that a cluster created later gets a higher ID, even from an older
-    // copy of the state.
+    // The new gossip key's ID is at least the Unix time in seconds, so that a cluster created later gets a higher ID,
+    // even from an older copy of the state.
     let seconds = u32::try_from(now.since(Timestamp(0)).as_secs()).unwrap_or_default();
     cluster.gossip_keys.insert(0, SharedKey { id: newest.saturating_add(KEY_IDS_AHEAD).max(seconds), key });
     cluster.gossip_keys.truncate(MAX_KEYS);
@@ -140,7 +140,7 @@ pub(crate) fn new_cluster_transaction(
     Some(tx)
 }
 
-/// Opens the Raft storage of a stopped manager. The context must be the one that decrypts its disk.
+/// Opens the Raft storage of a stopped manager. `context` must be able to decrypt the manager's disk.
 pub(crate) async fn open_offline(layout: &Layout, context: &NodeContext) -> Result<OfflineStorage, OpenLogError> {
     let log = context.raft_logs.open(&layout.raft()).await?;
     Ok(OfflineStorage::new(log, context.env.disk.clone(), layout.snapshots()))

@@ -58,7 +58,8 @@ impl LoopbackRegistry {
         loop {
             tokio::select! {
                 biased;
-                // Errors are normal, because the engine first tries TLS. `docker push` reports those that matter.
+                // Ignore connection errors. Some are expected, because the engine tries TLS before plain HTTP. `docker
+                // push` reports the errors that matter.
                 Some(_) = connections.next() => {}
                 accepted = listener.accept() => match accepted {
                     Ok((stream, _)) => {
