@@ -110,8 +110,9 @@ async fn pull_from_managers(context: &AgentContext, id: &Digest, name: &str) -> 
         }
     }
     if let Some(mut image) = engine.image(name).await? {
-        // Record only the references that the swarm created. An image that was built on this node also has the user's
-        // references, and cleanup never removes an image that has an unrecorded reference.
+        // Record only the references that the swarm created. If the user built the image on this node, it also has the
+        // user's tags. Leaving those out protects the image, because cleanup never removes an image that has an
+        // unrecorded reference.
         image.references.retain(|reference| reference.starts_with(PUSHED_IMAGE_PREFIX));
         let changed = images.records.lock().add(name, &image, None);
         if changed {

@@ -22,8 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum number of concurrent subscriptions.
 const MAX_SUBSCRIPTIONS: usize = 64;
-/// Maximum number of concurrent rejections. A subscription beyond `MAX_SUBSCRIPTIONS` is rejected with an error
-/// response. This limit is high enough to reject every subscription that a manager can have open.
+/// Maximum number of rejections in flight. The agent rejects each subscription beyond `MAX_SUBSCRIPTIONS` by sending an
+/// error to the manager in a separate call. This limit is high enough to reject every subscription that a manager can
+/// have open.
 const MAX_REJECTIONS: usize = 1_000;
 /// Batches buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const BATCH_BUFFER: usize = 4;

@@ -19,7 +19,7 @@ use x509_parser::extensions::GeneralName;
 
 /// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737, 6.2).
 pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
-/// The suffix appended to a host name to form the lookup key of its TLS-ALPN-01 challenge response.
+/// The response to a TLS-ALPN-01 challenge is stored under the key `HOST:443`. This is the suffix of that key.
 pub const ACME_PORT_SUFFIX: &str = ":443";
 /// The validity of a self-signed certificate. A long period is harmless, because no client trusts the certificate.
 const SELF_SIGNED_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -66,8 +66,8 @@ impl InvalidWebCertificate {
 pub struct WebServerConfigs {
     /// Follows the client's cipher order, because a phone may lack AES hardware.
     client_order: Arc<ServerConfig>,
-    /// Selects AES-128 with SHA-256 for clients that prefer any AES suite. It is as secure as AES-256 in practice, and
-    /// hardware support makes the handshake faster.
+    /// Selects AES-128 with SHA-256 for clients that prefer any AES suite. AES-128 is as secure as AES-256 in practice,
+    /// and hardware support makes the handshake faster.
     aes_first: Arc<ServerConfig>,
 }
 

@@ -101,7 +101,7 @@ export function taskCounts(all) {
 }
 
 /**
- * Returns a task's state, or `lost` if its node is down and the last reported state is unreliable.
+ * Returns a task's state. If its node is down, returns `lost`, because the last reported state is unreliable.
  * @param {Task} task
  */
 export const taskState = (task) => (nodes.get(task.Node ?? "")?.State === "down" ? "lost" : task.State);

@@ -7,8 +7,8 @@
 //! - Gossip. Nodes monitor each other, and *suspect* a node that stops responding.
 //! - Fast gossip heartbeats. These are separate from the session's heartbeats, and help to detect a crash early.
 //!
-//! A suspected node is marked down after the short timeout, or grace period ([`GRACE_PERIODS`]). Other nodes normally
-//! get the long timeout ([`LONG_GRACE_PERIODS`]).
+//! A suspected node is marked down after the short timeout, also called the grace period ([`GRACE_PERIODS`]). Other
+//! nodes normally get the long timeout ([`LONG_GRACE_PERIODS`]).
 
 use crate::{DispatcherBugs, FIRST_SESSION_TIMEOUT, GRACE_PERIODS, LONG_GRACE_PERIODS, MASS_FAILURE_PERIODS};
 use model::{Node, NodeDescription, NodeId, NodeState, Role, Timestamp, persisted};
@@ -27,17 +27,17 @@ const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 /// In a large swarm, the default heartbeat period is multiplied by `nodes / NODES_PER_PERIOD`, rounded down. This
 /// limits the managers' load.
 const NODES_PER_PERIOD: usize = 1000;
-/// The number of nodes with recent late heartbeats that indicates overload of the managers or their network. The
-/// threshold is `nodes / NODES_PER_LATE_NODE` if that is larger. Overload extends every node's timeout, so a few slow
-/// hosts must not be enough to trigger it.
+/// If at least this many nodes have recently had a late heartbeat, the leader assumes that the managers or their
+/// network are overloaded. The threshold is `nodes / NODES_PER_LATE_NODE` if that is larger. Overload extends every
+/// node's timeout, so a few slow hosts must not be enough to trigger it.
 const MIN_LATE_NODES: usize = 10;
 const NODES_PER_LATE_NODE: usize = 200;
 /// The number of gossiping nodes that must fail together to confirm an outage. During a confirmed outage, the short
 /// timeout also applies to nodes that do not take part in gossip.
 const MIN_OUTAGE_SAMPLE: usize = 5;
 
-/// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
-/// its address once, or a few times if reports of its old session arrive late.
+/// This many address changes in quick succession mean that two hosts use the node's identity. When a node merely moves
+/// to a new address, the leader sees one change, or a few if reports of the old session arrive late.
 const CLONE_ADDRESS_CHANGES: u32 = 6;
 /// The longest interval between address changes that counts as quick. When two hosts share a certificate, the node's
 /// address changes more often than this. If the hosts connect to the same manager, they end each other's sessions every
@@ -52,8 +52,8 @@ const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// The limit exists because each gossip message lists every node that its sender knows. A message has space for twice
 /// this number of nodes, because a restarted node is listed twice for a while.
 pub const MAX_GOSSIP_NODES: usize = 400;
-/// The length of the suffix of a node's random ID that is read as a base-36 number, the node's rank. In a large swarm,
-/// the nodes with the lowest ranks take part in gossip.
+/// A node's rank is the last `RANK_CHARS` characters of its random ID, read as a base-36 number. In a large swarm, the
+/// nodes with the lowest ranks take part in gossip.
 const RANK_CHARS: usize = 8;
 /// The number of possible ranks.
 const RANKS: u64 = 36_u64.pow(RANK_CHARS as u32);
@@ -218,8 +218,8 @@ impl SessionRecords {
     }
 
     /// Returns the addresses of two hosts that both claim to be this node, if a warning is due. This happens when a
-    /// host is cloned while it is a member. Cloned managers are not detected, because their address comes from the
-    /// store.
+    /// host is cloned while it is a member. Cloned managers are not detected, because a manager's address is read from
+    /// the store and not from its connection.
     pub fn detect_clone(&mut self, node: &NodeId, now: Instant) -> Option<[String; 2]> {
         let session = self.0.get_mut(node)?;
         let within = |at: Option<Instant>, time| at.is_some_and(|at| now.saturating_duration_since(at) < time);
@@ -238,7 +238,7 @@ impl SessionRecords {
     }
 
     /// Moves the nodes' last heartbeats forward by `silence`, at most to now. [`Duration::MAX`] sets them to now. Nodes
-    /// that are down are skipped, because a recent heartbeat would mark them ready.
+    /// that are down are skipped. Otherwise they would appear to have sent a heartbeat, and would be marked ready.
     pub fn extend_deadlines(&mut self, snapshot: &Snapshot, silence: Duration) {
         let now = Instant::now();
         for (id, session) in &mut self.0 {
@@ -336,9 +336,9 @@ fn restart_timeout(period: Duration) -> Duration {
 }
 
 /// Returns whether the node's daemon can restart within [`restart_timeout`]. A manager cannot, because it takes longer
-/// to start. A worker is also too slow if it runs the release identified by `FORMAT_WITH_NETWORKS`: that release's
-/// systemd unit waits a second before restarting. Older releases need no check: they send no fast gossip heartbeats, so
-/// they are never detected as crashed.
+/// to start. A worker is also too slow if it runs the release whose newest store format is `FORMAT_WITH_NETWORKS`. That
+/// release's systemd unit waits a second before restarting. Older releases need no check: they send no fast gossip
+/// heartbeats, so they are never detected as crashed.
 fn restarts_quickly(node: &Node) -> bool {
     let format = node.description.as_ref().map(|description| description.reads_format);
     node.manager.is_none() && format != Some(persisted::FORMAT_WITH_NETWORKS)
@@ -358,8 +358,8 @@ fn has_crashed(snapshot: &Snapshot, node: &NodeId, inputs: LivenessInputs<'_>) -
 /// Returns the time without a heartbeat after which a node is overdue. Overdue nodes count toward a mass failure.
 ///
 /// Nodes that fail together reach their timeouts up to one heartbeat period apart. All of them must be overdue before
-/// the first one times out, so this time is 1.25 periods shorter than the grace period. It is still longer than the
-/// interval between a healthy node's reports.
+/// the first one times out, so this time must be at least one period shorter than the grace period. Subtracting 1.25
+/// periods leaves a margin, and the result is still longer than the interval between a healthy node's reports.
 fn overdue_after(period: Duration) -> Duration {
     period * GRACE_PERIODS - period * 5 / 4
 }
@@ -434,7 +434,8 @@ fn evaluate_node(
             NodeDecision::Wait(Some(inputs.now + remaining))
         };
     }
-    // A new leader allows twice the usual time, so that nodes can find a manager again.
+    // If this leader has not heard from the node yet, double the timeouts. After a leader change, the node may need
+    // time to find a manager again.
     let (grace, long, reason) = if has_heartbeat {
         (GRACE_PERIODS, LONG_GRACE_PERIODS, "heartbeat failure")
     } else {

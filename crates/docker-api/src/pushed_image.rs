@@ -32,8 +32,8 @@ bodies! {
         "Manifest" manifest: String;
     }
 
-    /// The body of two queries that precede an upload. One returns the listed layers that the manager already has. The
-    /// other returns the listed chunks that the manager still needs.
+    /// The request body of two queries under `/swarmlite/images` that precede an upload. `known-layers` asks which of
+    /// these layers the manager already has. `missing-chunks` asks which of these chunks it still needs.
     pub struct DigestList {
         /// The digests, each as `sha256:HEX`.
         "Digests" digests: Vec<String>;

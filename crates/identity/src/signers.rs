@@ -19,12 +19,13 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 use tonic::Status;
 
-/// The total timeout across all external CAs. It is short enough that the requesting node still receives the error.
+/// The total timeout across all external CAs. It expires before the node's own request times out, so the node still
+/// receives the error.
 pub(crate) const EXTERNAL_CA_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum length of the combined error message, which is sent in a response header.
 const ERROR_CHARS_MAX: usize = 1500;
-/// The maximum number of concurrent external signing requests. It limits the burst after the first external CA is
-/// configured, when all nodes renew their certificates within seconds.
+/// The maximum number of concurrent external signing requests. When the first external CA is configured, all nodes
+/// renew their certificates within seconds. This limits that burst.
 const CONCURRENT_REQUESTS_MAX: usize = 32;
 
 /// Signs certificates with the cluster's current signer. Clones share the concurrency limit.
@@ -167,8 +168,8 @@ impl CertificateSigner {
         external_client_config(root_pem, identity.as_deref(), self.seams.clock.clone()).map_err(local_error)
     }
 
-    /// Returns true if any URL accepts a TLS connection with a certificate from this root (SwarmKit
-    /// `validateExternalCAURL`).
+    /// Returns true if the server at any of the URLs accepts a TLS connection and presents a certificate issued by this
+    /// root (SwarmKit `validateExternalCAURL`).
     pub(crate) async fn is_any_reachable(&self, root_pem: &str, urls: &[&str]) -> bool {
         let Ok(tls) = self.tls(root_pem) else { return false };
         let probe = |url: &&str| {

@@ -11,7 +11,7 @@ pub struct CanaryDeployment {
     /// The spec of the stable tasks. During the deployment, the service's new spec sets the replica count. The count
     /// stored here is used only if the service is rolled back.
     pub stable: ServiceSpec,
-    /// The version of that spec. All tasks with a later version are canaries.
+    /// The spec version of `stable`. All tasks with a later version are canaries.
     pub stable_version: u64,
     /// The canaries that have not been told to stop.
     pub tasks: BTreeSet<TaskId>,

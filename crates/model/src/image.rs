@@ -1,4 +1,4 @@
-//! Images that were pushed to the swarm, and the keys by which image references are compared.
+//! Records of images that were pushed to the swarm, and normalization of image references for comparison.
 
 use crate::text::checked_text;
 use crate::{ContainerSpec, Meta, Platform, Timestamp};

@@ -141,7 +141,8 @@ impl MemoryFabric {
         self.used_ports.lock()
     }
 
-    /// Returns the host's address if it differs from the data path address.
+    /// Returns the override for the uplink's local address. Set it to simulate a host whose local address differs from
+    /// its data path address.
     pub fn other_address(&self) -> MutexGuard<'_, Option<IpAddr>> {
         self.other_address.lock()
     }

@@ -6,13 +6,15 @@ use model::{BackupInfo, Timestamp};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Marks a snapshot that must not be restored. Every backup of a volume has it until it is known to be complete.
+/// Marks a snapshot that must not be restored. Every backup of a volume has this tag until the backup is known to be
+/// complete.
 pub(crate) const PRELIMINARY: &str = "preliminary";
 /// The prefix of the tag `confirms=ID`. A placeholder snapshot with this tag declares that the snapshot `ID` is
 /// complete, even though that snapshot still has the [`PRELIMINARY`] tag. This is used when the repository is locked:
 /// removing a tag needs an exclusive lock, but saving a placeholder does not.
 pub(crate) const CONFIRMS: &str = "confirms=";
-/// Marks the snapshot of an empty volume. It contains a placeholder, because restic requires at least one file.
+/// Marks the snapshot of an empty volume. The snapshot contains a placeholder file, because restic requires at least
+/// one file.
 pub(crate) const EMPTY: &str = "empty";
 /// The prefix of the tag with the size of the data, without the holes in sparse files.
 pub(crate) const BYTES: &str = "bytes=";

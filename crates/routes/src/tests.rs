@@ -305,8 +305,8 @@ fn services_on_one_host_get_distinct_cookies() {
     assert_eq!(cookie(first("shop", backend)), cookie(first("blog", backend)), "both routes have the same backend");
 }
 
-/// A route with an invalid label is closed, which means that it rejects requests. It must still match them, or they
-/// would fall through to a less strict route.
+/// A route with an invalid label is closed, which means that it rejects requests. The route must still match those
+/// requests, or they would fall through to a less strict route.
 #[test]
 fn closed_route_still_matches_requests() {
     let parsed = parse_labels(

@@ -69,7 +69,7 @@ impl EncryptedDisk {
         }
     }
 
-    /// Decrypts a file. As with OS errors, the caller must add the file name to an error.
+    /// Decrypts a file. Like an OS error, the returned error does not name the file, so the caller must add the name.
     fn decrypt(&self, context: &[u8], mut file: Bytes) -> io::Result<Bytes> {
         let bad = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         if !file.starts_with(MAGIC) {
@@ -98,7 +98,7 @@ impl EncryptedDisk {
         let mut dirs = vec![(self.root.clone(), 0)];
         while let Some((dir, depth)) = dirs.pop() {
             for path in self.inner.list(&dir).await? {
-                // A temporary file left by a crash is never read.
+                // A crash can leave a temporary file behind. Nothing reads it, so it needs no re-encryption.
                 if skip.contains(&path) || path.extension().is_some_and(|e| e == "tmp") {
                     continue;
                 }

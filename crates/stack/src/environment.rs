@@ -55,8 +55,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
         let value = match &entry.node.value {
             _ if loader.is_stopped() => break,
             Value::Null => loader.variables.get(&entry.key),
-            // Like `docker`, fill in an empty value only from the user's environment. Using `.env` too would restore a
-            // variable that the Compose file deliberately cleared.
+            // Like `docker`, replace an empty string with the variable's value in the user's environment. Using `.env`
+            // too would restore a variable that the Compose file deliberately cleared.
             Value::Text(text) if text.is_empty() => loader.variables.file_source.variable(&entry.key),
             _ => None,
         };
@@ -75,7 +75,8 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
 }
 
 /// Resolves the bare variable names under `environment` in an included file's services, secrets and configs. Such names
-/// are normally resolved after all files are merged. By then, the included file's `.env` defaults no longer apply.
+/// are normally resolved after all files are merged. That is too late for an included file, because its `.env` defaults
+/// no longer apply by then.
 pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };

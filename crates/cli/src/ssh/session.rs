@@ -16,7 +16,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The limit for the standard output of a command.
 const MAX_OUTPUT_BYTES: u64 = 64 << 20;
-/// The length limit for the directory of control sockets. A socket's whole path must fit into 104 bytes.
+/// The maximum path length of the directory that holds the control sockets. A socket's whole path must fit into 104
+/// bytes.
 const MAX_DIRECTORY_BYTES: usize = 48;
 
 /// An authenticated connection to a machine. Dropping it closes the connection.

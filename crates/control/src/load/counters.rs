@@ -40,7 +40,8 @@ pub struct RestartCounter {
 // === impl RequestMeter ===
 
 impl RequestMeter {
-    /// Creates a meter whose first sample covers the `interval` before `now`.
+    /// Creates a meter that starts at `now - interval`, because the first counts that it records were collected during
+    /// that interval.
     pub(super) fn new(now: Timestamp, interval: Duration) -> RequestMeter {
         let mark = (Timestamp(now.0.saturating_sub(Timestamp::from_unix(interval).0)), RequestCounts::default());
         RequestMeter { total: RequestCounts::default(), updated_at: now, marks: [mark.clone(), mark] }

@@ -46,7 +46,8 @@ impl ClusterView {
         rejected
     }
 
-    /// Returns true if any node, or the node `only`, could take the task once `old` is released.
+    /// Returns true if a node could take the task once the resources in `old` are released. If `only` is set, checks
+    /// only that node.
     pub(crate) fn would_fit(
         &mut self,
         request: &TaskRequirements<'_>,

@@ -18,7 +18,8 @@ pub(super) fn of_swarm(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, Strin
     snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))
 }
 
-/// Returns the group's backup method. A command takes precedence over `live`, and `live` over the default.
+/// Returns the group's backup method. If its services disagree, a backup command takes precedence over `live`, and
+/// `live` over the default, `stop`.
 pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
     let mut method = BackupMethod::Stop;
     for service in &group.services {
@@ -57,8 +58,9 @@ pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
     Ok(kept)
 }
 
-/// Returns true if no successful backup to this location is recorded. After the first successful backup, a missing
-/// repository is an error: either the repository was lost, or it is a local directory that the nodes do not share.
+/// Returns whether a backup may create the repository at `location`. It may only if no successful backup to that
+/// location is recorded. After the first successful backup, a missing repository is an error: either the repository was
+/// lost, or it is a local directory that the nodes do not share.
 pub(super) fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
     let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
     !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))

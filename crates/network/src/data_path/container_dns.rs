@@ -1,9 +1,9 @@
 //! DNS servers inside containers, which respond in place of the engine's embedded resolver.
 //!
 //! A query that goes through the engine takes extra hops. Newer engines also forward it from outside the container,
-//! which hides the client's address. These servers therefore send queries for unknown names directly to the node's
-//! resolvers. The exceptions are standalone containers and containers with custom DNS servers. Their queries for
-//! unknown names go to the engine, which can resolve additional names for them.
+//! which hides the client's address. So when these servers do not know a name, they bypass the engine and query the
+//! node's resolvers directly. The exceptions are standalone containers and containers with custom DNS servers. Their
+//! queries for unknown names go to the engine, which can resolve additional names for them.
 
 use crate::DesiredNetworks;
 use crate::balance::DnsRedirect;
@@ -58,8 +58,9 @@ impl ContainerDns {
         ContainerDns { dns, resolvers, env, tasks, is_task_cache: Default::default(), running: Mutex::default() }
     }
 
-    /// Starts the container's DNS server if needed, and returns the redirection to it. Returns `None` if the sandbox
-    /// does not exist, and `Some(None)` if the container runs without a server.
+    /// Starts the container's DNS server if needed, and returns the ports to which the container's queries must be
+    /// redirected. Returns `None` if the sandbox does not exist, and `Some(None)` if the container runs without a
+    /// server.
     pub(super) async fn redirect(
         &self,
         fabric: &dyn Fabric,
@@ -139,7 +140,8 @@ impl ContainerDns {
                 || desired.endpoints_on(&network.id).any(|e| !e.is_standalone && e.addresses().iter().any(has));
             *is_task_cache.entry((*id).clone()).or_insert_with(is_match)
         });
-        // Prefer an address that the managers know, because it also identifies the container's other networks.
+        // Prefer an endpoint that the managers list as a task's. From its address, the server can find the task and
+        // therefore the container's other networks.
         let (_, endpoint, network) = task_endpoint.or(endpoints.first())?;
         let at = (network.id.clone(), endpoint.addresses.first()?.addr());
         Some(DnsClient { endpoint: at, forwards_to_engine: task_endpoint.is_none() || endpoint.has_resolvers })

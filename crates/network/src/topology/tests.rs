@@ -88,7 +88,8 @@ fn encrypted_network_never_uses_vxlan() {
     let record = KeysRecord { network: id(1), keys: vec![SharedKey { id: 1, key: [1; 32] }] };
     desired.keys.insert(id(1), Arc::new(record));
     assert_eq!(overlay_for(&desired, DriverState::default()).keys.len(), 1);
-    // Behind 1:1 NAT, the tunnel binds to a private address, but peers still encrypt for the public address.
+    // Behind 1:1 NAT, the tunnel binds to a private address, but `encrypted_for` remains the public address, which
+    // peers include in each packet's AEAD associated data.
     let private = Uplink { local: ip("10.1.0.5"), ..UPLINK };
     let behind_nat = desired_overlays(&desired, &DriverState::default(), private).remove(&vni()).unwrap().tunnel;
     assert_eq!(behind_nat, Some(Tunnel { local: private.local, ..tunnel.clone() }));

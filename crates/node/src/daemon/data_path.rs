@@ -34,8 +34,8 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval for checking whether the previous data path process has exited.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long the engine's requests may take at shutdown. A request may be waiting for the managers to allocate an IP
-/// address.
+/// How long shutdown waits for the engine's pending requests to the network driver. A request may be waiting for the
+/// managers to allocate an IP address.
 const REQUEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long all other work may take at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,7 +158,8 @@ pub async fn run_data_path(
     // Only root may connect, because a client can change the host's networks.
     let listener = bind_socket(&layout.networks_socket(), Some("0")).await?;
     let (driver, driver_tasks) = (listen(&options.driver_socket).await, Tasks::new());
-    // If another process is the engine's driver, the kernel state belongs to that process.
+    // Leave the kernel state alone if the driver socket could not be bound. Another process may be the engine's driver,
+    // and would then own that state.
     let backend = match &driver {
         Ok(_) => open_on_kernel(&layout, &env, &daemons, &tasks).await,
         Err(reason) => Err(reason.clone()),
@@ -210,8 +211,8 @@ pub async fn retire_data_path(dir: &Path) -> io::Result<bool> {
     ipc::retire(&Layout::new(dir).networks_socket()).await
 }
 
-/// Acquires the data path lock, waiting for an exiting process to release it. Returns `None` if the existing process
-/// keeps running. The lock is released when this process exits, even if it crashes.
+/// Acquires the data path lock, waiting for the previous data path process to exit if necessary. Returns `None` if that
+/// process keeps running. The lock is released when this process exits, even if it crashes.
 async fn acquire_lock(layout: &Layout) -> Result<Option<File>, DaemonError> {
     let (file, since) = (lock_file(layout.root(), &layout.networks_lock())?, Instant::now());
     loop {
@@ -275,7 +276,8 @@ async fn open_data_path(
     Ok(data_path)
 }
 
-/// Runs the data path inside the node's own process. The data path applies the managers' updates until `tasks` stops.
+/// Runs the data path inside the node's own process, for the simulation. The data path applies the managers' updates
+/// until `tasks` stops.
 ///
 /// # Errors
 /// Fails if the driver's saved state cannot be read.

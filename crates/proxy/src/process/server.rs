@@ -137,9 +137,9 @@ impl ProxyProcess {
         entry_points.shutdown(CONTROL_TIMEOUT).await;
         others.spawn("follow next proxy", Arc::clone(&state).follow_next(others.clone()));
         let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
-        // An even older proxy may still be draining. It receives the new proxy's container updates through this
-        // process. After a takeover, therefore, wait for the older proxy to exit, even if this process has no
-        // connections left.
+        // The previous proxy, which this process replaced, may still be draining. After a takeover, this process relays
+        // container updates from the next proxy to the previous proxy. So wait for the previous proxy to exit, even if
+        // this process has no connections left.
         let forwarded = timeout(limit, OptionFuture::from(forwarding.filter(|_| is_taken_over)));
         let ((), _elapsed) = tokio::join!(state.proxy.stop(limit), forwarded);
         others.stop();
@@ -160,7 +160,7 @@ pub async fn take_over(former: &mut UnixStream) -> io::Result<(Vec<TcpPort>, Con
 // === impl ProxyState ===
 
 impl ProxyState {
-    /// Serves daemons and any proxy that takes over.
+    /// Accepts control connections from daemons, and from a new proxy that wants to take over.
     async fn listen(self: Arc<Self>, listener: UnixListener, tasks: Tasks) {
         let mut exit = self.exit.subscribe();
         loop {

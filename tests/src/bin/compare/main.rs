@@ -36,7 +36,8 @@ const COMMANDS: &str = include_str!("../../../compare/commands.txt");
 const DIFFERENCES: &str = include_str!("../../../compare/differences.txt");
 /// How many sections run concurrently. Both sides share two CPUs.
 const CONCURRENCY: usize = 10;
-/// The number of failed reruns after which [`rerun_docker`] stops. Further reruns could not make the comparison pass.
+/// The number of failed reruns after which [`rerun_docker`] stops. One failed rerun already fails the comparison, so
+/// further reruns cannot change the result.
 const MAX_FAILED_RERUNS: usize = 3;
 /// The timeout for the whole comparison, which normally takes much less time.
 const TIMEOUT: Duration = Duration::from_secs(1200);

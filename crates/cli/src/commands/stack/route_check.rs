@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Interval between two checks while a task may still be starting.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the service's routes have no faults. A fault is provisional if it may clear once a task has finished
-/// starting. Any other fault fails the wait immediately.
+/// Waits until the service's routes have no faults. The wait continues only for provisional faults, which may clear
+/// once a task has finished starting. Any other fault fails the wait immediately.
 pub(super) async fn wait(ctx: &Context, name: &str, id: &str) -> Result<(), CliError> {
     let mut printed = String::new();
     loop {

@@ -1,5 +1,6 @@
-//! Relays UDP datagrams from IPv6 clients of a published port to containers on the IPv4-only ingress network. Each
-//! client gets its own socket to one backend, so the socket that receives a reply identifies the client.
+//! Relays UDP datagrams from IPv6 clients of a published port to containers on the IPv4-only ingress network. For each
+//! client, the relay opens a separate socket to one container. This pairing is a *flow*. A reply that arrives on the
+//! socket belongs to that client.
 
 use super::BackendSelector;
 use crate::ingress::TO_CONTAINERS;
@@ -126,7 +127,7 @@ fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowKe
         ControlMessageOwned::Ipv6PacketInfo(info) => Some(Ipv6Addr::from(info.ipi6_addr.s6_addr)),
         _ => None,
     });
-    // Forward only datagrams sent to one of the node's own addresses, as published ports do over IPv4.
+    // Drop multicast datagrams. As with IPv4, a published port serves only the node's own addresses.
     let key = message.address.map(SocketAddrV6::from).zip(local.filter(|local| !local.is_multicast()));
     Ok((message.bytes, key.ok_or_else(|| io::Error::other("the datagram was not sent to a unicast address"))?))
 }
