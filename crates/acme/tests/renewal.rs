@@ -27,10 +27,11 @@ use tokio_rustls::TlsAcceptor;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const URL: &str = "https://localhost";
-/// The certificate lifetime and the suggested renewal window, in days.
+/// The certificate lifetime, and the start and end of the suggested renewal window, in days since issuance.
 const LIFETIME_DAYS: u32 = 90;
 const WINDOW: (u32, u32) = (40, 42);
-/// From this day on, the server suggests immediate renewal of every certificate that it issued on an earlier day.
+/// The day of a simulated revocation. From that day on, the server suggests immediate renewal of every certificate that
+/// it issued on an earlier day.
 const REVOKED: u32 = 50;
 
 /// A wall clock that follows tokio's paused clock.
@@ -239,7 +240,7 @@ impl Net for FakeAcmeServer {
     }
 }
 
-/// Runs a swarm with one route host for a number of days, and returns the server.
+/// Runs the ACME client for `days` in a swarm that needs one certificate. Returns the ACME server.
 async fn run_for_days(supports_ari: bool, days: u32) -> FakeAcmeServer {
     run_with_outage(supports_ari, days, None).await
 }

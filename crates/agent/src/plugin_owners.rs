@@ -1,5 +1,5 @@
 //! Tracks which engine plugins belong to which service. Plugins have no labels, so this is the only record of
-//! ownership, and it is saved before a plugin is installed. This module does no I/O.
+//! ownership. The agent saves the record before it installs a plugin. This module does no I/O.
 
 use engine::PluginState;
 use model::{ServiceId, Task, TaskId};
@@ -83,7 +83,7 @@ impl OwnedPlugins {
         }
     }
 
-    /// Returns the plugins that none of these tasks needs.
+    /// Returns the plugins that no task in `needing` uses, except those that are already being removed.
     pub(crate) fn unneeded<'a>(&self, needing: impl Iterator<Item = &'a Task> + Clone) -> Vec<String> {
         let needed = |name: &str, owned: &OwnedPlugin| {
             let provides =
@@ -104,7 +104,7 @@ impl OwnedPlugin {
         match (&self.id, found) {
             (Some(own), Some(found)) => *own == found.id,
             // The ID is unknown because the install call's response was lost. Assume that the call installed `found` if
-            // the remote matches.
+            // `found` came from the requested registry reference.
             (None, Some(found)) => found.is_from(&self.remote),
             (_, None) => true,
         }

@@ -32,7 +32,8 @@ pub struct LocalCa {
     chain_pem: String,
     cluster_id: ClusterId,
     issuer: Issuer<'static, KeyPair>,
-    /// If set, each issued certificate includes a MAC made with this key, which proves that a manager approved it.
+    /// If set, each issued certificate includes a MAC made with this key, to prove that a manager approved the
+    /// certificate.
     attestation_key: Option<AttestationKey>,
 }
 

@@ -144,7 +144,8 @@ async fn relayed_call_is_delivered_once() {
     let theirs = new_relay(&far, Others::default());
     let calls = listen(&theirs, 2, &session).await;
     let unresponsive = new_relay(&near, Others::default());
-    // The agent's manager is listed under two addresses, so two `Relay` calls succeed.
+    // The agent's manager is listed under two addresses, so the caller's manager reaches it twice. The agent must still
+    // receive the call only once.
     let others =
         Others(vec![("a:1".into(), unresponsive), ("b:1".into(), theirs.clone()), ("c:1".into(), theirs.clone())]);
     let ours = new_relay(&near, others);

@@ -25,7 +25,8 @@ pub struct NewContainer {
     pub memory_reservation_bytes: i64,
     /// The log driver; the engine's default when `None`.
     pub log_driver: Option<LogDriver>,
-    /// Whether to use a rotated log instead of `log_driver`. Ignored if the engine has a custom logging configuration.
+    /// Whether to enable log rotation, overriding `log_driver`. This flag is ignored if the engine has a custom logging
+    /// configuration.
     pub rotates_logs: bool,
     /// Ports to publish on the node.
     pub ports: Vec<PortConfig>,
@@ -71,7 +72,7 @@ pub struct ContainerState {
     pub non_local_volumes: Vec<String>,
 }
 
-/// An entry of the container list. The engine provides it without waiting for the container, which may be hung.
+/// An entry of the container list. The engine returns the list promptly even if a container is hung.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ContainerSummary {
     /// The engine's id.
@@ -156,7 +157,7 @@ pub struct LogChunk {
 pub struct NetworkEndpoint {
     /// The name of a user-defined network, or `host`, `bridge` or `none`.
     pub network: String,
-    /// At most one address per family. The engine assigns any that are missing.
+    /// The container's addresses, at most one per IP family. If a family has no address here, the engine assigns one.
     pub addresses: Vec<IpAddr>,
     /// Options for the network's driver.
     pub options: BTreeMap<String, String>,

@@ -57,8 +57,8 @@ pub struct Task {
     pub required_volumes: Vec<crate::VolumeName>,
     /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
     pub desired: TaskState,
-    /// The time at which the desired state becomes `Running`, if this is a replacement task that waits for its restart
-    /// delay.
+    /// The end of the restart delay, if this task replaces another and must wait. At that time, the desired state
+    /// becomes `Running`.
     pub run_after: Option<Timestamp>,
     /// The number of preceding tasks in this slot that failed in a row, each shortly after it started. The restart
     /// backoff grows with this number. Immutable.
@@ -74,10 +74,10 @@ pub struct Inherited {
     pub log_driver: Option<LogDriver>,
     /// The service's labels, if a template references them.
     pub service_labels: BTreeMap<String, String>,
-    /// The cluster's default for the API that a container reaches through a mounted Docker socket.
+    /// Which API a container reaches if it mounts the Docker socket. This is the cluster's default setting.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: crate::DockerSocket,
-    /// Whether the container's log is rotated, unless the node's engine configures logging.
+    /// Whether to rotate the container's log. Ignored if the node's engine has a custom logging configuration.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub rotates_logs: bool,
     /// Whether the node skips the pull if it has the image. Set for the first task after a migration from Docker Swarm.
@@ -278,8 +278,8 @@ impl TaskStatus {
 // === impl Task ===
 
 impl Task {
-    /// Returns the name that Docker Swarm gives the task and its container: `service.slot.id`, or `service.node.id` for
-    /// a task with slot 0 and a node.
+    /// Returns the name that Docker Swarm gives the task and its container: `service.slot.id`, or `service.node.id` if
+    /// the slot number is 0 (as for a global task) and the node is known.
     pub fn name(&self) -> String {
         match self.for_node.as_ref().or(self.node_id.as_ref()).filter(|_| self.slot == 0) {
             Some(node) => format!("{}.{node}.{}", self.service_name, self.id),

@@ -23,7 +23,7 @@ type BackendKey = (SocketAddr, Protocol, bool);
 #[derive(Default)]
 pub(crate) struct RoutingSnapshot {
     routes: Arc<Routes>,
-    /// The services, in the order of the route table's indexes.
+    /// The services. The route table refers to them by their index in this list.
     services: Vec<RoutedService>,
     /// All backends. They are carried over to the next snapshot with their connections.
     backends: BTreeMap<BackendKey, Arc<Backend>>,
@@ -56,7 +56,7 @@ struct Routes {
     auth_services: BTreeSet<AuthService>,
     /// The service index, port and protocol of each source of error pages.
     error_backends: BTreeSet<(usize, Option<u16>, Protocol)>,
-    /// The routes that several services define.
+    /// The routes that are defined by more than one service.
     conflicts: Vec<RouteConflict>,
 }
 
@@ -287,7 +287,8 @@ impl RoutingSnapshot {
         snapshot
     }
 
-    /// Records for each backend whether its container exists. Requests to missing containers are aborted.
+    /// Records for each backend whether its container exists. If `containers` is `None`, all are assumed to exist.
+    /// Requests to missing containers are aborted.
     pub(crate) fn set_containers(&self, containers: Option<&BTreeSet<IpAddr>>) {
         let draining = self.draining.values().filter_map(Weak::upgrade);
         for task in self.backends.values().cloned().chain(draining) {
@@ -333,8 +334,8 @@ impl RoutingSnapshot {
         let found = self.find(client.with_tls, route_request);
         let plain = client.is_behind_proxy.then(|| self.find(false, route_request)).flatten();
         // If a proxy in front of this one terminated TLS, the request counts as HTTPS although it arrived on port 80.
-        // Traefik would apply the plain HTTP route to such a request. To keep that route's restrictions, prefer it if
-        // it is stricter than the HTTPS route and does not redirect to HTTPS.
+        // Traefik would apply the plain HTTP route to such a request. That route's restrictions must still apply.
+        // Therefore choose the HTTP route if it is stricter than the HTTPS route, unless it redirects to HTTPS.
         let restricts =
             |plain: &Route, secure: &Route| plain.is_stricter_than(secure) && !plain.middlewares.requires_https();
         match (found, plain) {

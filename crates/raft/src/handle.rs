@@ -191,10 +191,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
         self.propose_inner(None, command, limit).await
     }
 
-    /// Like [`Raft::propose`], but the command is appended in `term` or not at all, even if this member leads again in
-    /// a later term. Leaders propose their own decisions this way, so that a stale decision can never be appended after
-    /// a later leader's first entry. Once a new leader has applied its first entry, it has therefore seen every
-    /// decision of earlier leaders.
+    /// Like [`Raft::propose`], but appends the command only in `term`. In a later term the command is rejected, even if
+    /// this member is the leader again. Leaders propose their own decisions this way, so that a stale decision can
+    /// never be appended after a later leader's first entry. Once a new leader has applied its first entry, it has
+    /// therefore seen every decision of earlier leaders.
     ///
     /// # Errors
     /// As for [`Raft::propose`]. [`ProposeError::NotLeader`] means that the term has ended permanently.
@@ -228,7 +228,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Returns `None` if Raft stops first.
+    /// Submits the command to openraft and waits for the result. Returns `None` if Raft stops first.
     async fn write(&self, term: Option<u64>, command: Bytes) -> Option<ClientWriteResult<TypeConfig<RT>>> {
         let (responder, written) = OneshotResponder::new_pair();
         let request = self.inner.write(Command(command)).responder(responder);
@@ -463,12 +463,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 }
 
-/// Triggers heartbeats, updates the adaptive clock, runs CheckQuorum and purges the log, until the member stops or its
-/// last handle is dropped.
+/// Triggers heartbeats, updates the adaptive clock, checks that a leader still has its majority, and purges the log.
+/// Runs until the member stops or its last handle is dropped.
 ///
 /// This task triggers the heartbeats, instead of leaving them to openraft, for two reasons. First, openraft would need
 /// its tick timer, which wakes the process five times per heartbeat. Second, openraft would schedule the heartbeats on
-/// this member's adaptive clock, which may run slower than the followers' clocks.
+/// this member's adaptive clock, which may run slower than the followers' clocks. The heartbeats would then arrive
+/// late.
 async fn run_maintenance<RT: AsyncRuntime>(
     raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     config: Arc<RaftConfig>,
@@ -536,7 +537,7 @@ fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> 
 }
 
 impl Raft<TokioRuntime> {
-    /// Watches the view until `tasks` or the member stops.
+    /// Returns a receiver for this member's view. Updates end when the member stops or `tasks` is shut down.
     ///
     /// A new view is published only when the member's state changes, so elapsed times in a view (such as the time since
     /// a follower responded) can be stale. Log positions may also lag briefly. Call [`Raft::view`] for current values.

@@ -98,8 +98,9 @@ impl From<NativeRoute> for String {
 }
 
 impl NativeRoute {
-    /// Returns the priority that Traefik gives the equivalent rule, so that both kinds of routes sort together. An
-    /// exact host outranks a wildcard.
+    /// Returns the priority that Traefik gives the equivalent rule, which is the length of the rule's text. Native
+    /// routes and Traefik routes can therefore be ranked together. A leading `*` is not counted, so an exact host
+    /// outranks a wildcard.
     pub fn priority(&self) -> i64 {
         let host = "Host(``)".len() + self.host.to_string().trim_start_matches('*').len();
         let path = if self.path.is_empty() { 0 } else { " && PathPrefix(``)".len() + self.path.len() };

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The version of cargo-deb. It is pinned so that a new release cannot break an old commit.
+/// The version of cargo-deb. It is pinned so that a new cargo-deb release cannot break packaging for older Swarmlite
+/// commits.
 const VERSION: &str = "3.8.0";
 /// The time limit for compiling cargo-deb, which happens once per target directory.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Files of the Debian package that the archive also contains.
 const CONTRIB: [&str; 4] = ["swarmlite.service", "swarmlite.socket", "swarmlite-network.service", "daemon.toml"];
 
-/// The variable that passes the paths of two package revisions to the package test.
+/// The environment variable that tells the package test where to find two revisions of the Debian package.
 pub(crate) const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";
 
 /// Runs `cargo xtask package`.

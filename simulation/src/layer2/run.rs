@@ -50,7 +50,7 @@ pub struct Summary {
     pub leader_changes: u64,
     /// The number of faults of each kind.
     pub faults: BTreeMap<FaultKind, u64>,
-    /// The control-loop actions that occurred (M3).
+    /// M3: which kinds of control-loop actions occurred during the run.
     pub coverage: Coverage,
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use swarmlite_tests::programs::BackgroundProcess;
 use swarmlite_tests::{Outcome, wait};
 
-/// The timeout for anything to appear on the page.
+/// How long to wait for an expected element or text to appear on the page.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The screen width of a phone, in CSS pixels.
 const PHONE_WIDTH: u32 = 390;

@@ -46,7 +46,8 @@ impl Fixture {
     }
 
     /// Runs the notifier as a new leader for `seconds`. The term is extended until the store has recorded the latest
-    /// delivery, because the next leader would repeat an unrecorded delivery. Nothing else may cause a duplicate.
+    /// delivery, because the next leader would repeat an unrecorded delivery. The test can then treat any duplicate
+    /// alert as a bug.
     async fn lead_for(&self, seconds: u64) {
         let term = async {
             sleep(Duration::from_secs(seconds)).await;

@@ -27,7 +27,7 @@ pub struct AutoscalePolicy {
     /// The highest replica count.
     pub max: u64,
     /// The target CPU usage per task, as a percentage of the CPU reservation. Without a reservation, the CPU limit
-    /// counts as 100%. If neither is set, one core does.
+    /// counts as 100%. If neither is set, one core counts as 100%.
     pub cpu: Option<u64>,
     /// The target memory usage per task, as a percentage of the memory reservation. Without a reservation, the memory
     /// limit counts as 100%.
@@ -86,7 +86,7 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     }
     // With one replica, a writable local volume pins the task to the node that has the data. With more replicas, tasks
     // are pinned only if each slot has its own volume. If the slots share a volume name, reject a `min..=max` range
-    // that allows both one replica and several.
+    // that allows both one replica and several: after a scale-up, tasks on other nodes would get an empty volume.
     if policy.min <= 1
         && policy.max > 1
         && let Some(mount) = service.local_mounts(1).find(|mount| !mount.per_slot && !mount.read_only)
@@ -109,7 +109,8 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     }
 }
 
-/// Rejects a target that a task cannot exceed because of its resource limit. The service would never scale up.
+/// Rejects a target if the resource limit keeps a task's usage from exceeding the scale-up threshold (the target plus
+/// the tolerance). Such a service would never scale up.
 fn check_reachable(key: &str, target: Option<(u64, Baseline)>, limit: i64) -> Result<(), String> {
     let Some(((percent, baseline), limit)) = target.zip(positive(limit)) else { return Ok(()) };
     let threshold = u128::from(baseline.amount) * u128::from(percent * (100 + TOLERANCE_PERCENT)) / 10_000;

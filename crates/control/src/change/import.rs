@@ -44,7 +44,7 @@ pub struct PastTask {
 /// Creates a service and its history in one transaction, so that no task is scheduled without that history.
 ///
 /// # Errors
-/// Fails like [`service::create`], and if the history names an unknown node.
+/// Fails in the same cases as [`service::create`]. Also fails if the history names an unknown node.
 pub fn create(
     state: &Snapshot,
     id: ServiceId,

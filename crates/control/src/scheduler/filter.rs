@@ -6,7 +6,8 @@ use super::{Filter, HeldResources};
 use model::{GenericRequest, GenericResource, Node, NodeUsage, Resources};
 use std::sync::Arc;
 
-/// A node and its resource usage. The usage is shared with the store until a task is placed on the node.
+/// A node and its resource usage. `usage` points to the store's value, and is copied when the scheduler first changes
+/// it.
 #[derive(Debug, Clone)]
 pub(super) struct NodeView {
     pub(super) node: Arc<Node>,
@@ -25,8 +26,8 @@ impl NodeView {
 
 // === Filters ===
 
-/// Returns the first filter that rejects the node. `held` contains the resources of the tasks that this task replaces
-/// on this node. The caller has already subtracted them from the node's usage.
+/// Returns the first filter that rejects the node. If the task replaces older tasks on this node, `held` contains their
+/// resources. The caller has already subtracted those resources from the node's usage.
 pub(super) fn first_obstacle(
     node: &NodeView,
     request: &TaskRequirements<'_>,
@@ -79,8 +80,8 @@ pub(super) fn needs(request: &TaskRequirements<'_>, held: Option<&HeldResources>
     }
 }
 
-/// Returns the free amount of a generic resource. The node's first entry of that kind decides whether it is discrete or
-/// named.
+/// Returns the free amount of a generic resource. The node's first entry of that kind decides whether the resource is
+/// discrete (a count) or named (a set of names).
 pub(super) fn free_generic(node: &NodeView, kind: &str) -> i64 {
     let has = node.node.description.as_ref().map_or(&[][..], |d| &d.generic);
     let mut of_kind = has.iter().filter(|g| g.kind() == kind).peekable();

@@ -24,15 +24,15 @@ const START_FAILED: &str = "starting container failed";
 /// The tasks that count as evidence of a volume's location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// Tasks that have started. The result can be stored.
+    /// Tasks that have started. A location derived from them can be stored in the record.
     Started,
-    /// Tasks that have started, and tasks that are assigned to a node and may start at any moment. The result guides
-    /// placement.
+    /// Tasks that have started, and tasks that are assigned to a node and may start at any moment. A location derived
+    /// from them is used to place new tasks.
     Assigned,
 }
 
-/// Returns the volume's record, updated with the evidence from its tasks. It has no copies if the volume was never
-/// used.
+/// Returns the volume's record, updated with the evidence from its tasks. The record lists no copies if the volume was
+/// never used.
 pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
     let empty = || Volume::new(name.clone());
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
@@ -200,16 +200,17 @@ fn node_of<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Arc<Node>> {
     task.node_id.as_ref().and_then(|id| snapshot.node(id))
 }
 
-/// Returns true if the task runs or will run, on a node that it can stay on. A task that waits on a drained node for
-/// its volume to move does not count as live. This is harmless, because such a task waits only on the node that the
-/// volume's record already names.
+/// Returns true if the task runs or will run, and its node is neither down nor drained. A task that waits on a drained
+/// node for its volume to move does not count as live. This is harmless, because such a task waits only on the node
+/// that the volume's record already names.
 fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
     let node = node_of(snapshot, task);
     task.is_active() && !is_down(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)
 }
 
-/// Returns true if the volume ties the task to its node. This depends on whether the service has a single slot. For a
-/// removed service, the answer is inferred from its remaining tasks and cached in `single_slot`.
+/// Returns true if the volume ties the task to its node. This requires that the service has a single slot, or that each
+/// slot has its own volume. If the service was removed, its remaining tasks show whether it had a single slot.
+/// `single_slot` caches that result.
 fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut BTreeMap<ServiceId, bool>) -> bool {
     if let Some(service) = snapshot.service(&task.service_id) {
         return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);

@@ -55,7 +55,7 @@ fn add_listeners(listeners: &mut Listeners, list: impl BufRead) {
     }
 }
 
-/// Returns the TCP port among exposed ports such as `80/tcp`, if there is exactly one.
+/// If `exposed` contains exactly one TCP port, returns that port. Entries have the form `80/tcp`.
 pub(super) fn only_tcp_port<'a>(exposed: impl Iterator<Item = &'a String>) -> Option<u16> {
     let mut ports = exposed.filter_map(|port| port.strip_suffix("/tcp").unwrap_or(port).parse().ok());
     ports.next().filter(|first| ports.all(|other| other == *first))

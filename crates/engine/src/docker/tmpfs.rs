@@ -1,5 +1,5 @@
-//! Stores container files (secrets and configs) on a tmpfs of this host. Each node has a directory, called a space. It
-//! has one subdirectory per owner, which is the task or other object that the files belong to.
+//! Stores container files (secrets and configs) on a tmpfs of this host. Each node has a directory, called a space. A
+//! space has one subdirectory per owner. An owner is the task or other object that the files belong to.
 //!
 //! ```text
 //! <run dir>/<space>/          a dedicated tmpfs (nodev, noexec, nosuid), 0700
@@ -173,7 +173,7 @@ fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
 }
 
 /// Writes one file. A file in a mounted directory is replaced atomically. A file that is itself a bind mount is
-/// overwritten in place, because the mount would keep showing the old inode.
+/// overwritten in place, because after a rename the container would still see the old inode.
 fn write(path: &Path, file: &HostFile, location: &FileLocation<'_>, scratch: &Path) -> Result<(), EngineError> {
     let exists = fs::symlink_metadata(path).is_ok();
     let Some(data) = &file.data else {

@@ -83,7 +83,7 @@ pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (Driver
     let mut joins = None;
     let response = match request {
         DriverRequest::Activate => Ok(json!({ "Implements": ["NetworkDriver", "IpamDriver"] })),
-        // The engine allows drivers with global scope only in its own swarm mode.
+        // Report local scope, because the engine allows global scope only when Docker's swarm mode is active.
         DriverRequest::DriverCapabilities => Ok(json!({ "Scope": "local", "ConnectivityScope": "global" })),
         DriverRequest::IpamCapabilities => Ok(json!({ "RequiresMACAddress": false, "RequiresRequestReplay": false })),
         // A separate address space avoids conflicts with the subnets of the engine's own networks.
@@ -132,8 +132,9 @@ pub fn handle_request(mut state: DriverState, request: DriverRequest) -> (Driver
     (state, response, joins)
 }
 
-/// Grants an address. A specific address has already been allocated by a manager, so the driver does not track whether
-/// it is in use. If the driver tracked addresses, a missed release request would prevent a container from restarting.
+/// Grants an address. If the engine asks for a specific address, a manager has already allocated it. The driver
+/// therefore does not track which addresses are in use. If the driver tracked addresses, a missed release request would
+/// prevent a container from restarting.
 fn request_address(pool: IpNet, address_request: RequestedAddress) -> DriverResponse {
     let address = match address_request {
         RequestedAddress::Specific(address) if !pool.contains(&address) => {
@@ -158,7 +159,8 @@ fn create_endpoint(state: &mut DriverState, new: NewEndpoint) -> DriverResponse 
     if VethName::from_endpoint_id(&new.id).is_none() {
         return Err(DriverError::UnknownEndpoint(new.id));
     }
-    // The engine rejects a response that repeats a MAC address from its request.
+    // If the request specified a MAC address, leave it out of the response. The engine rejects a response that repeats
+    // it.
     let interface = if new.mac.is_some() { json!({}) } else { json!({ "MacAddress": mac }) };
     let NewEndpoint { network, id, addresses, has_custom_dns: has_resolvers, .. } = new;
     state

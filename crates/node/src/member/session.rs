@@ -58,14 +58,15 @@ impl Member {
     }
 
     /// Saves the membership. The write completes even if the caller is dropped, and [`Member::stop`] waits for it. This
-    /// matters when the node leaves the swarm, which deletes the membership file and its encryption keys. A write after
-    /// that would leave a file that cannot be decrypted.
+    /// matters when the node leaves the swarm, which deletes the membership file and its encryption keys. A write that
+    /// finished after the deletion would leave a file that cannot be decrypted.
     pub(crate) async fn save(&self) {
         let (layout, disk) = (self.layout.clone(), self.context.env.disk.clone());
         let membership = self.membership.borrow().clone();
         let saved = self.tasks.spawn_graceful("save membership", async move {
             if let Err(e) = membership.save(&layout, &*disk).await {
-                // The node continues with its in-memory state. After a restart it uses older addresses.
+                // The node continues with its in-memory state. If it restarts, it uses the manager addresses from the
+                // last successful save.
                 tracing::error!(error = %e, "failed to save this node's swarm membership");
             }
         });

@@ -119,9 +119,9 @@ pub(super) fn service(
     let mut labels = scope.label(deploy.labels("labels"));
     let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
-    // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. A misplaced label normally gets a
-    // note only if `deploy.labels` has no such labels at all. The check is stricter for backup and volume labels,
-    // because data is at risk: each must also appear in `deploy.labels`.
+    // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. Warn if the container has such
+    // labels and `deploy.labels` has none. The check is stricter for backup and volume labels, because data is at risk:
+    // warn if any of them is on the container but not in `deploy.labels`.
     let protects_data = |label: &str| label.starts_with("swarmlite.backup.") || label.starts_with("swarmlite.volume.");
     let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
     if let Some(label) = misplaced_data.or(misplaced_route) {
@@ -150,8 +150,8 @@ pub(super) fn service(
     };
     deploy.end();
     // The host IPs of published ports are stored in a service label. The Compose file may also set that label directly,
-    // so it needs validation. Write the ports' IPs to the label, parse the label to check it against the ports, and
-    // then write it again.
+    // so it needs validation. `load_host_ips` validates the label, but also moves its entries to the ports. The second
+    // `store_host_ips` call moves them back.
     spec.store_host_ips();
     if let Err(error) = spec.load_host_ips() {
         field.error(error);
@@ -226,7 +226,7 @@ fn device(field: &Field<'_>) -> Option<String> {
     Some(parts.join(":"))
 }
 
-/// Converts `gpus: all`, or a list as under `deploy.resources.reservations.devices`.
+/// Converts the `gpus` key. Its value is `all`, or a list in the format of `deploy.resources.reservations.devices`.
 fn all_gpus(service: &mut Section<'_>) -> Option<String> {
     let gpus = service.take("gpus")?;
     gpus.scalar().or_else(|| deploy::first_gpu(&gpus, true))

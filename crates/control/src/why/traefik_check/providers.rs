@@ -1,4 +1,5 @@
-//! Compares Traefik's providers, which decide where it finds routes and middlewares.
+//! Compares Traefik's provider options with the built-in proxy's settings. A provider is a source of routes and
+//! middlewares, such as service labels or a file.
 //!
 //! This is part of `route check`, which reports what would change if the built-in proxy replaced Traefik.
 
