@@ -14,8 +14,8 @@ use std::time::Duration;
 /// Maximum attempts to prepare a task when the engine reports a failure. After that the task is rejected, so that it
 /// can be tried on another node.
 pub const MAX_PREPARE_ATTEMPTS: u32 = 5;
-/// Maximum attempts (about an hour) to create a container while the engine is still creating another with the same
-/// name.
+/// Maximum attempts to create a container while the engine is still creating another with the same name. With the
+/// [`RETRY`] backoff, these attempts take about an hour.
 pub const MAX_BUSY_ATTEMPTS: u32 = 720;
 /// The unit in which users usually specify memory limits.
 const MIB: i64 = 1 << 20;
@@ -67,7 +67,8 @@ pub struct StepInput<'a> {
     pub was_interrupted: bool,
     /// Whether it is certain that the container never started. Such a container is recreated if it disappears.
     pub is_unstarted: bool,
-    /// How long to delay the next transition, because the container is not listening yet or is still draining.
+    /// How long to wait before reporting the task as running, or before stopping it. The delay lets a new container
+    /// start listening, and lets a stopping container drain its connections.
     pub pause: Duration,
 }
 
@@ -120,8 +121,8 @@ pub enum ErrorOutcome {
     SetStatus(TaskStatus),
 }
 
-/// Counts an action's consecutive failures by kind, so that an unavailable or busy engine does not use up the task's
-/// attempts.
+/// Counts an action's consecutive failures by kind. Failures due to an unavailable or busy engine have their own
+/// counters, so that they do not count toward [`MAX_PREPARE_ATTEMPTS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FailureCounts {
     unavailable: u32,

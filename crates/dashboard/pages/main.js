@@ -58,7 +58,7 @@ const ICONS = {
   routes: "M2 8h3l3-4h6M5 8l3 4h6M12 2l2 2-2 2M12 10l2 2-2 2",
   alerts: "M2 12h12l-2-3V6a4 4 0 0 0-8 0v3zM7 14.5h2",
 };
-/** Matches the single-use token of a sign-in link. It is in the URL fragment, which browsers do not send. */
+/** Matches the single-use token of a sign-in link. It is in the URL fragment, which is not sent to the server. */
 const LINK_TOKEN = /^#([a-z0-9]{25})$/;
 
 const main = /** @type {HTMLElement} */ (document.getElementById("main"));

@@ -111,7 +111,8 @@ function logs(main, name, view, id) {
   const follow = async (signal) => {
     const before = new Map(last);
     // The first request loads only the last TAIL lines. A reconnect can return older lines, which would appear out of
-    // order, so lines up to `start` are skipped. If fewer than TAIL lines are shown, no older lines exist.
+    // order, so lines up to the timestamp `start` are skipped. If fewer than TAIL lines are shown, the first request
+    // loaded the whole log, so there are no older lines to skip.
     const start = view.childElementCount < TAIL ? "" : first;
     const newest = [...before.values()].sort().pop();
     const range = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - OVERLAP_SECONDS}&tail=${MAX_LINES}` : `tail=${TAIL}`;

@@ -6,12 +6,12 @@
 //! The new data is then tracked, sent and revoked automatically.
 //!
 //! **The content behind an ID never changes**, so agents can report by ID what they have, and many nodes can be sent
-//! the same bytes. For example, each version of a secret has its own ID. Tasks are the only exception. To tell which
-//! version of a task an agent has, the manager uses the Raft log index of the agent's last update.
+//! the same bytes. For example, each version of a secret has its own ID. Only a task can change while it keeps its ID.
+//! To tell which version of a task an agent has, the manager uses the Raft log index of the agent's last update.
 //!
-//! A network record describes one member of a network, such as a service or a task. Records are too numerous to track
-//! per agent as assignments are: 1,000 nodes may need 100,000 of them. This module builds the records and decides which
-//! networks each node needs. The `networks` module tracks the changes.
+//! A network record describes one member of a network, such as a service or a task. Unlike assignments, records are not
+//! tracked per agent, because there are too many. A swarm of 1,000 nodes may need 100,000 records. This module builds
+//! the records and decides which networks each node needs. The `networks` module tracks the changes.
 
 use control::routing::is_users_file;
 use model::{
@@ -34,7 +34,7 @@ pub(crate) enum Assignment {
     Task(Arc<Task>),
 }
 
-/// Identifies an assignment. Assignments are sent in this order.
+/// Identifies an assignment. Assignments are sent in ID order, so payloads come before tasks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AssignmentId {
     Payload(PayloadId),
@@ -73,7 +73,7 @@ pub(crate) fn serves_routes(snapshot: &Snapshot, node: &NodeId) -> bool {
     policy.zip(snapshot.node(node)).is_some_and(|(policy, node)| policy.is_route_node(node))
 }
 
-/// Returns the networks that a node needs: those of its tasks, and those that every node joins.
+/// Returns the networks that a node needs: those of its tasks, and those that every node joins (`everywhere`).
 pub(crate) fn required_networks(
     snapshot: &Snapshot,
     node: &NodeId,
@@ -126,7 +126,8 @@ pub(crate) fn needs_resend(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
     if Arc::ptr_eq(sent, now) {
         return false;
     }
-    // The agent knows the status that it reported, but not that the managers marked the task orphaned.
+    // Ignore status changes, because the agent reports them itself. The exception is `Orphaned`, which the managers
+    // set.
     let is_orphaned = |task: &Task| task.status.state == TaskState::Orphaned;
     let unchanged = Task { meta: now.meta.clone(), status: now.status.clone(), ..Task::clone(sent) };
     is_orphaned(sent) != is_orphaned(now) || unchanged != **now
@@ -199,7 +200,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
 pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let (id, attachment) = (at.id.as_str(), &at.attachment);
     // The record requires a service ID, but a standalone container has no service. Use the container's ID instead,
-    // truncated to the length of the attachment ID. Service IDs have that same length and format.
+    // truncated to the length of a service ID. That length is `id.len()`, because attachment IDs and service IDs have
+    // the same format.
     let container_id = at.container.as_ref().and_then(|container| container.id.get(..id.len())?.parse().ok());
     Some(EndpointRecord {
         network: network.id.clone(),

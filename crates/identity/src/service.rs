@@ -35,9 +35,9 @@ pub struct CaService {
     tasks: Tasks,
 }
 
-/// Rolls back an admission (the creation of a joining node's record) when dropped, for example because the client
-/// disconnected. A node that never receives its certificate cannot connect. If its record remained, it would block
-/// every operation that waits for all nodes.
+/// Rolls back an admission when dropped. An admission is the creation of a joining node's record. The guard is dropped
+/// if, for example, the client disconnects. A node that never receives its certificate cannot connect. If its record
+/// remained, it would block every operation that waits for all nodes.
 struct AdmissionGuard {
     rollback: Option<AdmissionRollback>,
     tasks: Tasks,
@@ -59,7 +59,8 @@ struct AdmissionRollback {
 
 /// The reason why a join attempt issued no certificate.
 enum IssueFailure {
-    /// The state changed before the commit. Nothing was done, so the attempt can be repeated.
+    /// The attempt can safely be repeated. Either the state changed and nothing was committed, or the outcome is
+    /// unknown but a retry yields the same node.
     Conflict,
     Rejected(Status),
 }
@@ -114,8 +115,8 @@ impl CaService {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {
                 return Err(IssueFailure::Conflict);
             }
-            // The node ID is derived from the join secret (`joiner`). A retry therefore yields the same node, whether
-            // or not the proposal was committed.
+            // The node ID is derived from `joiner`, a secret that the joining node generated. A retry therefore yields
+            // the same node, whether or not the proposal was committed.
             Err(ProposeError::Unknown { .. }) if !request.joiner.is_empty() => return Err(IssueFailure::Conflict),
             outcome => outcome.map_err(not_committed),
         }?;
@@ -127,8 +128,8 @@ impl CaService {
         let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
         // The certificate records the log index of the admission. Any manager that has applied this index knows the
-        // node. `cluster` is still current at that index, because the transaction commits only if the cluster object is
-        // unchanged.
+        // node. For a new node, `cluster` is still current at that index, because the transaction commits only if the
+        // cluster object is unchanged.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {
@@ -164,7 +165,7 @@ impl CaService {
                 tokio::time::sleep(Duration::from_micros(self.seams.rand.below(max_delay_us))).await;
             }
             match self.issue(request, remote).await {
-                // Nothing was written. Validate the token again against the new state.
+                // Retry. The next attempt validates the token against the new state.
                 Err(IssueFailure::Conflict) => {}
                 Err(IssueFailure::Rejected(status)) => return Err(status),
                 Ok(issued) => return Ok(issued),
@@ -234,7 +235,7 @@ impl NodeCa for CaService {
         _: Request<pb::GetRootCertificateRequest>,
     ) -> Result<Response<pb::GetRootCertificateResponse>, Status> {
         // Prefer the newest root, because the token may have been created after a rotation. Without a leader, the local
-        // state is good enough, because the joining node compares the root with its token.
+        // state is good enough, because the joining node checks the root against the fingerprint in its token.
         let newest = tokio::time::timeout(ROOT_READ_TIMEOUT, self.store.current()).await;
         let state = newest.ok().and_then(Result::ok).unwrap_or_else(|| self.store.local());
         let cluster = state.cluster().ok_or_else(being_prepared)?;
@@ -274,7 +275,7 @@ impl NodeCa for CaService {
     }
 }
 
-/// Issues a new certificate for a node, with its desired role in the current state.
+/// Issues a new certificate for a node. The certificate grants the role that the node's spec currently requests.
 pub(crate) async fn renew(
     store: &dyn StoreClient,
     signers: &CertificateSigner,
@@ -364,8 +365,8 @@ fn not_committed(e: ProposeError) -> Status {
         ProposeError::NoLeader { .. } | ProposeError::NotManager | ProposeError::Deposed { .. } => {
             Status::unavailable(e.to_string())
         }
-        // The node object may or may not exist. This arm is reached only for a request without a join secret, so a
-        // retry gets a new node ID. The leftover node never connects.
+        // The node object may or may not exist. This arm is reached only for a request without a `joiner` secret, so a
+        // retry gets a new node ID. If this attempt did create a node object, that object stays unused.
         ProposeError::Unknown { .. } => Status::unavailable(e.to_string()),
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
     }

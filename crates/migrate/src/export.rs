@@ -30,7 +30,8 @@ pub struct DockerSwarm {
     pub tasks: Vec<Task>,
     /// The registry logins of each service's current and previous spec, by service ID.
     pub logins: BTreeMap<String, [Secret; 2]>,
-    /// The contents of each engine, by node ID. It is empty if the export read only a manager's state.
+    /// The volumes, networks and containers of each node, by node ID. Empty if the export read only a manager's state
+    /// and did not query the nodes' engines.
     pub inventories: BTreeMap<String, Inventory>,
 }
 
@@ -82,7 +83,7 @@ impl DockerSwarm {
     }
 }
 
-/// Returns the content of an encrypted file.
+/// Serializes and encrypts `value`. Returns the bytes to write to the file.
 ///
 /// # Errors
 /// Fails if the value has no JSON form.

@@ -109,7 +109,8 @@ fn all_seeing(client: &str) -> BTreeSet<(String, String)> {
     CONTAINERS.map(|at| (at.to_owned(), client.to_owned())).into()
 }
 
-/// Builds two TCP packets whose sequence numbers are 2^31 apart, so that one is always far ahead of the window.
+/// Builds two TCP packets whose sequence numbers are 2^31 apart, which is half of the sequence space. Wherever the
+/// connection's receive window is, one of the packets is far ahead of it.
 fn out_of_window_packets(from: SocketAddrV4, to: SocketAddrV4) -> [[u8; 20]; 2] {
     [0, 0x80].map(|sequence| {
         let mut packet = [0; 20];
@@ -248,7 +249,8 @@ fn kernel_port_53_spares_systemd_resolved() {
         });
         assert_eq!(reply(at), "resolver", "{at}");
     }
-    // Other loopback addresses reach the published port. Nodes that share a host use addresses such as 127.0.0.2.
+    // All other loopback addresses must reach the published port, because nodes that share a host use addresses such as
+    // 127.0.0.2.
     for at in ["127.0.0.1:53", "127.0.0.2:53"] {
         assert!(CONTAINERS.contains(&reply(at).as_str()), "{at}");
     }
@@ -421,9 +423,9 @@ fn kernel_mesh_is_repaired_and_cleaned_up() {
             );
         }
     }
-    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice on purpose. After the `nft`
-    // flush, a node rechecks its rules once, and that check may also repair the first `iptables -F`. Only the second
-    // `iptables -F` proves that the node detects this kind of flush.
+    // Simulate reloads of a firewall with a default-drop policy. `iptables -F` runs twice on purpose. The `nft` flush
+    // makes each node check its rules one more time. That check may happen to restore the rules that the first
+    // `iptables -F` removed. Only the second `iptables -F` proves that the node detects this kind of flush.
     fixture.nodes.iter().for_each(TestNode::run);
     for reload in ["nft flush ruleset", "iptables -F", "iptables -F"] {
         for host in NODES.map(|node| fixture.lab.host(node)) {

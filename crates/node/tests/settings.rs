@@ -351,7 +351,7 @@ async fn node_starts_with_the_requested_availability() {
     let of = |host: &Host| nodes.node(&host.id()).expect("a node").spec.availability;
     assert_eq!(of(&manager), Availability::Drain);
     assert_eq!([of(&hosts[0]), of(&hosts[1])], [Availability::Pause, Availability::Active]);
-    // The availability applies from the start: no task is placed on the other two nodes.
+    // The availability applies from the start: no task is placed on the drained manager or the paused worker.
     let service = create(&manager, "web", 3).await;
     let placed = until_running(&manager, &service, 3).await;
     assert!(placed.iter().all(|(_, node)| *node == hosts[1].id()), "{placed:?}");
@@ -372,8 +372,8 @@ async fn init_is_ready_immediately_with_its_address() {
     let mut worker = Host::start(net, 2).await;
     worker.join(&manager, &token).await.expect("join");
     support::all_ready(&manager, 2).await;
-    // The worker is ready, so the leader has also processed the manager's own agent session, which started earlier.
-    // That session must not have changed the manager's node object.
+    // The manager's own agent also connects to the leader, and this must not change the manager's node object. That
+    // agent connected before the worker did. The worker is now ready, so the leader has processed both connections.
     let nodes = state(&manager).await;
     assert_eq!(nodes.node(&manager.id()).expect("a node").meta.version, initial.meta.version);
     assert_eq!(nodes.node(&worker.id()).expect("a node").status.addr, worker.ip);

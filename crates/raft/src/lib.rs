@@ -10,7 +10,7 @@
 //! * [`Raft`] is the handle for proposing, reading, watching and changing membership. It is generic over openraft's
 //!   runtime, so the same code runs on tokio and on a simulated executor.
 //! * `adaptive_clock` is the virtual clock that measures openraft's timeouts, and `runtime` exposes it to openraft.
-//! * `check_quorum` pauses the appends of a leader that has lost its majority.
+//! * `check_quorum` pauses a leader's AppendEntries requests when the leader has lost its majority.
 //! * [`StateMachine`] applies the commands.
 //! * [`LogStore`] stores the log: [`SledLog`] in production and [`MemoryLog`] in tests. The simulation provides a model
 //!   with latency and loss of unsynced data. [`EncryptedLog`] adds encryption to any of them.

@@ -1,5 +1,5 @@
-//! Lets another thread monitor or cancel a pass (one run of the volume copy protocol) or a measurement of a volume's
-//! size.
+//! Lets another thread monitor or cancel an operation on a volume. The operation is either a size measurement or a
+//! pass, which is one run of the volume copy protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

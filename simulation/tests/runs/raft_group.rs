@@ -120,8 +120,8 @@ fn node(id: u64) -> Member {
     Member { addr: format!("10.0.0.{id}:2377"), node_id: format!("node{id}") }
 }
 
-/// Proposes a number on every member until one acknowledges it. Returns false, without retrying, if the outcome is
-/// unknown.
+/// Proposes a number to each member in turn until one acknowledges it. Returns false, without retrying, if the outcome
+/// is unknown.
 async fn write(world: &World, number: u64) -> bool {
     for _ in 0..1000 {
         for id in [1, 2, 3] {
@@ -230,8 +230,9 @@ fn leader_is_stable_with_intercontinental_latency() {
         world.members.lock().clear();
         stable
     };
-    // A round trip takes 0.28 s, but the default timeout is 0.15 s. The adaptive timeouts keep the leader mostly stable
-    // with the default configuration, and longer configured timeouts keep it fully stable.
+    // A round trip takes 0.28 s, but by default a heartbeat times out after 0.15 s. The leader is still mostly stable,
+    // because the timeouts grow automatically when responses are late. With longer configured timeouts, it is fully
+    // stable.
     for seed in 0..3 {
         let adaptive = stable_samples(RaftConfig::default(), seed);
         assert!(adaptive >= 95, "{adaptive}");

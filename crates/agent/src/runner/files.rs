@@ -1,5 +1,5 @@
-//! Manages a task's secret and config files. They are written before the container is created and again before it
-//! starts, replaced on an in-place update, and removed when the task ends.
+//! Manages a task's secret and config files. The files are written before the container is created, and again before it
+//! starts. An in-place update replaces them while the container runs. They are removed when the task ends.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -22,7 +22,8 @@ pub(crate) struct TaskPayloads {
 /// A runner's record of its task's files.
 #[derive(Debug, Default)]
 pub(crate) struct FileState {
-    /// The `version_note` of the files on the host; `None` if they have not been checked.
+    /// The secret and config versions in the files on the host (see `version_note`). `None` if the files have not been
+    /// checked.
     written_note: Option<String>,
     /// Whether the files were removed.
     removed: bool,
@@ -54,8 +55,9 @@ fn signals(before: &str, task: &Task) -> BTreeSet<Signal> {
     changed.filter_map(|f| f.selection.signal.clone()).collect()
 }
 
-/// Builds the task's files, or returns `None` while a payload is still pending. `in_place` means that the files on the
-/// host are already current. A file whose payload is missing is then returned without data.
+/// Builds the task's files, or returns `None` while a payload is still pending. If `in_place` is true, the files on the
+/// host are already current, so no payload is required. In that case, a file whose payload is missing is returned
+/// without data.
 fn host_files(
     directive: &TaskDirective,
     in_place: bool,
@@ -124,7 +126,8 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
             }
             other => node.value(&directive.task, other).map_err(ContentError::Template)?.into_bytes(),
         };
-        // Check the size while rendering: a 1 MB template can insert 1 MB of data 100,000 times.
+        // Check the size while rendering, before the output exhausts memory. For example, a 1 MB template can contain
+        // 100,000 expressions that each insert 1 MB of data.
         bytes += inserted.len();
         if bytes < end {
             Ok(inserted)

@@ -1,5 +1,6 @@
-//! Validates the ACME settings for DNS-01 challenges and external account binding against the swarm's managers and
-//! secrets. The checks run only when a setting changes, so that they never block an unrelated update.
+//! Validates the ACME settings for DNS-01 challenges and external account binding. The managers must support the
+//! settings, and the referenced secrets must be valid. The checks run only when a setting changes, so that they never
+//! block an unrelated update.
 
 use super::backup_settings::{check_managers, is_new};
 use control::acme_settings::{AcmeSettings, LABELS};

@@ -43,7 +43,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
 pub(crate) fn gossip(api: &Api) -> Result<Reply, Failure> {
     let view = api.deps().swarm.gossip();
     view.map(|view| json(&view)).ok_or_else(|| {
-        // Report whether the node is locked or not in a swarm.
+        // Gossip is not running. Report the reason: the node is either locked or not part of a swarm.
         api.store().err().unwrap_or_else(|| Failure::new(503, docker_api::errors::NOT_IN_SWARM))
     })
 }

@@ -1,5 +1,5 @@
-//! `/swarmlite/logins`: credentials for using the dashboard without a certificate. Only a digest is stored; the secret
-//! is returned once, at creation.
+//! `/swarmlite/logins`: credentials for using the dashboard without a certificate. A login's secret is returned once,
+//! at creation. The swarm stores only a digest of the secret.
 
 use crate::extensions::tokens::{change_cluster, issue, ttl};
 use crate::state::rejection::no_cluster;

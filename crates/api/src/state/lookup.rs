@@ -15,8 +15,8 @@ pub(crate) fn service<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Ar
     unique("service", target, snapshot.services().filter(|s| s.id.as_str().starts_with(target)))
 }
 
-/// Finds a service by its full ID or name. A change may use this lookup on a stale snapshot, because the ID and name of
-/// a service never change. If the service has since been removed, the change fails at commit.
+/// Finds a service by its full ID or name. The ID and name of a service never change, so a write request may use this
+/// lookup on a stale snapshot. If the service has since been removed, the request's transaction fails to commit.
 pub(crate) fn service_exact<'a>(snapshot: &'a Snapshot, target: &str) -> Option<&'a Arc<Service>> {
     let by_id = target.parse().ok().and_then(|id| snapshot.service(&id));
     by_id.or_else(|| target.parse().ok().and_then(|name| snapshot.service_named(&name)))

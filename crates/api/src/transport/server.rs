@@ -28,8 +28,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// connection. Further connections wait.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
 /// The maximum number of concurrent event streams, followed logs and tunnels (exec, attach, build). It is half of the
-/// connection limit, which leaves capacity for ordinary requests. Each listener has its own [`Api`], so TCP clients do
-/// not count toward the local socket's limit.
+/// connection limit, which leaves capacity for ordinary requests. The limit applies per [`Api`], and each listener has
+/// its own. TCP clients therefore do not count toward the local socket's limit.
 pub(crate) const STREAMS_MAX: usize = 512;
 /// The maximum number of concurrent connections on a port with an [`Authenticator`]. Further connections are closed.
 const AUTHENTICATED_MAX: usize = 512;

@@ -78,7 +78,7 @@ pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
 }
 
 /// Modifies `spec` to request a CA rotation. `given` is the new CA's certificate and key (the key is empty for an
-/// external CA). If it is `None`, the swarm generates a new CA.
+/// external CA). If `given` is `None`, the swarm generates a new CA.
 fn request_rotation(spec: &mut SwarmSpec, expiry: Option<GoDuration>, given: Option<(String, String)>) {
     let config = &mut spec.ca_config;
     config.node_cert_expiry = expiry.unwrap_or(config.node_cert_expiry);

@@ -1,7 +1,7 @@
 //! Remote access through the system's `ssh` program. The user's SSH keys, configuration and jump hosts all apply.
 //!
-//! A [`Session`] runs commands on a machine, and a [`Tunnel`] carries connections to a daemon's socket. Each of them
-//! authenticates once.
+//! A [`Session`] runs commands on a machine, and a [`Tunnel`] carries connections to a daemon's socket. Each session or
+//! tunnel authenticates only once.
 
 mod channel;
 mod destination;

@@ -36,7 +36,8 @@ impl SharedLoad {
         self.wakes.send_replace(());
     }
 
-    /// Returns a receiver that is notified whenever a usage report shows that a request is waiting for a task.
+    /// Returns a receiver that wakes the autoscaler. It is notified whenever a node reports that an HTTP request is
+    /// waiting for a task to serve it.
     pub fn wakes(&self) -> watch::Receiver<()> {
         self.wakes.subscribe()
     }

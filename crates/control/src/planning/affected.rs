@@ -8,10 +8,10 @@ use model::{
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
 
-/// A unit of work for the control loops, which stands for a set of services.
+/// A unit of work for the control loops. Each key stands for a set of services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReconcileKey {
-    /// A service (or the remaining tasks of a removed one), and the services that are waiting for it.
+    /// A service (or the remaining tasks of a removed one), and the services that are waiting for it as a dependency.
     Service(model::ServiceId),
     /// The services with tasks on a node. The node may no longer exist.
     Node(model::NodeId),
@@ -37,10 +37,11 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
     keys
 }
 
-/// Returns the key to reconcile if the change shows where a local volume is, or may unblock a task that is waiting for
-/// a volume's node.
+/// Returns the key to reconcile if the change matters to local volumes. Such a change either reveals which node holds a
+/// volume, or may unblock a task that is waiting for that node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
-    // Volume locations are recorded only once every manager runs a release that supports them.
+    // Volume locations are not recorded until every manager runs a release that supports them. All services must
+    // therefore be reconciled when an outdated manager is upgraded, demoted or removed.
     let is_outdated_manager = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), c.spec.labels.get(REPOSITORY_LABEL).cloned());
     match (delta.before.as_ref()?, &delta.after) {
@@ -91,8 +92,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
             BTreeSet::new()
         }
         (_, Some(Object::VolumeOperation(o))) | (Some(Object::VolumeOperation(o)), None) => operation_keys(o),
-        // A payload (one version of the data) is created with its secret or config, and is removed only when it is
-        // unused.
+        // A payload is one version of a secret's or config's data. It affects no service by itself: it is written
+        // together with its secret or config, and is removed only when it is unused.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
             if b.spec.task_history_retention_limit == a.spec.task_history_retention_limit =>
@@ -187,8 +188,8 @@ fn node_changed(before: &Node, after: &Node) -> BTreeSet<ReconcileKey> {
     keys
 }
 
-/// Returns the node properties that filters and constraints can read. Other changes, such as to its certificate or Raft
-/// membership, never move a task.
+/// Returns the node properties that filters and constraints can read. Changes to other properties, such as the node's
+/// certificate or Raft membership, never move a task.
 fn scheduling_properties(node: &Node) -> impl PartialEq + '_ {
     let description = node.description.as_ref().map(|d| {
         let (engine, platform) = (&d.engine, &d.platform);

@@ -356,9 +356,9 @@ impl World {
         );
     }
 
-    /// Returns true if the transaction only updates the reasons why tasks are unschedulable. A full pass may find such
-    /// reasons outdated: they depend on all other tasks, but the scheduler refreshes them only after a change that
-    /// could make the task schedulable.
+    /// Returns true if the transaction only updates the reasons why tasks are unschedulable. A task's reason depends on
+    /// all other tasks, but the scheduler refreshes it only after a change that could make the task schedulable. A full
+    /// pass may therefore find outdated reasons.
     fn only_updates_reasons(&self, transaction: &Transaction) -> bool {
         let snapshot = self.snapshot();
         transaction.changes.iter().all(|change| {
@@ -462,9 +462,9 @@ impl World {
     }
 }
 
-/// Returns true if the transaction only starts rebalancing moves for a node that joined. The control loops look for
-/// such moves only when the node joins and when the service changes. Later changes to other tasks can make another move
-/// useful, and a new leader's full pass then finds that move.
+/// Returns true if the transaction only starts to move tasks to rebalance them after a node has joined. The control
+/// loops look for such moves only when the node joins and when the service changes. Later changes to other tasks can
+/// make another move useful, and a new leader's full pass then finds that move.
 fn only_rebalances_for_join(transaction: &Transaction) -> bool {
     let moves =
         |s: &Service| s.progress.rebalance.as_ref().is_some_and(|r| r.because_of.is_some() && r.moving.is_some());

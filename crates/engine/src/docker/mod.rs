@@ -232,7 +232,7 @@ impl DockerEngine {
         Ok(non_local)
     }
 
-    /// Returns whether another container has been running since before container `id` exited. If so, `id` was not
+    /// Returns whether another container started before container `id` exited and is still running. If so, `id` was not
     /// stopped by an engine shutdown, which would have stopped the other container too.
     async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
         let state = async |id: &str| {
@@ -307,8 +307,9 @@ impl DockerEngine {
         }
     }
 
-    /// Converts an error status. An engine that rejects the negotiated API version has been replaced by another
-    /// release. That error is reported as an unreachable engine, so that the next call renegotiates the version.
+    /// Converts an error status. If the engine rejects the negotiated API version, it has been upgraded or downgraded
+    /// since the negotiation. This rejection is reported as an unreachable engine, so that the next call renegotiates
+    /// the version.
     fn status_error(&self, status: u16, message: String) -> EngineError {
         let other_version = status == 400 && message.starts_with("client version ");
         if other_version { self.unreachable(message) } else { error_from_status(status, message) }
@@ -343,7 +344,7 @@ fn error_from_status(status: u16, message: String) -> EngineError {
 }
 
 /// Returns whether a conflict is about the container's name (moby daemon/errors.go, `nameConflictError`). The engine
-/// also reports a conflict for a volume that belongs to another driver, but that error is permanent.
+/// also reports a conflict for a volume that belongs to another driver, but a retry cannot resolve that conflict.
 fn is_name_taken(conflict: &str) -> bool {
     conflict.contains("The container name")
 }
@@ -450,8 +451,8 @@ impl Engine for DockerEngine {
         if ends.iter().any(|action| action == "stop") {
             return Ok(false);
         }
-        // The engine keeps only a few hundred events, so health check events may have evicted the `die` event. If no
-        // event is left, use `is_outlived` to rule out an engine shutdown.
+        // The engine keeps only a few hundred events, so health check events may have evicted the `die` event. If the
+        // container has no exit event left, use `is_outlived` to rule out an engine shutdown.
         Ok(!ends.is_empty() || self.is_outlived(&client, id).await)
     }
 

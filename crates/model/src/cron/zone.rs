@@ -6,8 +6,8 @@ use std::fmt;
 
 /// The name of a time zone in its canonical spelling, such as `Europe/Zurich`.
 ///
-/// User input is validated, but stored names are not: a release whose database lacks a name must still read the state.
-/// An unknown stored name is treated as UTC.
+/// User input is validated, but stored names are not. Another Swarmlite release may bundle a database that lacks a
+/// stored name, and it must still be able to read the swarm's state. An unknown stored name is treated as UTC.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TimeZoneName(String);

@@ -20,7 +20,8 @@ const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 pub struct TunnelFilter {
     /// The local address and UDP port of the tunnels.
     local: Option<(IpAddr, u16)>,
-    /// The swarm's VNIs. Unrelated tunnels may use the same port.
+    /// The swarm's VXLAN network identifiers (VNIs). Only packets with these VNIs are filtered, because unrelated
+    /// tunnels may use the same port.
     networks: BTreeSet<Vni>,
     /// The other nodes.
     nodes: BTreeSet<IpAddr>,
@@ -56,8 +57,9 @@ impl TunnelFilter {
     fn match_rules(&self, port: u16) -> String {
         let networks: Vec<String> = self.networks.iter().map(|vni| format!("{:#x}", vni.0)).collect();
         let ours = format!("udp dport {port} @th,96,24 {{ {} }}", networks.join(", "));
-        // The second rule drops VXLAN packets from local processes, which it recognizes by their socket owner. Packets
-        // with the `TUNNELED` mark are exempt: they come from the kernel's tunnel, even if they have a socket owner.
+        // The second rule drops VXLAN packets from local processes. It matches every packet that has a socket owner
+        // (`meta skuid`). Packets with the `TUNNELED` mark are exempt: they come from the kernel's tunnel, even if they
+        // have a socket owner.
         format!(
             "add rule inet swarmlite_tunnels arriving {ours} jump judge
 add rule inet swarmlite_tunnels leaving meta skuid >= 0 meta mark != {TUNNELED:#x} {ours} drop

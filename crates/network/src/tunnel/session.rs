@@ -27,10 +27,11 @@ const TAG_BYTES: usize = 16;
 /// The bytes that a datagram adds to a segment.
 pub(super) const ENCRYPTION_OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
 /// The maximum number of sessions that keep a derived key and a full replay window. A node starts a session when it
-/// begins to send on a network, with each new key, and after 2^32 datagrams.
+/// begins to send on a network. It starts another whenever the key changes or the 32-bit datagram counter is exhausted.
 const MAX_ACTIVE_SESSIONS: usize = 4096;
-/// The maximum total number of tracked sessions. At this limit, new sessions are rejected until the key rotates.
-/// Sessions are never evicted to make space, because an evicted session's datagrams could be replayed.
+/// The maximum number of active and inactive sessions together. An inactive session keeps only its highest datagram
+/// number. At this limit, new sessions are rejected until the key rotates. Sessions are never evicted to make space,
+/// because an evicted session's datagrams could be replayed.
 const MAX_SESSIONS: usize = 262_144;
 
 /// A random session identifier.
@@ -81,7 +82,7 @@ pub(super) enum DropReason {
     UnknownKey,
     Forged,
     Replayed,
-    /// The frame's sender is not on the node that the datagram came from.
+    /// The frame's source MAC address does not belong to a container on the node that sent the datagram.
     WrongSender,
     TooManySessions,
 }
@@ -139,7 +140,8 @@ impl PacketHeader {
         Aad::from(bytes)
     }
 
-    /// Returns the sequence position of this datagram and of the sender's next one.
+    /// Returns two pairs of session ID and datagram number: one for this datagram, and one for the sender's next
+    /// datagram.
     pub(super) fn sequence_positions(&self) -> ((SessionId, u32), (SessionId, u32)) {
         ((self.session, self.number), (self.session, self.number.wrapping_add(1)))
     }
@@ -197,8 +199,8 @@ impl Decryptor {
     }
 
     /// Decrypts a datagram in place. The replay state changes only if the datagram is authentic and `is_sender_valid`
-    /// accepts it. This protects against an attacker whose copy of a datagram arrives first, from another address. If
-    /// the copy were recorded, the original would be rejected as a replay.
+    /// accepts it. Otherwise, an attacker could copy a datagram and send it from another address. If the copy arrived
+    /// first, the original would be rejected as a replay.
     pub(super) fn decrypt<'a>(
         &mut self,
         header: &PacketHeader,

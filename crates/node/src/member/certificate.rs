@@ -21,8 +21,8 @@ const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The certificate renewal state between two checks.
 pub(super) struct RenewalState {
     renewal: RenewalSchedule,
-    /// The log index of the cluster object from which this node took its trusted root CAs. A session update that
-    /// reflects a lower index is stale.
+    /// The version (Raft log index) of the cluster object from which this node took its trusted root CAs. If a manager
+    /// sends a `SessionInfo` with a lower version, its root CAs are stale.
     cluster_version: u64,
     /// Whether the manager failed to start, for example because its port was in use, and must be retried.
     manager_is_missing: bool,
@@ -104,8 +104,8 @@ impl Member {
         }
     }
 
-    /// Trusts the root CAs from the managers' session update, provided that this node's certificate chains to one of
-    /// them. Otherwise the node adopts those root CAs together with its next certificate.
+    /// Trusts the root CAs that the managers sent in `session_info`, provided that this node's certificate chains to
+    /// one of them. Otherwise the node adopts those root CAs together with its next certificate.
     async fn update_trust(self: &Arc<Self>, session_info: &SessionInfo, state: &mut RenewalState) {
         let (roots, version) = (&session_info.root_certificate_pem, session_info.cluster_version);
         let identity = self.identity();
@@ -135,8 +135,8 @@ impl Member {
     async fn renew(self: &Arc<Self>, desired: &DesiredCertificate, state: &mut RenewalState) -> Result<(), String> {
         let renewed = self.request_renewal(desired).await?;
         self.adopt(renewed.identity, renewed.unlock_key, state).await?;
-        // A renewal response is never stale, so accept its version even if it is lower. The version decreases when the
-        // swarm is restored from a backup.
+        // A renewal response is never stale, so accept its version even if it is lower than the current one. The
+        // version decreases when the swarm is restored from a backup.
         state.cluster_version = renewed.cluster_version;
         let identity = self.identity();
         state.renewal.renewed(&identity, &*self.context.env.rand);
@@ -180,8 +180,8 @@ impl Member {
             (Role::Manager, Role::Worker) => {
                 state.manager_is_missing = false;
                 self.stop_manager().await;
-                // Publishing the worker role turns off autolock for this disk. The Raft log contains the swarm's
-                // secrets, so remove it first.
+                // Remove the Raft log first, because it contains the swarm's secrets. As soon as `self.identity` has
+                // the worker role, autolock stops protecting this disk.
                 self.discard_raft_state().await;
                 self.identity.send_replace(Some(identity));
             }

@@ -27,8 +27,8 @@ pub(crate) fn unlock(
     }
 }
 
-/// Leaves without notifying the swarm, because the credentials for that cannot be read. The other managers see the node
-/// go down.
+/// Leaves the swarm without notifying the other managers, because a locked manager cannot read its credentials. The
+/// other managers see the node go down.
 pub(crate) async fn leave(force: bool, layout: &Layout, context: &NodeContext) -> Result<(), SwarmError> {
     if !force {
         return Err(SwarmError::Unavailable(LEAVE_LOCKED.into()));

@@ -1,4 +1,5 @@
-//! The store as Raft's state machine, and the encoding of its responses to the proposer.
+//! Implements Raft's state machine on top of the store. Also encodes each transaction's outcome for the manager that
+//! proposed it.
 
 use bytes::Bytes;
 use model::BugSwitch;
@@ -60,7 +61,7 @@ impl StateMachine for StoreMachine {
 
     fn old_snapshots_kept(&self) -> usize {
         let configured = self.store.snapshot().cluster().map_or(0, |c| c.spec.raft.keep_old_snapshots);
-        // A damaged spec must not fill the disk.
+        // Cap the setting, so that a corrupt value cannot fill the disk with snapshots.
         usize::try_from(configured.min(OLD_SNAPSHOTS_MAX)).unwrap_or_default()
     }
 

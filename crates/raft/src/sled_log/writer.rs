@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 /// The maximum estimated bytes that sled may write to its log between two syncs.
 const MAX_UNSYNCED_BYTES: usize = 256 << 10;
-/// The estimated number of bytes that sled writes to its log for each byte of a row. After writing the row itself, sled
-/// rewrites the row's whole page on every tenth change and whenever it moves the page.
+/// The estimated number of bytes that sled writes to its log for each byte of a row. The number is above 1 because sled
+/// also rewrites the whole page that holds the row. It does so on every tenth change to the page, and whenever it moves
+/// the page to another segment.
 const COST_PER_BYTE: usize = 4;
 /// The estimated fixed cost of a row.
 const COST_PER_ROW: usize = 256;
@@ -63,7 +64,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a metadata record, such as the vote. `number` is stored in the record's header.
+    /// Writes a metadata record, such as the vote. In a vote record, `number` counts how often the vote has been
+    /// written. In a purge record, it is the last purged log index.
     pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {
@@ -86,7 +88,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a batch of the entries through index `up_to`, and syncs. Returns true if none is left.
+    /// Removes one batch of the oldest entries, and syncs. Only entries with an index of at most `up_to` are removed.
+    /// Returns true if no such entry is left.
     pub(super) fn remove_some(&mut self, up_to: u64) -> io::Result<bool> {
         loop {
             match self.db.first_row(up_to)? {

@@ -51,8 +51,8 @@ pub(super) fn container(scope: StackScope<'_>, service: &mut Section<'_>, defini
 }
 
 /// Reads a list of arguments, or a string that is split as in a shell. The API treats an empty list as unset, so an
-/// empty value has no effect. The user is warned with a note. `if_empty` is the part of the note that explains what
-/// runs instead.
+/// empty value has no effect. An empty value therefore produces a warning, and `if_empty` tells the user what runs
+/// instead.
 fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
@@ -131,8 +131,8 @@ fn health(field: &Field<'_>) -> HealthConfig {
         }
     });
     if health.flag("disable") {
-        // Consume the other keys, so that they are not reported as unknown. A base Compose file may configure the
-        // health check that an override file disables.
+        // Consume the other keys, so that they are not reported as unknown. They can be present when a base Compose
+        // file configures the health check and an override file disables it.
         let _ = ["interval", "timeout", "start_period", "start_interval", "retries"].map(|key| health.take(key));
         health.end();
         return HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() };

@@ -14,7 +14,8 @@ use std::fmt::Display;
 /// The limit on reported errors.
 const MAX_ERRORS: usize = 100;
 
-/// The maximum total size of one stack's secrets and configs. A swarm stores no more than this in total.
+/// The maximum total size of one stack's secrets and configs. A larger stack could not be deployed, because a whole
+/// swarm stores no more than this.
 const MAX_DATA_BYTES: usize = 128 << 20;
 
 /// Collects errors and notes during the conversion.
@@ -22,7 +23,8 @@ const MAX_DATA_BYTES: usize = 128 << 20;
 pub(super) struct Report {
     errors: RefCell<Vec<Diagnostic>>,
     notes: RefCell<Vec<Diagnostic>>,
-    /// Limits expansion: port ranges, and definitions that are copied into each service that refers to them.
+    /// Limits how much the stack grows during the conversion. It grows when a port range is expanded, and when a
+    /// definition is copied into each service that refers to it.
     budget: RefCell<Budget>,
     data_budget: RefCell<Budget>,
     pub(super) origins: RefCell<BTreeMap<(String, String), Origin>>,
