@@ -28,8 +28,8 @@ pub(crate) struct Endpoint {
     pub(crate) host: String,
     /// The managers to try in order if `host` is unavailable.
     pub(crate) fallbacks: Vec<Destination>,
-    /// The ID of the swarm that the daemon must belong to. The client verifies it, because a former manager may have
-    /// joined another swarm.
+    /// The ID of the swarm that the daemon must belong to. The client verifies it, because a saved manager may since
+    /// have left this swarm and joined another.
     pub(crate) swarm_id: Option<String>,
     /// The directory with the context's TLS files, if it has any.
     pub(crate) tls_directory: Option<PathBuf>,

@@ -87,8 +87,8 @@ fn restore_recovers_services_and_secrets() {
         let args = at(host, args);
         cluster.ok(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    // Run all tasks on the worker. The test kills the manager later, and tasks on the manager would be replaced only
-    // after it was marked down.
+    // Run all tasks on the worker. The test kills the manager later. If the manager ran tasks, the test would have to
+    // wait until the node was marked down and its tasks were replaced.
     on(&cluster, &host, &["node", "update", "--availability", "drain", "manager1"]);
     on(&cluster, &host, &["service", "create", "--detach", "--name", "web", "--replicas", "4", "web:1"]);
     let mut create = cluster.command(&["-H", &host, "secret", "create", "password", "-"]);

@@ -215,7 +215,7 @@ fn replacement_adapts_to_concurrent_events() {
             |s| {
                 s.sync_raft_group();
                 s.set(2, NodeState::Down);
-                // With m2 down, m0 and w4 would still form a quorum, so make w4 unreachable too.
+                // Demoting m1 would leave m0, m2 and w4. Two of them are a quorum, so w4 must be unreachable too.
                 s.set(4, NodeState::Disconnected);
             },
             None,

@@ -219,8 +219,8 @@ proptest! {
             });
         }
         // Each pending task stores the reason why it is unschedulable. Placing other tasks can make that reason stale.
-        // A new leader refreshes all reasons, but may also place more tasks. Change the leader several times to let the
-        // reasons stabilize.
+        // A new leader refreshes all reasons, but may also place more tasks, which can make the reasons stale again.
+        // Change the leader several times to let the reasons stabilize.
         for _ in 0..4 {
             world.run_for(SECOND * 600);
             world.change_leader();

@@ -25,8 +25,8 @@ use tokio::time::Instant;
 pub const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the chunks of an unfinished push are kept, so that the client can resume it.
 const UPLOAD_LEASE: Duration = Duration::from_secs(24 * 3600);
-/// How long the chunks of a fully uploaded image are kept before the swarm has a record of the image. This leaves time
-/// to copy the image to the other managers and to commit the record.
+/// How long the chunks of a fully uploaded image are kept while the image is not yet recorded. This leaves time to copy
+/// the image to the other managers and to commit the record.
 const COMMIT_LEASE: Duration = REPLICATION_TIMEOUT.saturating_add(Duration::from_secs(300));
 /// How often a manager checks whether it has images to copy or chunks to delete.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
@@ -180,7 +180,7 @@ impl Repository {
         lease: Option<Duration>,
         downloader: &mut Option<Downloader>,
     ) -> Result<(), ImageError> {
-        // If the manifest itself is missing, the first round downloads only the manifest.
+        // If the manifest itself is missing, the first iteration downloads it, and the second downloads its chunks.
         for _ in 0..2 {
             let missing = self.missing_of(manifest, lease).await?;
             self.chunks.check_space(missing.len()).await?;
@@ -200,9 +200,9 @@ impl Repository {
         if garbage.is_empty() {
             return Ok(());
         }
-        // Use a linearizable read, because the local state may still lack the record of an image that this manager has
-        // stored. That read fails without a leader, and then nothing is deleted. Schedule another check first, so that
-        // collection is retried until no garbage remains.
+        // The local state may lag, so the chunks of a newly recorded image can look like garbage. Check them again with
+        // a linearizable read. That read fails without a leader, and then nothing is deleted. Schedule the next
+        // maintenance pass before the read, so that collection is retried until no garbage remains.
         self.chunks.schedule_check(started);
         let Ok(state) = self.store.current().await else { return Ok(()) };
         self.exclude_recorded(&mut garbage, state).await?;

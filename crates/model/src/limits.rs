@@ -4,15 +4,15 @@ use std::time::Duration;
 
 /// The maximum encoded size of a transaction (SwarmKit's `MaxTransactionBytes`).
 pub const TRANSACTION_BYTES_MAX: usize = 1536 * 1024;
-/// The size limit of the cluster state. A user's change is rejected if it would grow the state beyond this size. A
-/// manager accepts snapshots of up to 512 MiB. The remaining 128 MiB are reserved for the swarm's own writes: joining
-/// nodes, replacement tasks and task history.
+/// The size limit of the cluster state. A user's change is rejected if it would grow the state beyond this size. The
+/// limit is 128 MiB below the largest snapshot that a manager accepts (512 MiB). That margin is reserved for the
+/// swarm's own writes: joining nodes, replacement tasks and task history.
 pub const STATE_BYTES_MAX: u64 = 384 << 20;
 /// The number of bytes that an update of an existing object may add even if the state has reached [`STATE_BYTES_MAX`].
 /// This allows small changes, such as adding a label or renewing a certificate.
 pub const STATE_GROWTH_ALLOWANCE_BYTES: u64 = 64 << 10;
-/// The maximum number of changes in a transaction. SwarmKit splits at 200, but a service of 1,000 replicas should take
-/// one commit.
+/// The maximum number of changes in a transaction. SwarmKit's limit is 200. This limit is higher so that one commit can
+/// create the tasks of a service with 1,000 replicas.
 pub const TRANSACTION_CHANGES_MAX: usize = 4000;
 /// The maximum size of a gRPC message (SwarmKit's `GRPCMaxMsgSize`).
 pub const RPC_MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -20,8 +20,8 @@ pub const RPC_MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub const SESSION_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of an HTTP request body that Swarmlite parses itself.
 pub const API_BODY_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of array elements and object members in a JSON request body. A million empty values fit the byte
-/// limit but take 100 times as much memory once parsed.
+/// The maximum number of array elements and object members in a JSON request body. A million empty values fit in
+/// [`API_BODY_BYTES_MAX`], but take 100 times as much memory once parsed.
 pub const API_BODY_VALUES_MAX: usize = 100_000;
 /// The maximum number of user-created join tokens. They are stored in the cluster object, which is rewritten on every
 /// change.
@@ -29,27 +29,28 @@ pub const JOIN_TOKENS_MAX: usize = 256;
 /// The number of join tokens that are kept after their last allowed use, so that a joining node can still retry. Fewer
 /// nodes than this are expected to join concurrently with single-use tokens.
 pub const USED_TOKENS_KEPT: usize = 32;
-/// The maximum number of dashboard logins. They are also stored in the cluster object.
+/// The maximum number of dashboard logins. Like join tokens, they are stored in the cluster object.
 pub const LOGINS_MAX: usize = 256;
 /// The maximum number of node labels on a join token.
 pub const JOIN_TOKEN_LABELS_MAX: usize = 32;
-/// The maximum total size of a join token's label keys and values. With [`JOIN_TOKENS_MAX`] tokens this is 512 KiB,
-/// which fits in a transaction.
+/// The maximum total size of a join token's label keys and values. The labels of [`JOIN_TOKENS_MAX`] tokens then total
+/// at most 512 KiB, which fits in a transaction.
 pub const JOIN_TOKEN_LABEL_BYTES_MAX: usize = 2048;
 /// The maximum number of external CAs. Issuing one certificate may try all of them.
 pub const EXTERNAL_CAS_MAX: usize = 16;
 /// The maximum size of an external CA's URL, options and root certificate.
 pub const EXTERNAL_CA_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of nodes, including those that are down. It prevents a token holder from exhausting the managers'
-/// memory.
+/// The maximum number of nodes, including those that are down. Without it, anyone with a join token could add nodes
+/// until the managers run out of memory.
 pub const NODES_MAX: usize = 10_000;
-/// The maximum number of removed nodes that are recorded until their certificates expire. Above the limit, the records
-/// that expire first are dropped. A node whose record was dropped is still rejected. A manager infers the removal from
-/// two facts: the cluster state is newer than the node's certificate, and the state does not contain the node.
+/// The maximum number of records of removed nodes. A record is normally kept until the node's certificate expires.
+/// Above the limit, the records that expire first are dropped. A node whose record was dropped is still rejected. A
+/// manager infers the removal from two facts: the cluster state is newer than the node's certificate, and the state
+/// does not contain the node.
 pub const REMOVED_NODES_MAX: usize = 1_000;
 /// The maximum length of a service name, which is a DNS label.
 pub const SERVICE_NAME_CHARS_MAX: usize = 63;
-/// The maximum number of replicas of a service. It prevents a typo from filling the log.
+/// The maximum number of replicas of a service. It prevents a typo from filling the Raft log with tasks.
 pub const REPLICAS_MAX: u64 = 100_000;
 /// The default number of applied log entries between snapshots (SwarmKit manager/state/raft).
 pub const SNAPSHOT_INTERVAL_DEFAULT: u64 = 10_000;
@@ -57,18 +58,19 @@ pub const SNAPSHOT_INTERVAL_DEFAULT: u64 = 10_000;
 pub const SNAPSHOT_INTERVAL_MAX: u64 = 100_000;
 /// The maximum number of old snapshots. Each is as large as the state and is re-encrypted when the data key changes.
 pub const OLD_SNAPSHOTS_MAX: u64 = 100;
-/// The default number of log entries that are kept for slow followers although the newest snapshot already covers them
-/// (SwarmKit manager/state/raft).
+/// The default number of old log entries that are kept after a snapshot, so that slow followers can catch up (SwarmKit
+/// manager/state/raft).
 pub const KEPT_FOR_SLOW_FOLLOWERS_DEFAULT: u64 = 500;
-/// The maximum number of log entries that are kept for slow followers although the newest snapshot already covers them.
-/// Like the snapshot interval, this limit bounds the size of the log.
+/// The maximum number of old log entries that are kept after a snapshot, so that slow followers can catch up. Like the
+/// snapshot interval, this limit bounds the size of the log.
 pub const KEPT_FOR_SLOW_FOLLOWERS_MAX: u64 = 100_000;
-/// The maximum Raft heartbeat tick. Five ticks give a heartbeat interval of 0.75 s. The interval is also the response
-/// timeout, and 0.75 s is long enough for a satellite link (0.6 s). With a much longer interval, a healthy manager
-/// would be considered unreachable.
+/// The maximum of the Raft heartbeat tick setting, which scales the heartbeat interval. A value of 5 gives 0.75 s. The
+/// interval is also the timeout for a heartbeat's response, and 0.75 s covers a satellite link's round trip (0.6 s).
+/// With a much longer interval, a healthy manager would be considered unreachable.
 pub const HEARTBEAT_TICK_MAX: u32 = 5;
-/// The maximum Raft election tick. With 50 ticks, replacing a lost leader takes up to 4 s, or 8 s if the first
-/// candidate cannot win the election. Both are shorter than the 10 s that a write waits before it times out.
+/// The maximum of the Raft election tick setting, which scales the election timeout. With a value of 50, replacing a
+/// lost leader takes up to 4 s, or 8 s if the first candidate cannot win the election. Both are shorter than the 10 s
+/// that a write waits before it times out.
 pub const ELECTION_TICK_MAX: u32 = 50;
 /// The default number of finished tasks kept per slot (SwarmKit manager.go).
 pub const TASK_HISTORY_DEFAULT: i64 = 5;
@@ -80,7 +82,8 @@ pub const MEMORY_BYTES_MIN: i64 = 4 << 20;
 pub const STATUS_TEXT_BYTES_MAX: usize = 1024;
 /// The maximum number of anonymous volumes in a task status. Further ones are omitted.
 pub const STATUS_ANONYMOUS_VOLUMES_MAX: usize = 8;
-/// The maximum number of non-local volumes in a task status. Further ones are treated as local.
+/// The maximum number of non-local volumes in a task status. Further ones are omitted, and are therefore treated as
+/// local.
 pub const STATUS_NON_LOCAL_VOLUMES_MAX: usize = 32;
 /// The maximum length of a container ID. Docker's IDs have 64 characters.
 pub const CONTAINER_ID_BYTES_MAX: usize = 128;
@@ -88,7 +91,7 @@ pub const CONTAINER_ID_BYTES_MAX: usize = 128;
 pub const RESTART_DELAY_DEFAULT: Duration = Duration::from_secs(5);
 /// The default maximum restart delay for a task that keeps failing. Docker has no backoff.
 pub const RESTART_BACKOFF_MAX_DEFAULT: Duration = Duration::from_secs(300);
-/// The initial backoff delay when the restart policy has a shorter delay or none.
+/// The minimum initial backoff delay. It applies if the restart policy has a shorter delay or none.
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// A task that runs this long before it fails resets the count of consecutive failures.
 pub const RESTART_BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
@@ -103,8 +106,8 @@ pub const CONSTRAINTS_MAX: usize = 64;
 pub const GENERIC_KINDS_MAX: usize = 64;
 /// The maximum number of named resources of one kind on a node. The scheduler examines each of them.
 pub const GENERIC_NAMES_MAX: usize = 1024;
-/// The maximum size of the values that a container's templates insert. It equals the Linux limit for arguments and
-/// environment (a quarter of an 8 MiB stack).
+/// The maximum total size of the values that are substituted into the templates of a container spec. It equals the
+/// Linux limit for arguments and environment (a quarter of an 8 MiB stack).
 pub const EXPANDED_BYTES_MAX: usize = 2 << 20;
 /// The maximum number of devices or GPU IDs in a service, and of devices in a policy.
 pub const DEVICES_MAX: usize = 64;
@@ -132,11 +135,11 @@ pub const UPDATE_MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 pub const UPDATE_MONITOR_BEYOND_DELAY: Duration = Duration::from_secs(1);
 /// How long an update waits for its first tasks to be scheduled. Docker waits indefinitely.
 pub const UPDATE_SCHEDULING_TIMEOUT: Duration = Duration::from_secs(600);
-/// A container is assumed to have been killed once its stop grace period and this margin have passed. This allows time
-/// for the stop request to reach the node, and for the engine to kill the container.
+/// The extra time after the stop grace period until a container is assumed to have been killed. It leaves time for the
+/// stop request to reach the node, and for the engine to kill the container.
 pub const KILL_MARGIN: Duration = Duration::from_secs(5);
-/// How long a start-first task waits for other tasks to free capacity before the update falls back to stop-first. It
-/// equals the default stop grace period, after which stopping tasks are usually gone.
+/// How long the new task of a start-first update waits for other tasks to free capacity. The update then falls back to
+/// stop-first. The timeout equals the default stop grace period, because tasks usually stop within that time.
 pub const START_FIRST_CAPACITY_TIMEOUT: Duration = STOP_GRACE_PERIOD_DEFAULT;
 /// Once a version of a service has failed this many times on a node, the scheduler prefers other nodes (SwarmKit
 /// scheduler/nodeinfo.go).
@@ -168,8 +171,8 @@ pub const FILE_NAME_BYTES_MAX: usize = 255;
 /// The maximum number of records kept for unused volumes, which no service or task mounts. The leader deletes the
 /// oldest ones first.
 pub const UNUSED_VOLUMES_MAX: usize = 10_000;
-/// Limits two lists in a volume's record: the copies of the volume on different nodes, and the services that used each
-/// copy. If a list exceeds the limit, the leader deletes the entries whose services no longer exist.
+/// The number of copies that a volume's record keeps, and the number of service names that it keeps per copy. The
+/// leader deletes excess entries, but never those that belong to an existing service.
 pub const VOLUME_HISTORY_MAX: usize = 16;
 
 const _: () =

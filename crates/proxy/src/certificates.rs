@@ -11,9 +11,9 @@ use std::time::Duration;
 /// Certificates indexed by host name.
 #[derive(Default)]
 pub(crate) struct Certificates {
-    /// The certificate that expires last for each host.
+    /// For each host, the certificate with the latest expiry.
     by_host: BTreeMap<String, WebCertificate>,
-    /// All parsed certificates by the digest of their PEM text. `None` for invalid ones.
+    /// All parsed certificates, keyed by the digest of their PEM text. `None` for invalid ones.
     by_digest: BTreeMap<Vec<u8>, Option<WebCertificate>>,
 }
 

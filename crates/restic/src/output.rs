@@ -110,11 +110,12 @@ impl Output {
 
     /// Returns true if `error` means that the file at the path `item` was removed during the backup.
     fn has_vanished(&self, error: &Value, item: &str) -> bool {
-        // Newer versions print a message. restic 0.14 prints the error number or, for some errors, an empty object.
+        // restic 0.14 prints the error number or, for some errors, an empty object. Newer versions print a message.
         match (error["message"].as_str(), error["Err"].as_i64()) {
             (Some(message), _) => message.ends_with("no such file or directory"),
             (None, Some(code)) => code == i64::from(Errno::NOENT.raw_os_error()),
-            // restic replaces the bytes of a name that are not UTF-8, so such a path cannot be looked up.
+            // The error has no details, so look up the file. This is impossible if its name is not valid UTF-8, because
+            // restic prints U+FFFD in place of the invalid bytes.
             (None, None) => !item.contains(char::REPLACEMENT_CHARACTER) && self.is_missing_or_new(item),
         }
     }
@@ -169,7 +170,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("unreadable"), "").unwrap();
         let mut output = Output::new(dir.path());
-        // File times can be one clock tick behind.
+        // File times can lag the clock by one tick. Wait, so that the next file is dated after the command's start.
         std::thread::sleep(Duration::from_millis(20));
         std::fs::write(dir.path().join("recreated"), "").unwrap();
         for (item, cause) in [("sub/removed", None), ("recreated", None), ("unreadable", Some(Cause::Unreadable))] {

@@ -39,7 +39,8 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<
     let error = match reindent(text).map(|text| build(file, &text, budget)) {
         Some(Ok(result)) => return result,
         // Report the retry's error, unless it is about quotes. In re-indented text, a string without a closing quote
-        // extends to the next quote in the file. The parser then reports that later line, which is valid.
+        // extends to the next quote in the file. The retry's error would then point to that later line instead of the
+        // line with the mistake.
         Some(Err(second)) if !is_about_quotes(&second) => second,
         _ => error,
     };

@@ -3,8 +3,8 @@
 //! The two ends take turns. The receiver writes only to answer a request, and the sender reads the answer before it
 //! writes again. The two ends therefore cannot deadlock, even on an unbuffered stream.
 //!
-//! A frame is its type (1 byte), its length (4), the complement of its length (4), a checksum (16) and its payload.
-//! This layout must stay the same in all protocol versions, so that a version mismatch can be reported.
+//! A frame is its type (1 byte), its length (4), the bitwise complement of its length (4), a checksum (16) and its
+//! payload. This layout must stay the same in all protocol versions, so that a version mismatch can be reported.
 
 use std::io::{self, Read, Write};
 
@@ -17,7 +17,7 @@ const HEADER: usize = 25;
 const MAX_PAYLOAD: usize = 1 << 20;
 const MAX_FAILURE_TEXT: usize = 4096;
 
-/// Messages that need no answer.
+/// The frame type for messages that need no answer.
 pub(crate) const MESSAGES: u8 = 1;
 /// One request, which the receiver answers with a reply or a failure.
 pub(crate) const REQUEST: u8 = 2;

@@ -45,8 +45,8 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     })
 }
 
-/// Normalizes bind options. If a mount has other bind options but no propagation, the API returns the default,
-/// `rprivate`. This function clears that default, so that the spec is unchanged when a client sends it back.
+/// Clears the propagation if it is the default, `rprivate`, and other bind options are set. [`mount_out`] fills in that
+/// default for such mounts. Without this step, a client that reads a spec and sends it back would change it.
 fn normalize_bind_options(bind: docker_api::BindOptions) -> docker_api::BindOptions {
     let without_propagation = docker_api::BindOptions { propagation: String::new(), ..bind.clone() };
     let has_other_options = without_propagation != docker_api::BindOptions::default();

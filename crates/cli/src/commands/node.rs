@@ -187,7 +187,7 @@ async fn resolve(ctx: &Context, name: &str) -> Result<String, CliError> {
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
     if info.swarm.node_id.is_empty() {
-        // This request is expected to fail. The daemon's error is more specific than the fallback below.
+        // Send this request only to get the daemon's error, which is more specific than the fallback below.
         let _: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
         return Err(CliError::text("this node is not part of a swarm"));
     }

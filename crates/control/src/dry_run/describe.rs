@@ -41,7 +41,7 @@ fn object(before: Option<Object>, after: Option<Object>, moves: &impl Fn(&Servic
 }
 
 /// Returns the display name of an object, or `None` if the dry run shows it elsewhere. Tasks appear in the list of
-/// steps, and a payload appears as a change to its secret or config.
+/// steps, and a payload (the data of a secret or config) appears as a change to that secret or config.
 fn subject(object: &Object) -> Option<String> {
     match object {
         Object::Cluster(_) => Some("swarm".into()),
@@ -142,7 +142,7 @@ pub(super) fn task(b: &TaskSpec, a: &TaskSpec) -> Vec<String> {
 }
 
 fn container(old: &ContainerSpec, new: &ContainerSpec) -> Vec<String> {
-    // Ignore data versions, which the control loops manage.
+    // Compare secrets and configs without their data versions, because the control loops set those versions.
     let secrets = |of: &ContainerSpec| -> Vec<_> {
         of.secrets.iter().map(|secret| (secret.secret_id.clone(), secret.target.clone())).collect()
     };

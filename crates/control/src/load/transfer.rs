@@ -21,7 +21,7 @@ pub struct HistoryRecord {
 // === impl Load ===
 
 impl Load {
-    /// Returns the history of the subject that follows `after`, or of the first subject.
+    /// Returns the history of the subject that follows `after`. If `after` is `None`, starts with the first subject.
     pub fn export_history(&self, after: Option<&Subject>) -> Option<HistoryRecord> {
         let (subject, series) = self.history.next_series(after)?;
         let (meter, restarts, deployments) = match subject {

@@ -22,7 +22,8 @@ use store::{Change, Check, Object, ObjectId, Snapshot, Transaction, bytes_of, by
 pub struct Plan {
     /// The changes, with the checks that make them safe; may be empty.
     pub transaction: Transaction,
-    /// When to reconcile again even if nothing changes: when a delay expires, or `now` if the work exceeded the budget.
+    /// When to reconcile again even if nothing changes. This is the end of a pending delay, or the current time if the
+    /// work exceeded the budget.
     pub wake_at: Option<Timestamp>,
 }
 
@@ -31,7 +32,7 @@ pub struct Plan {
 pub struct Batch {
     /// The changes, with the checks that make them safe; may be empty.
     pub transaction: Transaction,
-    /// When to reconcile each service again. `now` means that its work exceeded the budget.
+    /// When to reconcile each service again. This is the current time if the service's work exceeded the budget.
     pub wakes: BTreeMap<ServiceId, Timestamp>,
 }
 
@@ -79,8 +80,8 @@ pub(crate) struct ChangeGroup {
     pub(crate) create: Vec<Arc<Task>>,
     pub(crate) update: Vec<Arc<Task>>,
     pub(crate) remove: Vec<Arc<Task>>,
-    /// The nodes on which a task of the slot may still be running. The changes may rely on one of these nodes being
-    /// down.
+    /// The nodes on which a task of the slot may still be running. If one of them is down, drained or removed, the
+    /// changes may rely on that, so they are committed only if that node is unchanged.
     pub(crate) nodes: BTreeSet<NodeId>,
     /// For a global service, the node of the slot. The changes are committed only if this node is unchanged.
     pub(crate) owner_node: Option<NodeId>,
@@ -88,8 +89,8 @@ pub(crate) struct ChangeGroup {
 
 /// The period during which a node can trigger a rebalance, counted from when the node starts to accept tasks.
 ///
-/// Because a join expires, a service that is already balanced need not record that it has considered the new node. This
-/// saves one store write per service.
+/// Without this limit, the node could trigger rebalances indefinitely. To prevent that, even a balanced service would
+/// have to record that it has considered the node, at the cost of one store write per service.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// The estimated size of a change, excluding its task: the field names, IDs and versions in the change and its check.
@@ -188,7 +189,8 @@ impl<'a> Planner<'a> {
         self.view()
     }
 
-    /// Returns the node that recently started to accept tasks, and when, if the cluster's policy rebalances on joins.
+    /// Returns the node that recently started to accept tasks, and the time at which it started. Returns `None` unless
+    /// the cluster's policy rebalances on joins.
     pub(crate) fn recent_join(&mut self) -> Option<(NodeId, Timestamp)> {
         self.joined.get_or_insert_with(|| recent_join(self.snapshot, self.now)).clone()
     }
@@ -237,8 +239,8 @@ impl<'a> Planner<'a> {
         self.transaction.changes.push(Change::Put(service));
     }
 
-    /// Creates or replaces the record of a volume. The write counts as a change group, so [`Self::add`] no longer
-    /// accepts a group that exceeds the budget.
+    /// Creates or replaces the record of a volume. [`Self::add`] lets only the first change group exceed the budget.
+    /// This write counts as a group, so all groups that follow it must fit.
     pub(crate) fn put_volume(&mut self, volume: Volume) {
         let id = ObjectId::from(&volume.id);
         self.check(match self.snapshot.volume(&volume.id) {
@@ -264,8 +266,9 @@ impl<'a> Planner<'a> {
 
     /// Adds the group if it fits, and returns false otherwise.
     ///
-    /// The first group is always accepted, even if [`Self::update`] has used up the budget. The updated service may
-    /// record progress that depends on the group. If the group were dropped, a later pass would undo that progress.
+    /// The first group is always accepted, even if [`Self::update`] has used up the budget. The service that `update`
+    /// wrote may record progress that assumes the group's task changes. If it were committed without them, a later pass
+    /// would undo that progress.
     pub(crate) fn add(&mut self, group: ChangeGroup) -> bool {
         let changes = group.create.len() + group.update.len() + group.remove.len();
         let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
@@ -299,8 +302,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Checks that the node is unchanged if this plan assigns the task to it, or evicts the task because of the node's
-    /// properties.
+    /// Adds a check that the task's node is unchanged. This applies if the plan assigns the task to the node, or evicts
+    /// the task because the node is unsuitable.
     fn check_placement(&mut self, task: &Task) {
         let placed_before = self.snapshot.task(&task.id).is_some_and(|t| t.node_id.is_some());
         let node = task.node_id.as_ref().and_then(|n| self.snapshot.node(n));
@@ -316,8 +319,8 @@ impl<'a> Planner<'a> {
     /// Adds volume checks for a task that this plan assigns or starts. The commit must fail if a volume operation has
     /// meanwhile moved one of the task's volumes, or now requires the volume's tasks to be stopped.
     ///
-    /// Checking the version of the volume's record detects a new operation. Checking the version of an existing
-    /// operation detects that it has begun to stop tasks.
+    /// A new operation rewrites the volume's record, so the record's version is checked. An existing operation is
+    /// rewritten when it begins to stop tasks, so its version is checked too.
     fn check_volumes(&mut self, task: &Task) {
         let snapshot = self.snapshot;
         let is_unchanged = |before: &Arc<Task>| before.node_id.is_some() && before.desired == task.desired;
@@ -360,7 +363,8 @@ impl<'a> Planner<'a> {
         self.budget.bytes = self.budget.bytes.saturating_sub(bytes);
     }
 
-    /// Estimates the size of a task. Its spec is measured once, and the rest is small.
+    /// Estimates the size of a task. The size of the spec is cached. The other fields are small, so a rough estimate is
+    /// enough for them.
     fn measure(&mut self, task: &Task) -> usize {
         let texts = task.status.message.len() + task.status.err.len();
         let ports = 120 * (task.host_ports.len() + task.status.ports.len() + task.attachments.len());

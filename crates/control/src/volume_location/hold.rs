@@ -9,7 +9,7 @@ pub(crate) fn operation_in_progress<'a>(snapshot: &'a Snapshot, volume: &VolumeN
     snapshot.operations_of(volume).map(AsRef::as_ref).find(|operation| operation.is_in_progress())
 }
 
-/// Returns one of the task's volumes that is held, with the operation that holds it.
+/// If an operation holds one of the task's volumes, returns that volume and the operation.
 ///
 /// An operation affects only the nodes that it involves, because a task on any other node uses a different copy of the
 /// volume. A task without a node is always affected, because it could be placed on any node.

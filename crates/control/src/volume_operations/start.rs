@@ -33,8 +33,8 @@ pub struct Started {
     pub transaction: Transaction,
 }
 
-/// Starts to move a volume and its linked volumes to `target`, which defaults to the best suitable node. `from` selects
-/// one of several current copies.
+/// Starts to move a volume and its linked volumes to `target`, which defaults to the best suitable node. If several
+/// nodes have a current copy, `from` selects the source node.
 ///
 /// # Errors
 /// Fails if the volume has no single location, is busy, or cannot be read, or if there is no suitable target.
@@ -175,7 +175,7 @@ pub(super) fn plan_state_backup(
     Ok(new_operation(id, OperationKind::StateBackup, &BTreeSet::new(), now))
 }
 
-/// Returns the key that encrypts the swarm's state, or the error for a backup secret without one.
+/// Returns the key that encrypts the swarm's state, or an error if the backup secret contains no such key.
 pub(super) fn state_key(key: Option<String>) -> Result<String, String> {
     key.ok_or_else(|| {
         "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; add a backup key to the secret"
@@ -205,7 +205,7 @@ pub fn estimate_downtime(
     RESTART_TIME.saturating_add(Duration::from_secs(seconds.fold(0, u64::saturating_add)))
 }
 
-/// Returns the copies that existing services use, or else all current copies.
+/// Returns the copies that existing services use. If there are none, returns all current copies.
 fn relevant_copies<'v>(snapshot: &Snapshot, volume: &'v Volume) -> Vec<&'v VolumeCopy> {
     let used = used_copies(snapshot, volume);
     if used.is_empty() { current_copies(volume).collect() } else { used }

@@ -8,8 +8,8 @@ use model::{Availability, NodeId, NodeState, OperationKind, Service, Task, Times
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Returns true if the task may run on the drained node. It may if a move of one of its volumes is in progress or is
-/// possible.
+/// Returns true if one of the task's volumes is being moved off the drained node, or can be moved. The task may run on
+/// that node in the meantime.
 pub(crate) fn awaits_move(snapshot: &Snapshot, service: &Service, task: &Task, node: &NodeId, now: Timestamp) -> bool {
     !is_down(snapshot.node(node))
         && pinned_volumes(task, &service.spec.mode)
@@ -21,8 +21,9 @@ fn is_moving_from(snapshot: &Snapshot, volume: &VolumeName, node: &NodeId) -> bo
         .is_some_and(|operation| operation.kind == OperationKind::Move && operation.source.as_ref() == Some(node))
 }
 
-/// Returns the drained node on which a new task should start, because that node still has the task's data. Without
-/// this, a crash during a long copy, or a failed move, would leave the service down until a move succeeds.
+/// Returns the drained node on which a new task should start, because that node still has the task's data. A new task
+/// is needed if the old one crashes during a long copy, or if a move fails. If it could not start on the drained node,
+/// the service would be down until a move succeeds.
 ///
 /// The runs of a job wait for the move instead, because a move cannot finish while a job's task runs.
 pub(super) fn restart_node(snapshot: &Snapshot, service: &Service, task: &Task, now: Timestamp) -> Option<NodeId> {

@@ -1,8 +1,8 @@
 //! Tracks a node's published ports, and generates their chains and set elements for the routing mesh's nftables table.
 //!
 //! The time to load the rules must stay linear in the number of ports. For anonymous (inline) nftables maps, the
-//! kernel's load time is quadratic in the number of maps. The rules therefore use anonymous maps only for services with
-//! more than [`MAX_PLAIN_RULES`] ports or backends.
+//! kernel's load time is quadratic in the number of maps. To keep that number low, a service normally gets plain rules
+//! without such maps. It gets maps only if it has more than [`MAX_PLAIN_RULES`] ports or backends.
 
 use super::script::{elements, write_random_choice};
 use model::{PortConfig, Protocol};
@@ -60,7 +60,8 @@ struct Chain {
     targets: BTreeMap<u16, u16>,
 }
 
-/// An element of a verdict map: the IPv4 address that a port is bound to, the port, and its chain.
+/// An element of an nftables verdict map, which sends a port's packets to its chain. It holds the bound IPv4 address
+/// (`None` for all addresses), the port, and the port that the chain is named after.
 type Element = (Option<Ipv4Addr>, Port, Port);
 
 // === impl Entry ===
@@ -201,7 +202,8 @@ impl Chain {
             let _ = writeln!(text, "{target}");
             return;
         }
-        // Each rule takes 1/`left` of the connections that reach it, so all backends get an equal share.
+        // Each rule takes 1/`left` of the connections that reach it, where `left` counts the remaining backends. With
+        // three backends, the rules take a third, half of the rest, and all that remains, so the shares are equal.
         for (backend, left) in backends.iter().zip((1..=backends.len()).rev()) {
             let share = if left > 1 { format!(" numgen random mod {left} == 0") } else { String::new() };
             let _ = writeln!(text, "{rule}{share} {marking} dnat to {backend}{target}");

@@ -24,11 +24,12 @@ use tonic::transport::Channel;
 /// manager is left.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// The longest sleep while waiting for a wall-clock deadline. The clock may be adjusted during the wait.
+/// The longest sleep while waiting for a wall-clock deadline. The deadline is rechecked this often because the clock
+/// may be adjusted during the wait.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the address for reaching the manager in this process: the advertised address if this host has it, otherwise
-/// the listen address. A public address behind NAT may not be reachable from inside.
+/// the listen address. A host behind NAT may be unable to reach its own public address.
 fn local_manager_addr(membership: &Membership, interfaces: &dyn Interfaces) -> SocketAddr {
     let (listen, advertised) = (membership.listen_addr, membership.advertise_addr);
     let listens_on_it = listen.port() == advertised.port() && (listen.ip().is_unspecified() || listen == advertised);
@@ -53,7 +54,7 @@ pub(crate) struct ManagerLink {
     channels: Channels,
     env: Env,
     prober: Option<Prober>,
-    /// The runtime of the connections for volume data.
+    /// The async runtime that drives the connections for volume data and pushed images.
     transfers: DedicatedRuntime,
     /// The identity used for the last channel.
     used: Mutex<Option<Arc<Identity>>>,
@@ -92,7 +93,7 @@ impl ManagerLink {
         ManagerLink { prober: Some(prober), ..self }
     }
 
-    /// Sets the runtime of the connections for volume data, so that their encryption does not delay heartbeats.
+    /// Runs volume and image transfers on a separate async runtime, so that their encryption does not delay heartbeats.
     pub(crate) fn with_transfer_runtime(self, transfers: DedicatedRuntime) -> ManagerLink {
         ManagerLink { transfers, ..self }
     }

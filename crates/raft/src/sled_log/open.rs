@@ -134,8 +134,8 @@ impl LogPaths {
         Ok(records)
     }
 
-    /// Verifies every entry. If the last entry is incomplete but the FENCE file shows that the log once held it, the
-    /// log is damaged. Any other incomplete last entry was never acknowledged, and is removed.
+    /// Verifies every entry. A crash can leave the last entry incomplete. If the FENCE file shows that this entry was
+    /// once complete, the log is damaged. Otherwise, the entry was never acknowledged, and is removed.
     fn verify(&self, db: &Db, writer: &mut Writer, purged: Option<u64>, fence: Fence) -> Result<Bounds, OpenLogError> {
         let mut verifier = EntryVerifier { next: purged.map(|p| p.saturating_add(1)), ..EntryVerifier::default() };
         let mut bad = None;

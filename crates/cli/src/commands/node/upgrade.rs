@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The number of heartbeat periods for which a restarted node must stay healthy. A failed node can still be listed as
-/// ready for up to six periods, so the wait must be longer than that.
+/// The number of heartbeat periods for which a restarted node must stay healthy. The leader normally takes up to six
+/// periods to mark a failed node down, so the wait must be longer than that.
 const STABLE_HEARTBEATS: u32 = 7;
 /// The heartbeat period to assume if the swarm reports none.
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(1);

@@ -154,8 +154,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
                 )));
             }
             Some(port) => {
-                // Adding a specific address must stop the port from listening on all addresses, so remove the wildcards
-                // `0.0.0.0` and `::`.
+                // If a specific address is added, remove the wildcards `0.0.0.0` and `::`. Otherwise, the port would
+                // keep listening on all addresses.
                 if new.host_ips.iter().any(|address| !address.is_unspecified()) {
                     port.host_ips.retain(|address| !address.is_unspecified());
                 }
@@ -236,8 +236,8 @@ pub(super) fn capabilities(flags: &Flags, spec: &mut ServiceSpec) {
     (c.capability_add, c.capability_drop) = normalize_capabilities(added, dropped);
 }
 
-/// Normalizes the added and dropped capabilities: adding overrides dropping, `ALL` replaces all others, and both lists
-/// are sorted.
+/// Sorts and normalizes the lists of added and dropped capabilities. A capability that is in both lists is only added.
+/// A list that contains `ALL` is reduced to `ALL`.
 fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
     let normalize = |mut list: Vec<String>| {
         list.sort();

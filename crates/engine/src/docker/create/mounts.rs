@@ -38,7 +38,8 @@ pub(super) fn mounts(
 
 /// Converts a bind mount with `bind_create_mountpoint` to the legacy `Binds` syntax. With that syntax, every engine
 /// version creates a missing source path. Returns `None` for other mounts, and for a mount that the syntax cannot
-/// express. In the latter case, an engine with an API version below 1.42 requires the source path to exist.
+/// express. Those mounts are sent in `Mounts`, where API versions below 1.42 require a bind mount's source path to
+/// exist.
 fn legacy_bind(mount: &model::Mount) -> Option<String> {
     let (source, target) = (&mount.source, &mount.target);
     let is_expressible = source.starts_with('/') && ![source, target].iter().any(|path| path.contains(':'));

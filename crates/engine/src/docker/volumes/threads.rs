@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a failed transfer may take to deliver its error to the peer.
 const ERROR_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the backup tool restic may keep running after its future is dropped. The process is interrupted
-/// immediately, and killed after 5 seconds.
+/// immediately, and killed after 5 seconds. This value adds a margin of one second.
 const RESTIC_STOP_TIME: Duration = Duration::from_secs(6);
 
 /// A blocking reader through which the thread receives data from the stream.
