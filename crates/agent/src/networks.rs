@@ -21,15 +21,15 @@ use tokio::time::Instant;
 
 /// The file is written immediately after a change, and then at most once per this interval.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a write is at least that write's duration multiplied by this factor. This limits the time spent on
-/// writing, because the file can reach tens of megabytes.
+/// If a write takes time `t`, the agent waits at least `t * SAVE_INTERVAL_FACTOR` before the next write. This limits
+/// the time spent on writing, because the file can reach tens of megabytes.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
 /// A state with more endpoints than this is encoded into a buffer of [`LARGE_BUFFER_BYTES`].
 const LARGE_STATE_ENDPOINTS: usize = 1000;
 /// The initial capacity for encoding a large state. Only the pages that are written occupy memory. The value exceeds 32
 /// MiB, glibc's maximum `M_MMAP_THRESHOLD`, so that freeing the buffer returns its memory to the kernel. Freeing a
-/// smaller buffer would raise glibc's thresholds, and glibc would then retain up to twice the buffer's size (see `man 3
-/// mallopt`).
+/// smaller buffer would make glibc raise its mmap and trim thresholds. It would then hold on to freed memory, up to
+/// twice the buffer's size (see `man 3 mallopt`).
 const LARGE_BUFFER_BYTES: usize = 33 << 20;
 
 /// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,

@@ -131,7 +131,7 @@ pub fn admitted_role(presented: &str, tokens: &JoinTokens) -> Option<Role> {
     }
 }
 
-/// Returns the SHA-256 digest of a whole token, which is how user-created tokens are stored
+/// Returns the SHA-256 digest of a whole token. The cluster stores user-created tokens in this form
 /// ([`model::CustomJoinToken::digest`]).
 pub fn token_digest(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()

@@ -107,7 +107,8 @@ export function list(parent, items, key, signature, render, emptyText) {
     const itemSignature = signature(item);
     let node = previous?.signature === itemSignature ? previous.node : render(item);
     if (previous && previous.node !== node && node.matches("tr, li") && node.className === previous.node.className) {
-      // Usage figures change every few seconds. Keep the rest of the row or card, so that its links keep their focus.
+      // CPU and memory figures change every few seconds. Replace only the changed parts of the row or card, so that a
+      // focused link keeps its focus.
       patch(previous.node, ...node.childNodes);
       node = previous.node;
     }

@@ -36,7 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages buffered before a slow agent blocks its stream.
+/// The number of messages that each stream buffers for a slow agent. When the buffer is full, sending waits.
 const STREAM_BUFFER: usize = 16;
 /// How long an agent may take to send its description after opening a session.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -328,9 +328,10 @@ impl Shared {
         let mut extended_until = Instant::now();
         loop {
             let snapshot = self.store.local();
-            // The period depends on the number of nodes, which changes without waking this session.
+            // The heartbeat period depends on the number of nodes. A change in that number does not wake this session,
+            // so check the period on every iteration.
             is_woken |= std::mem::replace(&mut period, heartbeat_period(&snapshot)) != period;
-            // A heartbeat alone does not change the session message.
+            // Do not rebuild the session message for every heartbeat, because heartbeats do not change it.
             if std::mem::take(&mut is_woken) || snapshot.node(node).is_none() {
                 let message = match session_update::for_member(&snapshot, node, id) {
                     Some(message) => message,
@@ -377,8 +378,8 @@ impl Shared {
                 () = tokio::time::sleep_until(deadline) => {
                     if deadline.elapsed() > period / 4 && deadline != extended_until {
                         // The timer fired late because this manager is stalled or overloaded, so the heartbeat may
-                        // still be unread. Extend the deadline once, because a reconnecting agent would add a TLS
-                        // handshake to the load.
+                        // still be unread. Extend the deadline once. Ending the session would make the agent reconnect,
+                        // and its TLS handshake would add to the load.
                         extended_until = Instant::now() + period * GRACE_PERIODS;
                     } else if self.sessions.lock().last_heartbeat(node, id) == Some(last) {
                         return Err(Status::aborted("heartbeat failure"));

@@ -197,9 +197,9 @@ async fn engine_restart_is_not_a_voluntary_exit() {
         // The engine crashed, and on restart stopped the containers that were still running.
         a if a.contains("found") => MockResponse::Json(200, "{\"Action\":\"die\"}\n{\"Action\":\"stop\"}\n"),
         a if a.starts_with("GET /v1.51/events?") => MockResponse::Json(200, ""),
-        // The event history has no `die` event for the remaining containers. The client then compares their exit time
-        // with the start time of a running container. If the running container started first, the exit was not caused
-        // by an engine restart.
+        // The event history has no `die` event for the containers `forgotten` and `interrupted`. The client then
+        // compares their exit time with the start time of a running container. If that container has been running since
+        // before the exit, an engine restart did not cause the exit: a restart would have stopped both.
         "GET /v1.51/containers/json" => MockResponse::Json(200, r#"[{"Id":"runs"}]"#),
         "GET /v1.51/containers/runs/json" => {
             MockResponse::Json(200, r#"{"State":{"StartedAt":"2026-01-02T02:00:00Z"}}"#)

@@ -69,7 +69,8 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert!(check_echo(&mut busy).is_err());
     assert!(since.elapsed() < Duration::from_secs(3), "{:?}", since.elapsed());
 
-    // Without a ready backend, connections are refused. A container that is its own backend reaches itself.
+    // Without a ready backend, connections are refused. Once the client's own container becomes a backend, it reaches
+    // itself through the VIP.
     desired.endpoints = Default::default();
     manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let refused = lab.connect(three, "10.1.0.2:80").unwrap_err();
@@ -80,8 +81,8 @@ async fn kernel_vip_balances_and_drains_connections() {
     assert_eq!(at, three);
     check_echo(&mut itself).unwrap();
 
-    // A connection may miss the NAT chain `balance` during a rule update. Simulate that by flushing the chain. Its
-    // backup copy, `balance_again`, must then translate the connection.
+    // A connection may miss the NAT chain `balance` during a rule update. Simulate that by flushing the chain. The
+    // backup chain `balance_again` must then translate the VIP to a backend's address.
     ip(&format!("netns exec {} nft flush chain ip swarmlite balance", lab.host(three)));
     assert_eq!(lab.connect(three, "10.1.0.2:80").unwrap().1, three);
 }

@@ -51,8 +51,8 @@ pub(crate) fn cluster() -> Cluster {
     }
 }
 
-/// A slow disk that can report itself full when the membership is written. As on the real disk, a write completes even
-/// if its future is dropped.
+/// A slow disk that can fail writes to the membership file (`node.json`) with `StorageFull`. As on the real disk, a
+/// write completes even if its future is dropped.
 pub(crate) struct FaultyDisk {
     inner: Arc<dyn Disk>,
     /// The number of membership writes that will fail.

@@ -35,7 +35,7 @@ fn md5_crypt(password: &[u8], magic: &str, salt: &str) -> String {
     first.update(other.iter().copied().cycle().take(password.len()).collect::<Vec<u8>>());
     let mut length = password.len();
     while length > 0 {
-        // One byte for each bit of the length, least significant first.
+        // Hash one byte for each bit of the password's length, starting with the least significant bit.
         first.update(if length & 1 == 1 { &[0][..] } else { password.get(..1).unwrap_or_default() });
         length >>= 1;
     }

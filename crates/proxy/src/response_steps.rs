@@ -19,7 +19,7 @@ use routes::{ErrorPages, MiddlewareStep, Protocol};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The timeout for the response head of an error page. After it, the client receives the original response.
+/// The timeout for the response head of an error page. If it expires, the client receives the original response.
 const ERROR_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 // === impl Forwarder ===

@@ -80,7 +80,7 @@ async fn serve_with_barrier(stream: TcpStream, all: Arc<Barrier>) {
 
 #[tokio::test]
 async fn idle_http2_connections_shrink_to_one() {
-    // The proxy sends at most 100 concurrent requests on a backend connection, so this many need a second connection.
+    // The proxy sends at most 100 concurrent requests on a backend connection, so 101 calls need a second connection.
     const CALLS: usize = 101;
     let world = TestProxy::new().await;
     let address = IpAddr::from([127, 82, 0, 2]);

@@ -38,7 +38,8 @@ impl ErrorPages {
         self.rewrites.iter().find(|(range, _)| range.contains(&original)).map_or(original, |(_, status)| *status)
     }
 
-    /// Returns the target of the request for the page, given the original status and the URL that the client requested.
+    /// Returns the path and query of the error page. `original` is the status of the response that the page replaces,
+    /// and `request_url` is the URL that the client requested.
     pub fn path_and_query(&self, original: u16, request_url: &str) -> String {
         let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             true => char::from(byte).to_string(),

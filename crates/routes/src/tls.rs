@@ -35,7 +35,7 @@ pub struct TlsOptions {
     pub disables_http2: bool,
     /// Whether the proxy offers only TLS 1.2.
     pub disables_tls13: bool,
-    /// The IANA names of the allowed TLS 1.2 cipher suites. An empty list allows all that the proxy implements.
+    /// The IANA names of the allowed TLS 1.2 cipher suites. An empty list allows every suite that the proxy implements.
     pub cipher_suites: Vec<String>,
 }
 
@@ -55,9 +55,9 @@ pub(crate) struct TlsLabels<'a> {
 // === impl TlsOptions ===
 
 impl TlsOptions {
-    /// Returns true if a connection meets a route's client certificate requirement. `self` holds the route's options,
-    /// and `handshake` the options used to accept the connection. They can differ because a request's `Host` header
-    /// does not have to match the server name in the handshake.
+    /// Returns true if a connection meets a route's client certificate requirement. `self` holds the route's options.
+    /// `handshake` holds the options that were used to accept the connection. The two can differ because a request's
+    /// `Host` header does not have to match the server name in the handshake.
     pub fn is_met_by(&self, handshake: &TlsOptions) -> bool {
         self.client_cas.is_empty() || self.client_cas == handshake.client_cas
     }

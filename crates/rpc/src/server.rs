@@ -35,10 +35,10 @@ pub struct ServeConfig {
     pub clock: Arc<dyn Clock>,
     /// Resource limits and timeouts.
     pub limits: ServerLimits,
-    /// The runtime that serves workers once there are many. Managers are never served there, because their Raft
-    /// heartbeats must not queue behind thousands of other connections.
+    /// The runtime that serves new worker connections once the server has many connections open. Managers are never
+    /// served there, because their Raft heartbeats must not queue behind thousands of other connections.
     pub workers: DedicatedRuntime,
-    /// The runtime that serves the connections for volume data, whose encryption can occupy a processor.
+    /// The runtime that serves the connections for volume data. Encrypting that data can saturate a CPU core.
     pub transfers: DedicatedRuntime,
 }
 
@@ -64,7 +64,7 @@ pub struct ServerLimits {
     pub streams_max: u32,
     /// The timeout for a whole unary call.
     pub unary_timeout: Duration,
-    /// The interval between HTTP/2 pings, which free the connections of vanished clients.
+    /// The interval between HTTP/2 pings. The server closes a connection whose client no longer responds.
     pub keep_alive_interval: Duration,
     /// The timeout for the response to a ping.
     pub keep_alive_timeout: Duration,
@@ -104,7 +104,7 @@ const ANONYMOUS_WINDOW: u32 = 256 << 10;
 /// The ALPN protocol of a connection for volume data. Such a connection also uses HTTP/2, but has its own runtime and
 /// limits.
 pub(crate) const DATA_PROTOCOL: &[u8] = b"swarmlite-volume-data";
-/// The flow-control window of a connection for volume data, which bounds the bytes that its receiving end buffers. It
+/// The flow-control window of a connection for volume data. It limits how much data the receiver buffers. This size
 /// sustains more than 1 Gbit/s at a round-trip time of 20 ms.
 pub(crate) const DATA_WINDOW: u32 = 6 << 20;
 /// The maximum size of a chunk of volume data, and of an HTTP/2 frame on its connection.
@@ -232,8 +232,8 @@ impl Server {
         let server = Arc::clone(self);
         // Boxed, so that this task does not reserve memory for a large future that may run on another runtime.
         let served = Box::pin(async move { server.serve_http2(tls, connection, slot).await });
-        // The certificate, not the address, selects the runtime, because a manager that is new or behind NAT may
-        // connect from any address.
+        // `runtime` was chosen by source address, but a manager that is new or behind NAT may connect from an unknown
+        // address. Ignore that choice if the certificate belongs to a manager.
         match (is_for_data, is_manager) {
             (true, _) => self.config.transfers.run(served).await,
             (false, true) => served.await,

@@ -1,4 +1,4 @@
-//! Constructors for gRPC clients and servers that set the message size limits. Always use these.
+//! Constructors for gRPC clients and servers. Always use these, because they set the message size limits.
 
 use crate::proto::ca::node_ca_client::NodeCaClient;
 use crate::proto::ca::node_ca_server::{NodeCa, NodeCaServer};
@@ -21,8 +21,8 @@ use crate::proto::volume::volume_data_server::{VolumeData, VolumeDataServer};
 use model::limits::{RPC_MESSAGE_BYTES_MAX, SESSION_MESSAGE_BYTES_MAX};
 use tonic::transport::Channel;
 
-/// The request size limit of the CA service, which is small because any client may call it. A token and a certificate
-/// signing request total about 1 KiB.
+/// The request size limit of the CA service. The limit is small because any client may call this service. A token and a
+/// certificate signing request total about 1 KiB.
 const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// The size limit for messages to the exec service. The largest message is a container's inspect output, which the
 /// sending node already limits in size.

@@ -1,5 +1,5 @@
-//! Path handling for Compose files. A relative path starts at the directory of the file that contains it. Paths from
-//! included or extended files are *rebased*: that directory is prepended, which makes them relative to the stack's
+//! Path handling for Compose files. A relative path starts at the directory of the file that contains it. Paths in an
+//! included or extended file are *rebased* by prepending that file's directory. This makes them relative to the stack's
 //! first Compose file.
 
 use crate::tree::{Entry, Node, Value};

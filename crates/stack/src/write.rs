@@ -12,7 +12,8 @@ pub fn to_yaml(tree: &Node) -> String {
     text
 }
 
-/// Writes a value after a key or `-` on the current line. With `in_list`, a map starts on that line.
+/// Appends a value to `text`, after the value's key or list marker (`-`). If `in_list` is true, a map's first entry
+/// goes on the same line as the marker.
 fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
     let indent = |text: &mut String| text.extend(std::iter::repeat_n("  ", depth));
     match &node.value {

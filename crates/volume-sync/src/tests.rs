@@ -1,5 +1,5 @@
-//! Test helpers. `Fixture` runs passes (runs of the copy protocol) from a source directory to a target directory. Tests
-//! then compare the two directories using `describe`, which shares no code with the implementation.
+//! Test helpers. `Fixture` copies a source directory to a target directory. Tests then compare the two directories
+//! using `describe`, which shares no code with the implementation. One run of the copy protocol is called a pass.
 
 #![allow(clippy::disallowed_methods)] // the tests use real files and threads
 
@@ -21,7 +21,8 @@ use tempfile::TempDir;
 use crate::sender::send_with;
 use crate::{Pass, Progress, Result, Summary, receive};
 
-/// Longer than a tick of the clock that the kernel uses for file times.
+/// How old a file's change time must be before the sender trusts it. This exceeds one tick of the clock that the kernel
+/// uses for file times.
 const SETTLE_TIME: Duration = Duration::from_millis(20);
 
 /// Waits until all files are older than `SETTLE_TIME`. If a file is copied sooner, its change time is not trusted, and
@@ -112,7 +113,7 @@ impl Fixture {
         self.run(pass, &mut |_, _| Ok(()), &mut |_, _| Ok(()))
     }
 
-    /// Runs a pass that must succeed, and returns the bytes that it transferred.
+    /// Runs a pass that must succeed, and returns the number of bytes transferred.
     fn pass(&self, pass: Pass) -> u64 {
         let (sent, received) = self.attempt(pass);
         assert_eq!(sent.clone().unwrap(), received.unwrap());

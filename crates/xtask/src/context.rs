@@ -103,8 +103,8 @@ impl<'a> Context<'a> {
         if commands.is_empty() {
             commands = find(self.resources.full_build()?);
         }
-        // Require exactly one match. The `unit` step skips every target with this name, and the calling step runs only
-        // one target. A second match would therefore never run.
+        // Require exactly one match. A second target with this name would never run: the calling step runs only one,
+        // and the catch-all `unit` step skips every name that another step handles.
         let [command] = <[Command; 1]>::try_from(commands).map_err(|found| {
             Outcome::failed(format!("expected one test target named `{target}`, found {}", found.len()))
         })?;

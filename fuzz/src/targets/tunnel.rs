@@ -4,7 +4,7 @@ use super::{InputRunner, Target, ensure};
 use network::testing::{reassemble_frames, split_frame};
 use std::ops::Range;
 
-/// The size of both a frame's offload header (`struct virtio_net_hdr`) and a segment's header.
+/// The size of a frame's offload header (`struct virtio_net_hdr`). A segment's header has the same size.
 const HEADER_BYTES: usize = 10;
 /// The position of the destination and source MAC addresses, in both a frame and a segment.
 const MAC_ADDRESSES: Range<usize> = HEADER_BYTES..HEADER_BYTES + 12;

@@ -111,12 +111,12 @@ impl World {
         self.base + self.elapsed()
     }
 
-    /// Returns the correct wall-clock time, since the Unix epoch.
+    /// Returns the simulated wall-clock time since the Unix epoch, without any host's clock skew.
     pub(super) fn wall(&self) -> Duration {
         WALL_EPOCH + self.elapsed()
     }
 
-    /// Returns the correct wall-clock time as a timestamp.
+    /// Returns the same time as `wall`, as a timestamp.
     pub(super) fn wall_time(&self) -> Timestamp {
         Timestamp::from_unix(self.wall())
     }
@@ -188,7 +188,7 @@ impl World {
         self.failures.store(0, Ordering::Relaxed);
     }
 
-    /// Spawns a task that belongs to no process.
+    /// Spawns a task that belongs to no simulated process.
     pub(super) fn spawn(self: &Arc<Self>, future: impl Future<Output = ()> + Send + 'static) {
         let world = self.clone();
         spawn_outside(future, move |panic| world.report_panic(&panic));

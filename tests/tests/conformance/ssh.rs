@@ -93,8 +93,8 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     }
     check_contains(&run(&server, "swarmlite --context prod leave", 1)?, "acts on one node")?;
 
-    // Make the manager at `good` lose quorum by promoting the worker and then pausing it. The CLI should skip `good` at
-    // first, find the context's other address unreachable, and then fall back to `good`.
+    // Promote the worker and then pause its process, so that the manager at `good` loses quorum. The CLI should skip
+    // `good` at first, find the context's other address unreachable, and then fall back to `good`.
     let second = &cluster.nodes[1];
     run(&server, &format!("swarmlite -H {good} node promote {}", second.id), 0)?;
     wait::until_sync("both managers vote", Duration::from_secs(60), || {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 /// A container's logs, as fragments or lines.
 pub(super) type LogStream = BoxStream<'static, Result<LogChunk, EngineError>>;
 
-/// Longer lines remain split.
+/// The size limit for a reassembled line. Longer lines are returned in several parts.
 const MAX_LINE_BYTES: usize = 1 << 20;
 /// Limit on the bytes that `tail` buffers. Beyond it, `tail` stops counting lines and sends everything that the engine
 /// returns.
@@ -56,8 +56,9 @@ fn join_fragments((first, data): (LogChunk, BytesMut)) -> LogChunk {
     LogChunk { data: data.freeze(), ..first }
 }
 
-/// Returns the last `count` lines. The engine's `tail` counts fragments instead of lines, and includes both stdout and
-/// stderr. This function therefore repeats the request with a larger `tail` until it has enough lines.
+/// Returns the last `count` lines. The engine's `tail` counts fragments instead of lines, and it counts both stdout and
+/// stderr even if only one is requested. This function therefore repeats the request with a larger `tail` until it has
+/// enough lines.
 pub(super) async fn tail<'a>(
     fetch: impl Fn(LogOptions) -> BoxFuture<'a, Result<LogStream, EngineError>>,
     options: LogOptions,

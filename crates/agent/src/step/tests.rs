@@ -225,7 +225,8 @@ fn oom_status_names_the_exhausted_limit() {
         line_of(&task, true),
         format!("failed `was running` err `task: non-zero exit (137): dockerexec: unhealthy container: {limited}`")
     );
-    // The engine reports the OOM kill late: the cause is added to the same failure, once.
+    // The engine reports the OOM kill after the task has already failed. The agent appends the cause to the task's
+    // error message, but only once.
     let mut status = TaskStatus { err: "task: non-zero exit (137)".into(), ..status(TaskState::Failed) };
     for expected in [format!("failed `was failed` err `task: non-zero exit (137): {limited}`"), "wait".to_owned()] {
         let next = step(step_input(&task, TaskGoal::Running, &status, &observed), NOW);
@@ -410,7 +411,8 @@ proptest! {
                     let is_running = matches!(&observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
                     let reported_running = status.state == TaskState::Starting || status.state == TaskState::Running;
                     // The status must agree with the container, unless the container runs while the goal is `Ready`.
-                    // The agent cannot have started such a container, because a goal never moves back to `Ready`.
+                    // The agent never causes that case: it starts a container only for the goal `Running`, and a goal
+                    // never moves back to `Ready`.
                     prop_assert!(is_running == reported_running || is_running && goal == TaskGoal::Ready);
                     prop_assert!(status.state >= TaskState::Ready);
                     prop_assert!(!is_running || goal.is_live());

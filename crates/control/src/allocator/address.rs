@@ -41,8 +41,8 @@ pub(crate) fn last_free_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> 
     })
 }
 
-/// Like [`next_free`], but treats several subnets as one range, so that a freed address is reused only after a pass
-/// through all of them.
+/// Like [`next_free`], but treats several subnets as one range, so the search wraps around only after the last subnet.
+/// This delays the reuse of freed addresses.
 pub(crate) fn next_free_across(
     mut subnets: Vec<&Subnet>,
     last: Option<IpAddr>,
@@ -68,7 +68,7 @@ pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(
 }
 
 /// Returns a random address of the subnet. Passing it to [`next_free`] as `last` starts the search at a random
-/// position, independently of the leader's sequential allocation for tasks.
+/// position. Such a search rarely picks the same address as the leader, which allocates task addresses sequentially.
 pub(crate) fn random_address(subnet: &Subnet, random: u64) -> Option<IpAddr> {
     let (first, last) = assignable(subnet)?;
     Some(address(first + u128::from(random) % (last - first + 1), &subnet.subnet))

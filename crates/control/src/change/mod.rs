@@ -1,9 +1,9 @@
 //! User requests: each function turns a request into one transaction, or rejects it.
 //!
 //! Every function here is pure. Its inputs are the request, a snapshot of the state, the current time and sometimes a
-//! random number generator. The returned transaction fails with a conflict if the state that was validated has changed
-//! by commit time. The caller can then validate the request again. A dry run calls the same functions and proposes
-//! nothing.
+//! random number generator. The request is validated against that snapshot. If the relevant state changes before the
+//! transaction commits, the transaction fails with a conflict. The caller can then validate the request again. A dry
+//! run calls the same functions but does not propose their transactions to Raft.
 //!
 //! The `api` crate parses Docker's JSON and translates rejections into Docker's error messages.
 

@@ -49,8 +49,8 @@ pub enum AutopilotAction {
         /// The replacement.
         spare: NodeId,
     },
-    /// Clears the spare's `stands_in_for` marker. This is needed when the lost manager was demoted or removed, or when
-    /// a user demoted the replacement.
+    /// Clears the spare's `stands_in_for` marker. This is needed if a user has demoted or removed the lost manager, or
+    /// has demoted the replacement.
     Finish {
         /// The replacement.
         spare: NodeId,
@@ -139,8 +139,8 @@ fn lost_managers(
     for node in snapshot.nodes().filter(|n| is_manager(n) && n.status.state == NodeState::Down) {
         let since = down_since(node);
         let at = since.plus(policy.after);
-        // If the clock jumped back by more than the timeout, `since` is meaningless. The node is still down, so treat
-        // it as lost.
+        // If `since` is more than `policy.after` in the future, the clock has jumped back and the downtime is unknown.
+        // The node is still down, so treat it as lost.
         if at <= now || since.since(now) > policy.after {
             lost.push((since, node.clone()));
         } else {

@@ -23,8 +23,8 @@ use store::Snapshot;
 /// would treat the canary as a stable task.
 const ENDPOINT_REMOVAL_TIME: Duration = Duration::from_secs(5);
 
-/// Runs one reconcile pass. Returns a flag that is true if work remains for another pass, and the updated service
-/// (`None` if it is unchanged).
+/// Runs one reconcile pass. The returned flag is true if work remains for another pass. The second value is the updated
+/// service, or `None` if the service is unchanged.
 pub(crate) fn reconcile(
     context: &mut ServiceContext<'_>,
     canary: &CanaryDeployment,
@@ -162,7 +162,7 @@ fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<Strin
     Some(format!("failure or early termination of task {}", failed.task.id))
 }
 
-/// Keeps an up-to-date canary in `count` of the `stable` slots, and stops all other canaries.
+/// Selects up to `count` slots from `stable`, and keeps an up-to-date canary in each. Stops all other canaries.
 fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, stable: &Slots, count: usize) {
     data_versions::update_in_place(context, canaries);
     let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();

@@ -18,7 +18,7 @@ const MAX_RESOLVERS: usize = 3;
 /// query to Swarmlite.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(3600);
 /// The timeout for the engine's resolver. It must exceed 4 s, because the engine waits that long before it tries its
-/// next upstream server. It must be under 5 s, because the client's C library then times out.
+/// next upstream server. It must be under 5 s, which is the timeout of the client's C library.
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(4800);
 /// How long the resolver list is cached. DHCP leases and VPNs change it.
 const CACHE_TTL: Duration = Duration::from_secs(5);

@@ -49,7 +49,7 @@ pub struct DataPathLauncher {
     pub socket: PathBuf,
     /// Starts the process, which exits if another one is already running.
     pub start: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
-    /// Takes over DNS just before the daemon tells a data path of a different build to exit.
+    /// Takes over DNS during an upgrade. The daemon calls this just before it tells the old data path to exit.
     pub stand_in: StandIn,
 }
 
@@ -81,9 +81,9 @@ impl DataPathLauncher {
     /// Connects to the data path, starting it if needed. A background task then sends `desired` to the data path and
     /// serves address requests with `allocator`.
     ///
-    /// A restarted daemon's stored state may be stale. If the data path already has a desired state, the daemon
-    /// therefore sends no updates until `is_synced` reports contact with a manager. Until then, it also does not
-    /// replace a data path that runs a different build.
+    /// A restarted daemon's stored state may be stale. So if the data path already has a desired state, the daemon
+    /// waits until `is_synced` reports contact with a manager. Only then does the daemon send updates, or replace a
+    /// data path that runs a different build.
     ///
     /// # Errors
     /// Returns the reason why this host has no working data path.
@@ -176,7 +176,7 @@ pub async fn retire(socket: &Path) -> io::Result<bool> {
     Ok(!socket.exists())
 }
 
-/// Returns the state from which the first update of a connection is computed.
+/// Returns an empty desired state. The first update on each connection is a diff against this state.
 pub(super) fn empty_state() -> DesiredNetworks {
     DesiredNetworks::empty(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0)
 }

@@ -61,7 +61,7 @@ fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
 
 fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
     let mut port = field.section();
-    // An empty value, as from an unset variable, lets the swarm choose the port.
+    // If `published` is empty, for example because a variable is unset, the swarm chooses the port.
     let published = port.take("published").filter(|published| published.scalar().as_deref() != Some(""));
     let published = published.and_then(|published| published.parse(range)).unwrap_or(0..=0);
     let one = PortConfig {

@@ -2,7 +2,7 @@
 //!
 //! Traefik's static configuration determines the swarm settings that the proxy needs. The check then evaluates the
 //! services' labels as if those settings were applied and Traefik were removed. A missing setting is therefore reported
-//! once, not for every route that it affects. Findings quote values only from options that hold no credentials.
+//! once, not for every route that it affects. A finding never quotes the value of an option that may hold credentials.
 
 mod acme;
 mod entry_points;
@@ -37,7 +37,7 @@ const IRRELEVANT: [&str; 8] = [
     "experimental.localplugins",
     "serverstransport.insecureskipverify",
 ];
-/// The features that the swarm provides differently, each with its option, the difference and the alternative.
+/// Traefik features that the swarm provides differently. Each entry is (Traefik option, message, suggested fix).
 const REPLACED: [(&str, &str, &str); 4] = [
     ("api", "Traefik's dashboard and API go away", "use `swarmlite dashboard` and `swarmlite route ls`"),
     ("ping", "Traefik's /ping goes away", "point health checks at the nodes' /health"),
@@ -110,7 +110,8 @@ pub fn find_traefik(snapshot: &Snapshot) -> Result<Option<&Arc<Service>>, String
     Ok(found.first().copied())
 }
 
-/// Reports what would behave differently without `traefik`. `file` replaces the service's static configuration.
+/// Reports what would change if the built-in proxy replaced the `traefik` service. If `file` is given, its text is used
+/// instead of that service's static configuration.
 ///
 /// # Errors
 /// A message for the user if the static configuration is invalid.

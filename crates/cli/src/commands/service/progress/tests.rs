@@ -109,7 +109,8 @@ fn canary_phase_determines_outcome() {
     assert!(text.contains("swarmlite service promote"), "{text}");
     assert_eq!(outcome, Outcome::Converged);
 
-    // In a blue-green deployment all new tasks run, but the update has not converged.
+    // The update has not converged while the comparison is in progress. This holds even if all new tasks are running,
+    // as in a blue-green deployment.
     let mut polls = vec![poll("updating", "canary: comparing the new tasks with the old ones"); 10];
     assert_eq!(replay(&polls).1, Outcome::InProgress);
     polls.push(poll("rollback_completed", "rollback completed; canary failed: too slow"));

@@ -23,7 +23,8 @@ impl Deployment<'_> {
             plan::merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
         }
         let mut changed = BTreeSet::new();
-        // Only services that are deployed or removed can release a port.
+        // A service may take over another service's published port, but only if this deployment updates or removes that
+        // other service.
         let affected = &names(stack.services.iter().map(|service| &service.spec)) | &self.to_remove;
         let holders = ports::PortHolders::of(self.existing.values().filter(|s| affected.contains(&s.spec.name)));
         for (service, ResolvedService { mut spec, auth, warning, .. }) in stack.services.iter().zip(steps.resolved) {
