@@ -82,7 +82,7 @@ impl Cluster {
         };
         let dir = tempfile::Builder::new().prefix("sl-").tempdir().map_err(|error| error.to_string())?;
         let count = options.managers + options.workers;
-        // The extra address is for an external client.
+        // With private engines, reserve one extra address for the external client.
         let network = Network::new(options.network, count + usize::from(options.private_engines))?;
         let (nodes, engines, bystanders) = (Vec::new(), Vec::new(), Vec::new());
         let mut cluster =
@@ -184,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Starts an extra daemon on its own address, outside the swarm. Dropping the node stops it.
+    /// Starts an extra daemon on its own address, outside the swarm. Dropping the returned node stops the daemon.
     pub async fn start_standalone_node(&self) -> Outcome<Node> {
         if self.options.network != NetworkKind::Loopback {
             return Err("an extra node has no network namespace: use NetworkKind::Loopback".into());

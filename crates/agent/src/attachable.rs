@@ -18,7 +18,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
         let ids: BTreeSet<NetworkId> = attachable.iter().map(|network| network.id.clone()).collect();
         let mut delay = context.config.resync_period;
         if created.as_ref() != Some(&ids) {
-            // The state saved before a restart may be stale, so the first pass removes nothing.
+            // The first pass removes no networks, because it may be using stale state that was saved before a restart.
             let is_synced = !std::mem::take(&mut is_first);
             let result = sync_networks(&context, &worker, &attachable, is_synced).await;
             if let Err(error) = &result {
@@ -31,7 +31,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
             biased;
             // The context owns the sender, so this cannot fail.
             _ = desired.changed() => {}
-            // A user may have removed a network from the engine.
+            // Sync again even if nothing has changed, because a user may have removed a network from the engine.
             () = tokio::time::sleep(delay) => created = None,
         }
     }

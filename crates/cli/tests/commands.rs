@@ -229,8 +229,8 @@ async fn same_tag_keeps_digest_if_registry_is_down() {
     for (image, response, sent, expected) in [
         ("nginx:1", unreachable(), "nginx:1@sha256:aa", "service web keeps its current digest\n"),
         ("nginx:2", unreachable(), "nginx:2", "versions of the image.\n\n"),
-        // After a 401, the CLI drops the old digest. The nodes have their own stored credentials, and may be able to
-        // pull a newer version.
+        // A 401 means that the registry is up, so the CLI drops the old digest. The nodes may be able to pull a newer
+        // version with their own stored credentials.
         ("nginx:1", Reply::error(401, "unauthorized"), "nginx:1", "versions of the image.\n\n"),
     ] {
         let daemon = FakeDaemon::start()

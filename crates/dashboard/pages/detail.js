@@ -29,8 +29,8 @@ export function detailPage(main, tasks, ...sections) {
     /**
      * @param {string} title
      * @param {import("./dom.js").Child[]} status
-     * @param {string} signature the state that the buttons depend on; they are replaced only when it changes, so that no
-     * click is lost
+     * @param {string} signature the state that the buttons depend on. Replacing a button can lose a click, so the
+     * buttons are replaced only when this value changes.
      * @param {() => import("./dom.js").Child[]} actions renders the buttons; not called for read-only users
      */
     head(title, status, signature, actions) {

@@ -26,7 +26,7 @@ function environmentEditor(entries) {
     const common = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
     const name = /** @type {HTMLInputElement} */ (element("input.mono",
       { ...common, name: `name${number}`, "aria-label": `Name of variable ${number}`, placeholder: "NAME", value: key, required: true, pattern: "[^=]+" }));
-    // An input element would drop the line breaks of a value.
+    // Use a textarea, because an input element would drop the line breaks of a value.
     const value = /** @type {HTMLTextAreaElement} */ (element("textarea.mono",
       { ...common, name: `value${number}`, "aria-label": `Value of variable ${number}`, rows: Math.min(4, entry.split("\n").length) }, rest.join("=")));
     const remove = () => {
@@ -47,7 +47,7 @@ function environmentEditor(entries) {
 }
 
 /**
- * Lists the changed variables by name, because the plan says only that the environment changes.
+ * Lists the changed variables by name, because the server's plan for the update does not say which ones change.
  * @param {string[]} before
  * @param {string[]} after
  */

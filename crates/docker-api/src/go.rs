@@ -120,7 +120,8 @@ impl From<Duration> for GoDuration {
     }
 }
 
-/// Converts the decimal number `whole.fraction` to nanoseconds, given a unit of `unit` nanoseconds.
+/// Converts the decimal number `whole.fraction` to nanoseconds. `unit` is the number of nanoseconds per unit, such as
+/// 1,000 for `us`.
 fn decimal_to_nanos(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let (mut nanos, mut scale) = (whole.checked_mul(unit)?, unit);

@@ -8,8 +8,8 @@ use model::{
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
 
-/// Checks that a commit keeps the in-flight replacements within the update's parallelism, that a paused update replaces
-/// nothing, and that a rollback restores the previous spec.
+/// Checks a commit against the rules for updates. An update must not replace more tasks at once than its parallelism
+/// allows. A paused update must replace nothing. A rollback must restore the previous spec.
 // Promise: S21
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let mut started: BTreeMap<ServiceId, BTreeSet<SlotKey>> = BTreeMap::new();
@@ -36,7 +36,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
     }
 }
 
-/// An update does not stop a running container while the node of its replacement is still pulling the image.
+/// Checks that an update does not stop a running task while the replacement task is still pulling its image.
 fn check_stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<Violation>) {
     let Some(service) = before.service(&old.service_id).filter(|s| !s.spec.mode.is_job()) else { return };
     let is_updated = old.desired == TaskState::Shutdown

@@ -249,7 +249,7 @@ mod tests {
             ("node.role!=worker", true),
             ("node.platform.os==linux", true),
             ("node.platform.arch==x86_64", true),
-            ("node.platform.arch==amd64", false), // Docker compares these literally, and maps aliases only for images
+            ("node.platform.arch==amd64", false), // Docker treats amd64 as x86_64 for images, but not in constraints
             ("node.labels.disk==SSD", true),
             ("node.labels.disk!=ssd", false),
             ("Node.Labels.disk==ssd", true),

@@ -21,7 +21,7 @@ pub(crate) async fn call(
 ) -> Result<VolumeResponse, VolumeFailure> {
     let encoded = rmp_serde::to_vec_named(call).expect("a request is plain data, which always encodes");
     let relayed = relay.call(node, Call { id: String::new(), what: Some(What::Volume(encoded)) }).await;
-    // The agent abandons the request when its input closes.
+    // Keep `input` open until the result arrives. Closing it makes the agent abandon the request.
     let RelayedRequest { input: _open, output } = relayed.map_err(|e| VolumeFailure::transient(e.to_string()))?;
     read_result(output).await
 }
@@ -57,8 +57,8 @@ async fn read_result(
 /// Converts the failure of a call that did not reach the agent's volume handler.
 fn convert_failure(failure: Failure) -> VolumeFailure {
     match failure.status {
-        // An agent of an earlier release does not support volume requests. A manager of such a release drops the
-        // request body when relaying, so even a current agent then responds with 501.
+        // An agent responds with 501 if it is too old to support volume requests. A current agent also does so if an
+        // old manager relayed the request, because that manager drops the request body.
         501 => VolumeFailure::permanent(
             "the node, or the manager that it is connected to, runs a release that cannot move or back up volumes; upgrade Swarmlite there",
         ),

@@ -79,8 +79,8 @@ impl ClientContext {
         ClientId { connection: self.pinned.client_connection, address: self.client.address }
     }
 
-    /// Removes the client's newest pinned connection to the task. The returned channel yields an error if the
-    /// connection has become unusable.
+    /// Takes the client's newest pinned connection to the task. The returned channel yields the connection, or an error
+    /// if it has become unusable.
     pub(crate) fn take<B>(&self, task_id: usize, request: &Request<B>) -> Option<oneshot::Receiver<BackendSender>> {
         let mut all = self.pinned.idle.lock();
         let index = all.iter().rposition(|pinned| pinned.task_id == task_id && self.may_use(pinned, request))?;

@@ -190,7 +190,7 @@ async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
 #[ignore = "requires restic and root"]
 async fn incomplete_backup_is_not_listed() {
     let f = Fixture::new();
-    // Reading this file fails even for root, because nothing is mapped at the address 0.
+    // Create a file that even root cannot read. A read of `/proc/PID/mem` starts at address 0, which is not mapped.
     f.sh(&format!("echo a >data/good; touch data/bad; mount --bind /proc/{}/mem data/bad", std::process::id()));
     let _mount = Cleanup(|| drop(f.sh("umount -l data/bad")));
     assert_fails(f.backup(options(1)).await, "could not be read");
@@ -202,8 +202,8 @@ async fn incomplete_backup_is_not_listed() {
 async fn stopped_backup_of_a_changing_volume_is_not_listed() {
     let f = Fixture::new();
     f.sh("echo a >data/file");
-    // Change the file between the backup's two scans of the volume. The lock shows that the first scan has finished.
-    // The second scan cannot start while `sh` runs, because `sh` blocks the task that polls the backup.
+    // Change the file between the backup's two scans of the volume. Once the repository is locked, the first scan has
+    // finished. The second scan cannot start while `sh` runs, because `sh` blocks the task that polls the backup.
     let change = async {
         wait_until("restic locks the repository", || f.locks() > 0).await;
         f.sh("echo b >data/file");
@@ -242,8 +242,9 @@ async fn backup_succeeds_while_another_process_holds_a_lock() {
     let backup = f.backup(options(1)).await.unwrap();
     assert_eq!(f.list().await.unwrap(), std::slice::from_ref(&backup));
 
-    // `expire` removes the stale lock and the placeholder snapshot that marked the backup as complete. It also gives
-    // the backup a new ID by changing its tags, and a restore with the old ID must still work.
+    // The lock prevented a change to the backup's tags, so an extra snapshot marks the backup as complete. Killing the
+    // other process leaves a stale lock. `expire` removes that lock and the extra snapshot. It also updates the
+    // backup's tags, which gives the backup a new ID. A restore with the old ID must still work.
     other.kill().await.unwrap();
     f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();
     assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 1);

@@ -1,8 +1,8 @@
 //! The route table, which finds the route for a request among all services.
 //!
 //! Routes come from Traefik labels or from the `swarmlite.route` label ("native" routes). A route is closed if one of
-//! its labels is invalid or unsupported. It is inactive if the proxy cannot reach the service's tasks. Such routes are
-//! blocked: they still match requests, but reject them.
+//! its labels is invalid or unsupported. It is inactive if the proxy cannot reach the service's tasks. Closed routes
+//! and inactive routes are both called blocked: they still match requests, but reject them.
 
 use crate::parsed::ParsedLabels;
 use crate::{Host, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
@@ -21,7 +21,7 @@ pub struct RouteTable {
     /// The indexes of the routes that can match a host, in order. A key is a host name or a wildcard such as
     /// `*.example.org`.
     by_host: BTreeMap<String, Vec<usize>>,
-    /// The indexes of the routes that can match any other host.
+    /// The indexes of the routes that are not restricted to specific hosts.
     any_host: Vec<usize>,
     /// The TCP routes with the index of their service, in matching order.
     tcp_routes: Vec<(usize, TcpRoute)>,
@@ -67,7 +67,7 @@ impl RouteTable {
             table.tcp_routes.extend(parsed.tcp_routes.into_iter().map(|route| (at, route)));
             table.default_tls = parsed.default_tls.unwrap_or(table.default_tls);
         }
-        // Traefik does not define the order of routers with equal priority, so the stricter one comes first.
+        // Traefik does not define the order of routers with equal priority, so this table puts the stricter one first.
         table.tcp_routes.sort_by_key(|(_, route)| {
             let checks = route.allow_lists.len() + route.tls.options.client_cas.len();
             Reverse((route.priority, !route.is_open, checks, route.is_active))
@@ -90,8 +90,8 @@ impl RouteTable {
             }
         }
         for (host, own) in &named {
-            // The TLS handshake happens before a request selects a route, so it uses the strictest TLS options among
-            // the host's routes.
+            // The route is not yet known during the TLS handshake, so use the strictest TLS options among the host's
+            // routes.
             let secure = own.iter().filter_map(|at| Some((*at, &self.routes.get(*at)?.1)));
             let strictest =
                 secure.filter(|(_, route)| route.entry_points.https).max_by_key(|&(_, route)| &route.tls.options);
@@ -150,8 +150,8 @@ impl RouteTable {
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
         let mut found = routes.next()?;
         // A route from the `swarmlite.route` label takes precedence over Traefik routers that are inactive or that
-        // match all hosts. Those routers were written for Traefik, which ignores `swarmlite.route`, so they were not
-        // meant to protect such a route.
+        // match all hosts. Traefik ignores `swarmlite.route`, so those routers cannot have been written to protect that
+        // route.
         let is_general = |route: &Route| !route.is_active || !route.rule.names_hosts();
         if is_general(&found.1)
             && let Some((owner, _)) = routes.clone().find(|(_, route)| route.is_native)
@@ -174,8 +174,8 @@ impl RouteTable {
         if let Some(found) = self.find(true, request) {
             return found.1.is_stricter_than(plain).then_some(found);
         }
-        // No HTTPS route matches for this client. Look for an HTTPS route whose rule depends on the client address.
-        // Such a rule acts as an allow list, which makes the route stricter.
+        // No HTTPS route matches for this client. Look for an HTTPS route that could match if the client had another
+        // address. Its rule acts as an allow list, which makes the route stricter.
         let anonymous = RouteRequest { client: None, ..*request };
         let depends_on_client = |route: &Route| route.rule.evaluate(&anonymous).is_none();
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at));
@@ -255,7 +255,8 @@ impl RouteTable {
         let is = |found: Option<(usize, &Route)>, expected: &Route| {
             found.is_some_and(|(_, found)| std::ptr::eq(found, expected))
         };
-        // Also sample a subpath of each path. An unrelated route may take the exact path and hide the override there.
+        // Also sample a subpath of each path. A third route may serve the exact path, and the override then affects
+        // only subpaths.
         let below = |path: &&str| [(*path).to_owned(), format!("{}/any", path.trim_end_matches('/'))];
         let paths: Vec<String> = paths.iter().take(MAX_SAMPLES).flat_map(below).collect();
         let requests = paths

@@ -17,8 +17,8 @@ pub(crate) const MAX_DEPTH: usize = 256;
 /// The maximum number of entries in a directory. If the names do not fit in memory, they are loaded in batches, and
 /// each batch requires listing the whole directory again. This limit bounds the number of listings.
 const MAX_DIRECTORY_ENTRIES: u64 = 5_000_000;
-/// The memory budget for the entry names of all open directories. Each directory may use half of the budget that its
-/// ancestors have not used.
+/// The memory budget for the entry names of all open directories. Each directory may use half of what remains after its
+/// ancestors have loaded their names.
 const NAME_MEMORY: usize = if cfg!(test) { 32 << 10 } else { 14 << 20 };
 const MIN_BATCH_MEMORY: usize = 8 << 10;
 /// The memory that a name takes in addition to its bytes.
@@ -162,8 +162,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Returns `None` for a file that is a mount point. A directory that is a mount point is entered, but its entries
-    /// are not listed.
+    /// Returns the step for an entry, or `None` for a file that is a mount point. A directory that is a mount point is
+    /// entered, but its entries are not listed.
     fn visit(&mut self, name: &[u8], parent: &Stat) -> Result<Option<Step>> {
         let stat = match Stat::at(self.dir(), name) {
             Err(Errno::NOENT) => return Ok(Some(Step::Vanished(name.into()))),

@@ -56,7 +56,7 @@ fn start() -> InputRunner {
         let mut database = input.to_vec();
         let tasks = migrate::task_db::rewind(&mut database).unwrap_or(0);
         let changed = if database == input { 0 } else { database.iter().zip(input).filter(|(a, b)| a != b).count() };
-        // `rewind` may overwrite only two states per task, of two bytes each.
+        // `rewind` may overwrite only each task's desired state and observed state. Each state takes two bytes.
         ensure(changed <= 4 * tasks, || format!("{changed} bytes changed for {tasks} tasks"))
     })
 }

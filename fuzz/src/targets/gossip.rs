@@ -56,9 +56,10 @@ fn new_receiver() -> FuzzReceiver {
     FuzzReceiver::new(config, Instant::now())
 }
 
-/// Returns the valid inputs. The first byte of an input selects the mode. In mode 0, the remaining bytes are a raw
+/// Returns the seed inputs. The first byte of an input selects the mode. In mode 0, the remaining bytes are a raw
 /// datagram. In other modes they are a message fragment (index, count, payload), which the target encrypts correctly.
-/// Mode 2 always uses the same message number. Mode 0xff sends as a node that is not a member.
+/// In mode 2, all fragments have the same message number, so they belong to one message. Mode 0xff sends as a node that
+/// is not a member.
 fn corpus() -> Vec<Vec<u8>> {
     let whole =
         new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("the payload fits in one datagram");

@@ -22,8 +22,8 @@ pub fn partial_partitions(seed: u64, managers: usize) -> Vec<Failure> {
     TOPOLOGIES.into_iter().filter_map(run).collect()
 }
 
-/// Stalls all four followers at once. Returns the leader's term before the stall and ten seconds after it. The second
-/// value is `None` if that manager is no longer the leader.
+/// Stalls all followers of a five-manager cluster at once. Returns the leader's term before the stall and ten seconds
+/// after it. The second value is `None` if that manager is no longer the leader.
 pub fn stall_followers(seed: u64, stall: Duration) -> (u64, Option<u64>) {
     with_cluster(seed, 5, async |world| {
         let term = || world.manager(0).process().and_then(|process| process.raft.leading_term());
@@ -37,8 +37,8 @@ pub fn stall_followers(seed: u64, stall: Duration) -> (u64, Option<u64>) {
     })
 }
 
-/// Crashes both followers, gives the leader a write that it cannot replicate, and restarts one follower after `outage`.
-/// Returns true if a write then succeeds within `timeout`.
+/// Crashes both followers of a three-manager cluster, gives the leader a write that it cannot replicate, and restarts
+/// one follower after `outage`. Returns true if a write then succeeds within `timeout`.
 pub fn restart_one_follower(seed: u64, outage: Duration, timeout: Duration) -> bool {
     with_cluster(seed, 3, async |world| {
         world.managers[1..].iter().for_each(|manager| manager.crash(world, false));

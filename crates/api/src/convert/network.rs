@@ -202,7 +202,7 @@ pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[Networ
 }
 
 /// Returns a warning for each attachment whose options have no effect. Call this after [`check_requests`], which
-/// accepts some such attachments.
+/// rejects only new attachments to swarm networks.
 pub(crate) fn ignored_attachment_options(requests: &[NetworkRequest]) -> impl Iterator<Item = String> {
     let warning = |a| Some(format!("ignoring an option: {}", unsupported_in_attachment(&a)?));
     requests_out(requests).into_iter().filter_map(warning)

@@ -7,7 +7,8 @@ pub(crate) const MIN_WIDTH: usize = 10;
 pub(crate) const PADDING: usize = 3;
 
 /// Replaces tabs with spaces so that columns line up. As in `tabwriter`, a cell belongs to a column only if a tab
-/// follows it. A line without such a cell ends the column, and later lines are aligned separately.
+/// follows it. If a line has no cell in a column, that column's width is computed separately for the lines above and
+/// below it.
 pub(crate) fn align(text: &str, min_width: usize, padding: usize) -> String {
     let lines: Vec<Vec<&str>> = text.split('\n').map(|line| line.split('\t').collect()).collect();
     let mut widths: Vec<Vec<usize>> = lines.iter().map(|cells| vec![0; cells.len()]).collect();

@@ -19,8 +19,8 @@ pub struct MissingCapacity {
 }
 
 /// Returns the missing capacity. Omits tasks that are tied to one node, and tasks whose constraints no existing node
-/// satisfies. A new node is unlikely to help such tasks. Counting them would make a cloud autoscaler that reads this
-/// value add nodes indefinitely.
+/// satisfies. A new node is unlikely to help such tasks. If they were counted, a cloud autoscaler that reads this value
+/// would keep adding nodes.
 pub fn missing_capacity(snapshot: &Snapshot) -> MissingCapacity {
     let mut missing = MissingCapacity::default();
     let mut satisfiable = BTreeMap::new();

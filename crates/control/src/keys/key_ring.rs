@@ -1,18 +1,19 @@
 //! Rotation of the keys that nodes share, without dropping traffic.
 //!
-//! A rotation takes three steps, each a write to the cluster object. First the new key is staged behind the primary
-//! key, so that all nodes can decrypt with it but none encrypts with it. Then it becomes the primary key. Finally the
-//! old key is retired. The leader takes a step once every ready node that needs the keys has acknowledged the previous
-//! one. Managers distribute the keys, and gossip carries the acknowledgments. Acknowledgments are only hints: a node
-//! that reports false information can at most delay a step.
+//! A node encrypts with the first key in the ring (the primary key), and can decrypt with any key in the ring. A
+//! rotation takes three steps, each a write to the cluster object. First the new key is staged: it is added to the
+//! ring, but not as the primary key. Then it becomes the primary key. Finally the old key is retired. The leader takes
+//! a step once every ready node that needs the keys has acknowledged the previous step. Managers distribute the keys,
+//! and gossip carries the acknowledgments. Acknowledgments are only hints: a node that reports false information can at
+//! most delay a step.
 
 use model::{SharedKey, Timestamp};
 use std::time::Duration;
 
 /// How long a key stays the primary key (SwarmKit manager/keymanager `DefaultKeyRotationInterval`).
 pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(12 * 3600);
-/// The longest time that a step waits for a ready node's acknowledgment. A node receives the keys from a manager long
-/// before this timeout.
+/// The longest time that a step waits for a ready node's acknowledgment. The step then proceeds anyway, because a ready
+/// node receives the keys from a manager much sooner than this.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum number of keys in a ring (SwarmKit's `keyringSize`).
 pub const MAX_KEYS: usize = 3;

@@ -61,8 +61,8 @@ impl<'a> HttpsHosts<'a> {
     /// Lists the routed hosts that a certificate serves, each with a service that has a route for it.
     pub fn served_by<'b>(&'b self, scope: &'b CertificateScope) -> impl Iterator<Item = (&'b Host, &'a Arc<Service>)> {
         scope.hosts.iter().flat_map(move |own| {
-            // Wildcard hosts sort first in the map. If `own` is not a wildcard, it is enough to scan those entries and
-            // then look up `own` directly.
+            // Wildcard hosts sort first in the map. If the certificate's host (`own`) is not a wildcard, scan only the
+            // wildcard entries, and then look up `own` directly.
             let scanned = self.0.iter().take_while(move |(host, _)| own.is_wildcard() || host.is_wildcard());
             let exact = self.0.get_key_value(own).filter(|_| !own.is_wildcard());
             scanned.filter(move |(host, _)| host.overlaps(own)).chain(exact).flat_map(move |(host, services)| {

@@ -1,9 +1,9 @@
 //! Enables log rotation for new containers, unless the Docker Engine is configured with a log driver or log options.
 //!
 //! The engine reports its default log driver, but not that driver's options. The options are visible only on a
-//! container that was created without log options (moby daemon/logs.go, `mergeAndVerifyLogConfig`). After each new
-//! connection, this module therefore creates the first container without log options and inspects it. If its log would
-//! grow without limit, the container is created again with rotation.
+//! container that was created without log options (moby daemon/logs.go, `mergeAndVerifyLogConfig`). Each time the
+//! daemon connects to the engine, this module therefore creates the next container without log options and inspects it.
+//! If its log would grow without limit, the container is created again with rotation.
 
 use super::{DockerEngine, READ_TIMEOUT};
 use crate::{Engine as _, EngineError, NewContainer};

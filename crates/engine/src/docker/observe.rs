@@ -56,7 +56,7 @@ fn is_sandbox(runtime: &str) -> bool {
     !runtime.is_empty() && !runtime.split(['.', '-']).any(uses_host_kernel)
 }
 
-/// The engine names an anonymous volume with 64 random hexadecimal digits.
+/// Returns true if the name has the form that the engine gives to anonymous volumes: 64 hexadecimal digits.
 fn is_anonymous_name(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
@@ -119,7 +119,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
             ports.push(port);
         }
     }
-    // Skip the names that legacy links add.
+    // Skip names such as `/other/alias`, which the legacy `--link` option adds.
     let names = listed.names.unwrap_or_default();
     let name = names.iter().map(|n| n.trim_start_matches('/')).find(|n| !n.contains('/')).unwrap_or_default();
     ContainerSummary {
@@ -181,7 +181,8 @@ pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> Box
         .boxed()
 }
 
-/// Returns the container's recorded exit events up to `now`: `die` for each exit, and `stop` if it was stopped.
+/// Returns the container's recorded exit events up to `now`: `die` for each exit, and also `stop` if a stop request
+/// caused the exit.
 pub(super) async fn exit_events(docker: &Docker, id: &str, now: &str) -> Result<Vec<String>, bollard::errors::Error> {
     let filters = [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["die", "stop"])];
     let filters = filters.into_iter().collect();

@@ -38,7 +38,7 @@ pub trait Rules: Clone + Send + 'static {
     fn full_script(&self) -> NftScript;
     /// Returns a script that turns the previous rules into these, or `None` if nothing changes.
     fn changes_from(&self, previous: &Self) -> Option<NftScript>;
-    /// Returns true if some flows that the previous rules allowed may now be forbidden.
+    /// Returns true if some flows (conntrack entries) that the previous rules allowed may now be forbidden.
     fn forbids_more_than(&self, previous: &Self) -> bool;
     /// Returns true if a flow may continue. `before` holds the previous rules, if they are known.
     fn allows(&self, before: Option<&Self>, flow: &Flow) -> bool;
@@ -47,7 +47,8 @@ pub trait Rules: Clone + Send + 'static {
 /// The rules of the host's network namespace, for published ports and tunnel packets.
 pub type HostRules = (Mesh, TunnelFilter);
 
-/// The time within which a live container responds to a new connection.
+/// How long `delete_forbidden_flows` waits for containers to reply to new connections. A live container replies within
+/// this time.
 const REPLY_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 /// Maintains the rules of one network namespace.
@@ -105,8 +106,8 @@ impl<R: Rules> RuleManager<R> {
     }
 
     /// Returns true if another process has changed the namespace's rules since the last `apply`. Also returns true if
-    /// the last `apply` detected such a change. A firewall reload takes several steps, and that `apply` may have run
-    /// between them, so the rules must be checked again.
+    /// the last `apply` detected such a change. That `apply` may have run in the middle of a firewall reload, which
+    /// takes several steps, so the rules must be checked again.
     pub async fn is_modified_externally(&self) -> bool {
         let Some(previous) = &self.applied else { return false };
         self.namespace.generation().await.is_ok_and(|now| previous.was_modified || previous.generation != Some(now))
@@ -155,8 +156,9 @@ impl<R: Rules> RuleManager<R> {
         let (is_allowed, has_pending) = (allows(), Arc::new(AtomicBool::new(false)));
         let waiting = Arc::clone(&has_pending);
         let first = self.namespace.delete_flows(move |flow| {
-            // If a flow is forbidden only because it has no reply yet, keep it until the second pass. Its container may
-            // be about to reply. The flow would then be an established connection, which may continue.
+            // Some rules allow only established connections, for example to a draining container. A new connection is
+            // not established until the container replies. If a flow lacks only that reply, keep it for now, and check
+            // it again after `REPLY_GRACE_PERIOD`.
             let is_pending = !is_allowed(flow) && !flow.has_reply && is_allowed(&Flow { has_reply: true, ..*flow });
             waiting.fetch_or(is_pending, Ordering::Relaxed);
             is_pending || is_allowed(flow)

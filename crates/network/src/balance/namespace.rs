@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The timeout for `nft` or a netlink request. Loading 10,000 services takes a second on an idle host.
+/// The timeout for `nft` or a netlink request. Loading the rules for 10,000 services takes a second on an idle host.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The sysctl that makes conntrack accept out-of-window TCP packets.
@@ -126,9 +126,9 @@ impl Namespace {
         found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
-    /// Makes conntrack accept out-of-window packets. By default, conntrack does not translate such a packet. The packet
-    /// then arrives from the backend's address instead of the service's virtual IP, and the client's kernel resets the
-    /// connection. Before Linux 6.1, a late duplicate packet is enough to cause this.
+    /// Makes conntrack accept packets that are outside the TCP window. By default, NAT is not applied to such a packet.
+    /// A reply then arrives from the backend's address instead of the service's virtual IP, and the client's kernel
+    /// resets the connection. Before Linux 6.1, a late duplicate packet is enough to cause this.
     #[allow(clippy::disallowed_methods)] // writes a sysctl of the namespace that this thread has entered
     pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
         let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;

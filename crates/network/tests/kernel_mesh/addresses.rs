@@ -45,8 +45,8 @@ impl MeshFixture {
 fn kernel_published_port_answers_over_ipv6() {
     let mut fixture = MeshFixture::new("v6");
     fixture.enable_ipv6();
-    // Give a node a second address. A UDP reply must come from the request's destination address. The client drops a
-    // reply from any other address.
+    // Give a node a second address, to check that a UDP reply comes from the address that received the request. The
+    // client drops a reply from any other address.
     ip(&format!("-n {} addr add fd00::121/64 dev eth0 nodad", fixture.lab.host(NODES[0])));
     for to in ["[fd00::21]:8080", "[fd00::121]:8080", "[fd00::23]:8080"] {
         fixture.assert_open(CLIENT, to);

@@ -182,7 +182,7 @@ mod tests {
     async fn login_lookup_fails_outside_a_swarm() {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::open(NodeConfig::new(dir.path()), test_context()).await.unwrap();
-        // The lookup must fail rather than return `None`, which would make the page discard the login.
+        // The lookup must return an error. `None` means that the token is invalid, and the dashboard would discard it.
         assert!(caller_of_login(&node, "SWMWEB-1-x").is_err());
         node.shutdown().await;
     }

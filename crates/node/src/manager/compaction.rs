@@ -48,7 +48,8 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
 
 /// Returns whether enough entries were applied since the last snapshot to take another.
 fn is_due(interval: u64, applied: u64, last: u64) -> bool {
-    // The API never stores 0, and a damaged spec must not cause a snapshot for every entry.
+    // An interval of 0 would cause a snapshot for every entry. The API never stores 0, but a damaged spec could contain
+    // it.
     let interval = if interval == 0 { SNAPSHOT_INTERVAL_DEFAULT } else { interval };
     applied.saturating_sub(last) >= interval
 }

@@ -24,12 +24,12 @@ use tonic::{Request, Response, Status};
 const MAX_REPORT_BYTES: usize = 1 << 20;
 /// A batch of this size is sent immediately, and accepts no more reports.
 const FULL_BATCH_BYTES: usize = 512 << 10;
-/// The size of a node ID and the framing of one report in a batch.
+/// The extra bytes that each report takes in a batch, for its node ID and framing.
 const ENTRY_OVERHEAD_BYTES: usize = 40;
 /// The number of reports that can be queued for the [`Recorder`]. While the queue is full, gRPC calls wait.
 const QUEUE_CAPACITY: usize = 64;
-/// The minimum time between two reads of the change stream. It keeps a burst of commits from waking the thread once per
-/// commit.
+/// The minimum time between two reads of the store's change stream. It keeps a burst of commits from waking the
+/// recorder's thread once per commit.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long reports are collected before they are forwarded. The delay is skipped if a report shows that a proxied
 /// request is waiting for a task.
@@ -198,12 +198,13 @@ impl Recorder {
                 () = &mut restoring => {}
                 Some(received) = queue.recv() => self.record(received),
             }
-            // The control loops share this thread.
+            // Yield to the control loops, which run on the same thread.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Copies the history from all other managers, because some of them may have restarted too.
+    /// Copies the history from all other managers. Asking only one is not enough, because that manager may also have
+    /// restarted and lost its history.
     async fn restore_history(&self) {
         // Wait for the store to catch up. Until then, it may not contain all managers, or the objects that the history
         // describes.

@@ -138,7 +138,8 @@ impl Member {
         let channels = Channels::new(context.env.clone(), identity.subscribe(), ChannelTimings::default());
         let (membership, _) = watch::channel(membership);
         let (gossip_members, members) = watch::channel(BTreeSet::new());
-        // A manager always takes part in gossip. A worker learns from its first session whether it does.
+        // A manager always takes part in gossip. A worker starts with gossip disabled. When it opens a session, the
+        // manager tells it whether to take part.
         let gossip = start_gossip(&membership, &context, members, is_manager, tasks).await?;
         let tls = derive(identity.subscribe(), tasks, "publish certificate", |i| i.as_ref().map(|i| i.tls()));
         let (interfaces, env) = (context.interfaces.clone(), context.env.clone());
@@ -241,7 +242,8 @@ impl Member {
         *self.engine_latency.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the counts of HTTP route requests served on this node, or `None` if it serves none.
+    /// Returns the number of routed HTTP requests that this node has served, by status class. Returns `None` if this
+    /// node serves no routes.
     pub(crate) fn route_requests(&self) -> Option<[u64; 5]> {
         *self.context.networks.route_requests.borrow()
     }

@@ -76,8 +76,8 @@ impl Swarm for Node {
             } else if view.role == raft::Role::Leader {
                 to_reachability(view.keeps_up(*raft_id, manager.raft.config().unreachable_after))
             } else {
-                // A follower communicates only with the leader. It learns from the leader which members lag, and from
-                // gossip which are alive.
+                // A follower exchanges Raft messages only with the leader. It therefore relies on the leader to report
+                // lagging members, and on gossip to report live members.
                 let is_alive = liveness.get(&node).copied().flatten();
                 is_alive.map_or(Reachability::Unknown, |is_alive| {
                     to_reachability(is_alive && !manager.client.is_lagging(*raft_id))

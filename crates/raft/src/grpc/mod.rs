@@ -58,8 +58,8 @@ const RECEIPTS_HEADER: &str = "swarmlite-raft-receipts";
 impl Raft<TokioRuntime> {
     /// Starts a member with the gRPC transport. Serve its [`Raft::service`] at the address that peers dial.
     ///
-    /// This is not an `async fn`, because the compiler would then instantiate all of openraft again in every binary
-    /// that awaits it.
+    /// This function returns a boxed future. With an `async fn`, every binary that awaits it would compile all of
+    /// openraft's generic code again.
     ///
     /// # Errors
     /// As for [`Raft::start_with_transport`].

@@ -14,8 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of managers.
 pub(crate) const MANAGERS: usize = 3;
 
-/// A swarm of three managers and some workers. Managers have the lowest indexes. The provided methods use the
-/// Docker API.
+/// A swarm of three managers and some workers. Managers have the lowest indexes. The default method implementations use
+/// the Docker API.
 pub(crate) trait BenchCluster: 'static {
     /// Returns a host's API client.
     fn api(&self, host: usize) -> ApiClient;

@@ -28,8 +28,8 @@ struct Cidr {
     length: u32,
 }
 
-/// Assigns ranges, gateways and auxiliary addresses to the subnets that contain them. If the flags consist of a single
-/// `--subnet`, validation is left to the daemon, as in the Docker CLI.
+/// Assigns ranges, gateways and auxiliary addresses to the subnets that contain them. If the user gives one subnet and
+/// nothing else, that subnet is not validated here. As in the Docker CLI, this is left to the daemon.
 pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
     let (subnets, ranges) = (opts::non_empty(flags.subnet), opts::non_empty(flags.ip_range));
     let gateways = opts::non_empty(flags.gateway);

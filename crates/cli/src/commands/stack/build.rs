@@ -9,8 +9,8 @@ use crate::error::CliError;
 use docker_api::Service;
 use stack::{ImageBuild, Stack};
 
-/// Builds the stack's images and pins each service to the digest of its image. Returns the images, which must be pushed
-/// in order.
+/// Builds the stack's images and pins each service to the digest of its image. Returns the images. Push them in order,
+/// because a later image may reuse the layers of an earlier one.
 pub(super) async fn build_images(
     ctx: &Context,
     stack: &mut Stack,
@@ -25,7 +25,8 @@ pub(super) async fn build_images(
     let builder = ImageBuilder::detect().await.map_err(|error| CliError::text(error.to_string()))?;
     for (name, mut build) in builds {
         if build.platform.is_empty() {
-            // Adding nodes of another architecture must not change the platform of a running service.
+            // Prefer the platform that the image is already deployed for. Otherwise, adding nodes of another
+            // architecture could change the platform of a running service.
             let deployed = services.iter().find_map(|service| nodes.find(deployed_architecture(service, &name)?));
             build.platform = deployed.unwrap_or(nodes.most_common()).to_owned();
         }
@@ -66,7 +67,7 @@ fn distinct_builds(stack: &Stack) -> Result<Vec<(String, ImageBuild)>, CliError>
     Ok(builds)
 }
 
-/// Returns the architecture of a deployed service, if the service runs the image `name` with any digest and its
+/// Returns the architecture of a deployed service. Returns `None` unless the service's image is `name@<digest>` and its
 /// placement lists exactly one platform.
 fn deployed_architecture<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
     let task = &service.spec.task_template;
