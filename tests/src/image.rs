@@ -15,7 +15,7 @@ pub const WEB_2: &str = "localhost/swarmlite-web:2";
 pub const LOAD: &str = "localhost/swarmlite-load:1";
 
 const WEB_SOURCE: &str = include_str!("../image/web.rs");
-/// The label with the hash of the source. An image is rebuilt if its hash is out of date.
+/// The image label that holds the hash of `WEB_SOURCE`. An image is rebuilt if the source no longer matches this hash.
 const SOURCE_HASH_LABEL: &str = "com.swarmlite.test.program";
 
 /// The layer of the web images. It is built once per process, because a test may import it into several Docker Engines.

@@ -21,7 +21,8 @@ pub trait ManagerConnector: Send + Sync + 'static {
     async fn channel(&self) -> Result<Channel, ManagerUnreachable>;
     /// Reports that the session on the last channel ended. `reason` is human-readable.
     fn failed(&self, reason: &str);
-    /// Passes on the cluster information from a manager, such as the manager addresses to store.
+    /// Called when a manager sends cluster information. The connector can use it to store the managers' addresses, for
+    /// example.
     fn on_session_info(&self, _info: &SessionInfo) {}
     /// Subscribes to this node's TLS information, if it has any. Changes are reported to the managers immediately.
     fn tls(&self) -> Option<watch::Receiver<Option<NodeTls>>> {
@@ -81,8 +82,8 @@ pub struct SessionInfo {
     pub certificate_after: u64,
     /// The log index of the cluster object's last change. Information with a lower index is stale.
     pub cluster_version: u64,
-    /// Whether the managers add an attestation to the certificates that they issue. If so, a certificate without one
-    /// should be renewed.
+    /// Whether new certificates include an attestation, which proves that a manager requested the certificate. If so, a
+    /// certificate without one should be renewed.
     pub certificate_attested: bool,
     /// The Raft timeouts to use if this node becomes a manager; `None` if the manager did not send them.
     pub raft_ticks: Option<RaftTicks>,
@@ -107,7 +108,8 @@ impl SessionInfo {
     }
 
     /// Returns how long the agent has been without a session, or `None` before the first session. A manager closes its
-    /// sessions when it loses contact with the leader, so this also covers the time without a leader.
+    /// sessions when it loses contact with the leader, so the result also includes time in which the swarm had no
+    /// leader.
     pub fn disconnected_for(&self) -> Option<Duration> {
         if self.connected { Some(Duration::ZERO) } else { self.ended.map(|at| at.elapsed()) }
     }

@@ -98,7 +98,7 @@ async fn node_without_networking_runs_other_tasks() {
     fixture.networks = Arc::new(NodeNetworks { unavailable, ..NodeNetworks::default() });
     fixture.start().await;
     set_networks(&fixture, &[(1, "front")]);
-    // This task is on a network only because of its published ports.
+    // Model a task that is on a network only to publish ports: it has an attachment, but its spec requests no network.
     let mut published = on_networks(2, &[1]);
     published.spec = task(2, "web").spec;
     fixture.manager().assign(1, vec![on_networks(1, &[1]), published]);

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum interval between two evaluations.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
-/// The ratio of idle time to evaluation time, which limits the load in a large swarm. The resulting interval is clamped
-/// between `PASS_INTERVAL` and `PASS_INTERVAL_MAX`.
+/// Limits the load in a large swarm. After an evaluation that took time `t`, the loop sleeps for `t * IDLE_RATIO`,
+/// clamped between `PASS_INTERVAL` and `PASS_INTERVAL_MAX`.
 const IDLE_RATIO: u32 = 50;
 /// The maximum interval between two evaluations.
 const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
@@ -24,8 +24,8 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(20);
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a manager checks for a quorum.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout of the quorum check. The check does not rely on the store's own timeout, which grows with the load on
-/// the host and would delay the alert.
+/// The timeout of the quorum check. The store has its own timeout, but that timeout grows on a busy host and would
+/// delay the alert.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Evaluates and delivers alerts until the future is dropped. Only the leader may call this, and `store` must accept

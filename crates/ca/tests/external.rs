@@ -51,7 +51,8 @@ fn sign(root: &RootCa, request: &str, change: impl FnOnce(&mut CertificateParams
     let hosts = request["hosts"].as_array().unwrap();
     let hosts = hosts.iter().map(|host| SanType::DnsName(host.as_str().unwrap().try_into().unwrap()));
     params.subject_alt_names = hosts.collect();
-    // cfssl follows the profile's `ca_constraint` and ignores the request.
+    // In cfssl, the signing profile's `ca_constraint` decides whether the result is a CA certificate. The CSR has no
+    // effect on that.
     params.is_ca = if request["profile"] == "CA" {
         IsCa::Ca(rcgen::BasicConstraints::Unconstrained)
     } else {
@@ -111,8 +112,8 @@ fn cfssl_request_and_response_yield_an_identity() {
         let attestation_key = cluster.security.attestation.as_ref();
         assert_eq!(issuance(&identity).verified_index(attestation_key), Some(77));
         assert_eq!(issuance(&identity).verified_index(Some(&generate_attestation_key(&OsRand))), None);
-        // This CA backdates by 5 minutes instead of the usual hour. Renewal is still due at about 50–80% of the 24-hour
-        // validity.
+        // This CA sets `not_before` to 5 minutes ago, whereas the built-in CA sets it to an hour ago. Renewal is still
+        // due at about 50–80% of the 24-hour validity.
         let due = identity.renew_at(&OsRand);
         assert!(due > NOW + 11 * HOUR && due < NOW + 20 * HOUR, "{due:?}");
     }

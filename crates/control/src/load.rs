@@ -1,7 +1,8 @@
 //! The measured load of the swarm: the latest samples from all nodes, and their history.
 //!
 //! Every manager keeps a [`Load`] in memory (docs/internals/adr/0017). All times are those of that manager's clock.
-//! Reports add entries only for objects that are in the store, and [`Load::advance`] drops those of removed objects.
+//! When a node reports its usage, entries are added only for objects that are in the store. [`Load::advance`] drops the
+//! entries of removed objects.
 
 mod counters;
 mod history;
@@ -34,7 +35,8 @@ const EARLIER_CPU_SAMPLES: usize = 3;
 /// larger of `nodes / NODES_PER_PACE` and `tasks / TASKS_PER_PACE`, rounded up.
 const NODES_PER_PACE: usize = 500;
 const TASKS_PER_PACE: usize = 10_000;
-/// Limits on the routes with separate counters. The requests of other routes still count toward their service.
+/// A route gets its own request counters only within these limits. Requests for routes beyond the limits still count
+/// toward the service's total.
 const MAX_ROUTES: usize = 10_000;
 const MAX_ROUTES_PER_SERVICE: usize = 100;
 const MAX_ROUTE_NAME_BYTES: usize = 512;
@@ -117,7 +119,7 @@ pub struct Deployment {
 /// The current requests for a service on all proxies.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Demand {
-    /// The average number of requests in flight, including those that wait.
+    /// The average number of requests in flight, including those that are waiting for a ready task.
     pub in_flight: f64,
     /// The number of requests that wait for a ready task.
     pub waiting: u64,
@@ -234,9 +236,9 @@ impl Load {
         }
         service.requests.get_or_insert_with(|| Box::new(new_meter())).record(&total, now);
         self.requests.get_or_insert_with(new_meter).record(&total, now);
-        // Take the larger of the per-route and per-task totals, because `forwardauth` calls to a service appear only in
-        // its per-task counts. Requests that the proxy rejects are never in flight, so they do not prevent a service
-        // from scaling to zero.
+        // Take the larger of the per-route and per-task totals, because the per-route counts omit the requests that a
+        // `forwardauth` middleware sends to this service. Neither total includes requests that the proxy rejects, so
+        // those requests do not prevent the service from scaling to zero.
         let in_flight = in_flight(&total).max(in_flight_by_task.values().fold(0.0, |sum, n| sum + n));
         if in_flight > 0.0 || traffic.waiting > 0 {
             service.last_request = Some(now);
@@ -256,8 +258,8 @@ impl Load {
         service.proxies.insert(node.clone(), Sampled { at: now, value });
     }
 
-    /// Notes a change in the store if it is a restart or a deployment. The store keeps too few old tasks and specs to
-    /// derive these later.
+    /// Records a task restart or a deployment, if this change to a stored object represents one. These events cannot be
+    /// reconstructed later, because the store keeps too few old tasks and specs.
     pub fn observe(&mut self, before: Option<&Object>, after: Option<&Object>) {
         match (before, after) {
             (Some(Object::Task(before)), Some(Object::Task(task))) if has_ended_unexpectedly(before, task) => {
@@ -343,8 +345,8 @@ impl Load {
     }
 
     /// Returns true if all live proxy nodes have reported recently. If a report is missing, a service may receive more
-    /// requests than [`Load::demand`] shows. Returns false if no proxy node is live: a node is marked down when its
-    /// daemon stops, but its proxy may still be serving requests.
+    /// requests than [`Load::demand`] shows. Also returns false if all proxy nodes are down, because there may still be
+    /// unreported requests. A node is marked down when its daemon stops, even if its proxy keeps running.
     pub fn has_all_traffic(&self, snapshot: &Snapshot, now: Timestamp) -> bool {
         let Some(cluster) = snapshot.cluster() else { return false };
         snapshot

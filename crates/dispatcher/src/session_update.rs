@@ -79,7 +79,8 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
         (Some(Object::Node(before)), Some(Object::Node(after))) => before.manager != after.manager,
-        // The number of nodes determines which of them take part in gossip.
+        // Adding or removing a node affects the other nodes, because the swarm's size determines which nodes take part
+        // in gossip.
         (Some(Object::Node(_) | Object::Cluster(_)), _) | (_, Some(Object::Node(_) | Object::Cluster(_))) => true,
         _ => needs::affects_all(delta) || affects_routes(delta),
     }
@@ -94,7 +95,7 @@ pub(crate) fn affected_node(delta: &Delta) -> Option<&NodeId> {
 fn affects_routes(delta: &Delta) -> bool {
     let routing_inputs = |object: &Option<Object>| match object {
         Some(Object::Service(service)) => {
-            // The service's network aliases determine how the address of a `forwardauth` middleware resolves.
+            // Networks matter because a `forwardauth` middleware can refer to its auth service by a network alias.
             let networks = service.effective_spec().task.networks.clone();
             let canaries = service.progress.canary.as_ref().map(|c| (c.tasks.clone(), traffic_percent(service)));
             Some((

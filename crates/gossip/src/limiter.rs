@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The sustained datagram rate for an authenticated source, which has proved that it holds a key. A node in a cluster
-/// of 300 receives about 600 datagrams per second in total (30 messages of 20 datagrams each).
+/// The sustained datagram rate for an authenticated source, which has proved that it holds a gossip key. For
+/// comparison, each node of a 300-node cluster receives about 600 datagrams per second in total (30 messages of 20
+/// datagrams each).
 const KNOWN_PER_SECOND: u32 = 1000;
 /// The burst size for such a source.
 const KNOWN_BURST: u32 = 2000;
@@ -17,8 +18,8 @@ const UNKNOWN_PER_SECOND: u32 = 2000;
 const UNKNOWN_BURST: u32 = 4000;
 /// The maximum number of tracked sources.
 const SOURCES_MAX: usize = 4096;
-/// The idle time after which a source can be evicted, counted from when its token bucket is full again. An evicted
-/// source is treated as unauthenticated.
+/// A source counts as idle, and can be evicted, once its token bucket has been full for this long. An evicted source is
+/// treated as unauthenticated.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One token bucket per authenticated source, and a shared one for all others. Source addresses are easy to spoof, so a
@@ -131,10 +132,11 @@ mod tests {
         let (valid, foreign) = (datagram('a', 1), datagram('f', 2));
         assert!(receiver.accept(&valid, source(1), at_ms, now, &config).is_ok());
         for n in 2..500 {
-            // A replay, a datagram from a removed node, and finally a stale one.
+            // Replays and datagrams from a removed node are rejected.
             assert!(receiver.accept(&valid, source(n), at_ms, now, &config).is_err());
             assert!(receiver.accept(&foreign, source(n), at_ms, now, &config).is_err());
         }
+        // A datagram that is an hour old is rejected too.
         assert!(receiver.accept(&valid, source(1000), at_ms + 3_600_000, now, &config).is_err());
         assert_eq!(receiver.known_sources(), 1);
     }

@@ -29,7 +29,8 @@ impl Mount {
 // === impl Task ===
 
 impl Task {
-    /// Returns the service's setting, or else the cluster's default at the time the task was created.
+    /// Returns the API that this task reaches through the socket. If its service does not select one, the task uses the
+    /// cluster default that applied when the task was created.
     pub fn docker_socket(&self) -> DockerSocket {
         let own = self.spec.container().and_then(|c| c.host_access.docker_socket);
         own.or_else(|| self.inherited.as_ref().map(|i| i.docker_socket)).unwrap_or_default()

@@ -305,9 +305,9 @@ impl ContainerSpec {
             }
             for mount in &self.mounts {
                 let target = mount.target.trim_end_matches('/');
-                // A file in the secrets directory is mounted as part of that directory. Any other file is mounted at
-                // its own path. Another mount at the same path would hide the file, and a mount below that path would
-                // have no mount point.
+                // `protected` is the target of the mount that provides this file. The secrets directory is mounted as a
+                // whole, and each file outside it is mounted individually. A second mount at `protected` would hide the
+                // file. A mount below `protected` would have no directory to be mounted on.
                 let protected = if is_below(path, SECRETS_DIR) { SECRETS_DIR } else { path };
                 if target == protected || is_below(target, protected) {
                     return Err(file.overlap_error(format!("the mount at '{}'", mount.target)));

@@ -61,7 +61,8 @@ impl Forwarder {
         }
         let (head, body) = response.into_parts();
         let names: Vec<HeaderName> = auth.response_headers.iter().filter_map(|name| name.parse().ok()).collect();
-        // Remove any values that the client sent, because the task would assume that they came from the auth service.
+        // Remove the client's own values for these headers. Otherwise the backend would trust them as if they came from
+        // the auth service.
         remove_with_aliases(request.headers_mut(), &names.iter().map(HeaderName::as_str).collect::<Vec<_>>());
         for name in names {
             // The route's list can contain a name twice. Copy its values only once.

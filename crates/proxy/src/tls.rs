@@ -112,8 +112,8 @@ impl TlsConfigs {
     }
 }
 
-/// Returns true if `names` is empty or contains the suite's name. A name may omit the `_SHA256` suffix, because Go, in
-/// which Traefik is written, also has such short names for the ChaCha20 suites.
+/// Returns true if `names` is empty or contains the suite's name. A name may omit the `_SHA256` suffix, for
+/// compatibility with Traefik. Traefik uses Go's names, which include such short forms for the ChaCha20 suites.
 fn is_listed(suite: CipherSuite, names: &[String]) -> bool {
     let is_named =
         |name: &String| matches!(suite.as_str().and_then(|all| all.strip_prefix(name.as_str())), Some("" | "_SHA256"));

@@ -10,15 +10,15 @@
 //!   it returns to normal speed.
 //!
 //! This affects liveness only, never safety. A leader is elected by a majority and confirms each linearizable read with
-//! a majority. Time only decides when a member campaigns and when it stops waiting.
+//! a majority. The clock only determines when a member starts an election and when a wait times out.
 
 use crate::config::RaftConfig;
 use std::time::Duration;
 
 /// The maximum slowdown factor.
 const MAX_SLOWDOWN: f64 = 8.0;
-/// The maximum slowdown caused by missing responses or a local stall. It is lower than `MAX_SLOWDOWN`, because a peer
-/// that does not respond is more often down than late.
+/// The maximum slowdown caused by missing responses or a local stall. It is lower than `MAX_SLOWDOWN`, because a silent
+/// peer is more likely to be down than slow.
 const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
 /// How long the slowdown factor takes to decrease by one. Time in which the process is stalled does not count.
 const DECAY_TIME: Duration = Duration::from_secs(4);
@@ -50,11 +50,11 @@ pub(crate) struct MemberStatus {
 /// The virtual clock and the observations that set its speed.
 #[derive(Debug, Clone)]
 pub(crate) struct AdaptiveClock {
-    /// The longest expected interval between two readings of the clock while a timer runs. If more time passes, the
-    /// process is assumed to have been stalled for the extra time.
+    /// While a timer runs, it reads the clock at least this often. If two readings are further apart, the excess counts
+    /// as a stall.
     max_step: Duration,
-    /// The number of running timers. A running timer reads the clock regularly. Without timers, the next reading is not
-    /// expected until `next_update`, and only a delay beyond that time can count as a stall.
+    /// The number of running timers. If there are none, the clock may not be read again until `next_update`. The time
+    /// until then counts as idle time, not as a stall.
     timers: usize,
     /// The real time at which [`AdaptiveClock::update`] is due.
     next_update: Duration,
@@ -189,8 +189,9 @@ impl AdaptiveClock {
     /// Updates the clock from the member's status. Call this once per heartbeat interval.
     ///
     /// Returns whether to enable openraft's tick timer, which checks the election timeout. The timer is not needed
-    /// while heartbeats are on time. If heartbeats stop, this method returns true at most 2.5 intervals after the last
-    /// one arrived. The timer is therefore running again before the leader's lease ends.
+    /// while heartbeats are on time. This method returns true after 1.5 heartbeat intervals without a heartbeat. Since
+    /// it is called once per interval, it detects the silence within 2.5 intervals. The timer is therefore running
+    /// again before the leader's lease ends.
     pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
         self.advance(clock);
         self.next_update = clock + self.heartbeat;
@@ -211,8 +212,9 @@ impl AdaptiveClock {
         !has_heartbeats || silence > self.heartbeat * 3 / 2 || self.factor > 1.2
     }
 
-    /// Moves to a new term, and slows the clock down if the previous term ended without a leader. In that case, a
-    /// majority took part in an election but responded too slowly.
+    /// Moves to a new term, and slows the clock down if the previous term ended without a leader. An election starts
+    /// only after a majority has answered the pre-vote, so a failed election suggests that those members are alive but
+    /// slow.
     fn enter_term(&mut self, term: u64) {
         if term > self.term {
             if !self.has_leader && self.term > 0 {

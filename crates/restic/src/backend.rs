@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 /// The variables that a repository's settings may contain.
 const VARIABLES: [&str; 4] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
 
-/// The options with which ssh ignores the host's configuration, never prompts, and detects a lost server.
+/// Options that make ssh ignore the host's configuration, never prompt, and detect an unresponsive server.
 const SSH_OPTIONS: &str = "-F /dev/null -o BatchMode=yes -o StrictHostKeyChecking=yes -o UpdateHostKeys=no \
     -o GlobalKnownHostsFile=/dev/null -o IdentitiesOnly=yes -o IdentityAgent=none -o ConnectTimeout=15 \
     -o ServerAliveInterval=10 -o ServerAliveCountMax=2 -o LogLevel=ERROR";

@@ -15,8 +15,8 @@ pub struct ParsedLabels {
     pub routes: Vec<Route>,
     /// The TCP routes, including closed ones.
     pub tcp_routes: Vec<TcpRoute>,
-    /// The TLS options for hosts without a route. They apply to the whole swarm, but are set only in the result for the
-    /// first service.
+    /// The TLS options for hosts without a route. They apply to the whole swarm. [`crate::read`] returns one result per
+    /// service, and sets this field only in the first result.
     pub default_tls: Option<TlsOptions>,
     /// The invalid or unsupported labels.
     pub errors: Vec<LabelError>,

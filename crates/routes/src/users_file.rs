@@ -1,6 +1,6 @@
 //! Parses the users for basic authentication, from labels and from htpasswd files. The option `basicauth.usersfile`
-//! names a swarm secret that holds such a file. Internal labels pass the secret's ID to the proxy, but never its
-//! content. Only the proxy adds the secret's users to a route.
+//! names a swarm secret that holds such a file. Managers pass the secret's ID to the proxy in an internal label. Labels
+//! never hold the secret's content. The proxy receives the content separately, and adds the users to the route itself.
 
 use crate::parsed::Labels;
 use crate::settings::under_prefix;
@@ -20,7 +20,8 @@ const MAX_BYTES: usize = 64 * 1024;
 pub(crate) struct UsersFiles(BTreeMap<String, Result<Vec<String>, String>>);
 
 /// Returns the internal label that tells the proxies about a secret. Its value is the secret's ID, or an error message
-/// if the data is invalid. The caller must add it to the first service, whose labels carry the swarm-wide settings.
+/// if the data is invalid. The caller must add the label to the first service in the list passed to [`crate::read`],
+/// because swarm-wide settings are read from that service's labels.
 pub fn users_file_label(name: &str, id: &str, data: &[u8]) -> (String, String) {
     match parse(&String::from_utf8_lossy(data)) {
         Ok(_) => (format!("{ID_PREFIX}{name}"), id.to_owned()),

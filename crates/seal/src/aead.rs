@@ -1,11 +1,8 @@
 //! Encrypts and decrypts single messages with XChaCha20-Poly1305. A ciphertext has this format (sizes in bytes):
 //!
-//! ```text
-//! header:     version u8 | key id u32 | nonce 24
-//! encrypted:  the message (+ tag 16)
-//! AAD:        "swarmlite-seal" | version | key id | context
-//! ```
-//! Numbers are big-endian. Nonces are random, because 192 bits never repeat in practice.
+//! ```text header:     version u8 | key id u32 | nonce 24 encrypted:  the message (+ tag 16) AAD:
+//! "swarmlite-seal" | version | key id | context ``` Numbers are big-endian. Nonces are random. They have 192 bits, so
+//! in practice they never repeat.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
@@ -54,7 +51,7 @@ fn associated_data(key: KeyId, context: &[u8]) -> Vec<u8> {
 }
 
 /// The unencrypted inputs to `seal`. `prefix` is written before the header. `context`, such as a file name, is
-/// authenticated but not stored. It binds the ciphertext to its location.
+/// authenticated but not stored. Decryption needs the same context, which binds the ciphertext to its location.
 pub(crate) struct Framing<'a> {
     pub(crate) prefix: &'a [u8],
     pub(crate) context: &'a [u8],

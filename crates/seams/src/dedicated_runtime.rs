@@ -33,7 +33,8 @@ impl DedicatedRuntime {
     /// next await point, so the work may continue briefly after the drop.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         let Some(runtime) = self.0.as_ref().and_then(|pool| pool.runtime()) else { return work.await };
-        // The only possible error is a panic, because the runtime lives as long as `self`.
+        // The runtime lives as long as `self`, so it cannot shut down and cancel the task. An error therefore means
+        // that the task panicked.
         AbortOnDropHandle::new(runtime.spawn(work)).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
     }
 }

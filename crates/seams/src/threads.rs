@@ -8,8 +8,8 @@ use std::thread::{Builder, available_parallelism};
 use tokio::runtime::{self, Handle};
 use tokio_util::sync::CancellationToken;
 
-/// A pool of threads, each with its own runtime, so that work on one thread never wakes another. The default value has
-/// no threads and runs all tasks on the caller's runtime.
+/// A pool of threads, each with its own runtime, so that work on one thread never wakes another thread. The default
+/// value has no threads and runs all tasks on the caller's runtime.
 #[derive(Debug, Default)]
 pub struct ThreadPerCore {
     runtimes: Vec<Handle>,
@@ -20,8 +20,8 @@ pub struct ThreadPerCore {
 // === impl ThreadPerCore ===
 
 impl ThreadPerCore {
-    /// Creates a pool with one thread per CPU. The calling thread counts as one of them, and should not share its
-    /// runtime with other threads.
+    /// Creates a pool with one thread per CPU. The calling thread becomes one of the pool's threads, so its runtime
+    /// should be single-threaded.
     ///
     /// # Errors
     /// Fails if the system is out of threads or file descriptors.
@@ -30,9 +30,10 @@ impl ThreadPerCore {
         let mut threads = ThreadPerCore { runtimes: vec![Handle::current()], stop: CancellationToken::new() };
         for _ in 1..count {
             let (stop, (ready, started)) = (threads.stop.clone(), mpsc::sync_channel(1));
-            // Spawning a real thread is safe for the deterministic simulation tests, which never call `start`. Build
-            // the runtime on the new thread: tokio forbids dropping a runtime inside another runtime. That would happen
-            // if the calling thread built the runtime and `spawn` then failed.
+            // The deterministic simulation tests never call `start`, so it may spawn real threads.
+            //
+            // Build the runtime on the new thread. If it were built here, a failed `spawn` would drop it inside the
+            // caller's runtime, which tokio forbids.
             Builder::new().name(name.to_owned()).spawn(move || {
                 match runtime::Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {

@@ -31,7 +31,7 @@ impl Budget {
         Budget { left: Some(bytes) }
     }
 
-    /// Charges for a value before it is created.
+    /// Subtracts a value's weight from the budget. Call this before creating the value.
     pub(crate) fn charge(&mut self, weight: usize) -> Result<(), String> {
         self.left = self.left.and_then(|left| left.checked_sub(weight));
         self.left.map(|_| ()).ok_or_else(|| {
@@ -51,7 +51,7 @@ pub(crate) fn weight_of_pairs(pairs: &BTreeMap<String, String>) -> usize {
     pairs.iter().map(|(name, value)| name.len() + weight_of_text(value)).sum()
 }
 
-/// Returns an upper bound on the growth of `node` when `directory` is prepended to its paths.
+/// Returns an upper bound on the weight that `node` gains when `directory` is prepended to the file paths in it.
 pub(crate) fn weight_of_relocation(node: &Node, directory: &str) -> usize {
     (weight(node) / NODE_WEIGHT).saturating_mul(directory.len())
 }

@@ -36,7 +36,7 @@ struct PersistedState {
     format: u32,
     index: u64,
     objects: Vec<Object>,
-    /// The most recently allocated address of each network and family.
+    /// The most recently allocated address of each network and IP family.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     newest_addresses: Vec<(NetworkId, IpAddr)>,
 }
@@ -70,8 +70,8 @@ impl Store {
         self.feed.lock().unwrap_or_else(PoisonError::into_inner).subscribe()
     }
 
-    /// Applies a transaction atomically at a log index. On a conflict, changes nothing and returns the first failed
-    /// check. The index advances in either case.
+    /// Applies a transaction atomically at a log index. If one of the transaction's checks fails, returns the first
+    /// conflict and changes no objects. The store's index advances even then.
     pub fn apply(&self, index: u64, transaction: &Transaction) -> Result<(), Conflict> {
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.snapshot();

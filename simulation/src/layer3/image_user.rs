@@ -34,8 +34,8 @@ pub(super) struct Push {
     id: Digest,
     chunks: [Digest; 3],
     stage: Stage,
-    /// Every set of Raft voters that a manager reported during the commit request. In at least one of these sets, a
-    /// majority must have stored the image.
+    /// Every set of Raft voters that a manager reported while the push's final request was in flight. In at least one
+    /// of these sets, a majority must have stored the image.
     memberships: BTreeSet<Vec<IpAddr>>,
     /// The chunks that each host has stored at any time. A demoted manager deletes its chunks, but its earlier copy
     /// still counts toward the majority.

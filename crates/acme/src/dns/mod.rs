@@ -68,8 +68,9 @@ impl DnsSolver {
         Ok((name, zone))
     }
 
-    /// Adds a record and waits until the zone's name servers have it. Holds `lock` during the change. Some providers
-    /// can only replace all values of a name at once, so concurrent changes could overwrite each other.
+    /// Adds a record and waits until the zone's name servers have it. Holds `lock` while it submits the change. With
+    /// some providers, adding one value requires rewriting all of the record's values, so concurrent changes could
+    /// overwrite each other.
     pub(crate) async fn publish(&self, record: &ChallengeRecord, lock: &Mutex<()>) -> Result<(), String> {
         let failed = |reason: String| format!("failed to create the TXT record {}: {reason}", record.name);
         let guard = lock.lock().await;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// The time limit for connecting, which may include waiting for the other node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A transfer fails after this long without traffic or local progress. The timeout is long because one node is idle
-/// while the other flushes its disk. If a node goes down, the manager detects that much sooner.
+/// while the other flushes its disk. If a node goes down, the manager notices long before this timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The interval at which a transfer's activity is checked.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl Connection {
             self.stream.shutdown().await?;
             tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await
         };
-        // If the last message is lost, the other node reports the failure.
+        // Ignore errors. If the last message is lost, the other node reports the failure.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
     }
 }

@@ -85,7 +85,7 @@ pub(crate) fn uint(text: &str) -> Result<u64, String> {
         .into_iter()
         .find_map(|(prefix, radix)| lower.strip_prefix(prefix).filter(|d| !d.is_empty()).map(|d| (d, radix)));
     let (digits, radix) = prefixed.unwrap_or((&lower, 10));
-    // Rust's integer parser would accept a plus sign.
+    // Check the digits first, because Rust's parser accepts a leading plus sign and Go's `ParseUint` does not.
     let are_digits = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
     let reason = if are_digits { "value out of range" } else { "invalid syntax" };
     let number = if are_digits { u64::from_str_radix(digits, radix).ok() } else { None };

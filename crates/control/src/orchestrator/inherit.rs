@@ -18,8 +18,8 @@ pub(crate) fn inherited(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<Arc<I
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
 }
 
-/// Returns the service's labels if the container uses templates, which can read them. Otherwise returns an empty map,
-/// to avoid storing a copy in every task.
+/// Returns the service's labels if the container uses templates, because templates can refer to those labels. Otherwise
+/// returns an empty map, to avoid storing a copy in every task.
 fn labels(spec: &ServiceSpec) -> BTreeMap<String, String> {
     if spec.task.container().is_some_and(is_templated) { spec.labels.clone() } else { BTreeMap::new() }
 }

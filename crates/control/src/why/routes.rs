@@ -15,7 +15,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     if policy.route_nodes.is_none() {
         return Vec::new();
     }
-    // Evaluate the service's Traefik labels even if they are inactive.
+    // Evaluate the service's Traefik labels even if they are inactive, for example because they predate the swarm's
+    // built-in routing.
     let activated =
         Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
     let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);

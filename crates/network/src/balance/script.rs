@@ -27,12 +27,12 @@ pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
     text.push_str(" }");
 }
 
-/// Returns a NAT chain and a copy, `NAME_again`, with the next priority.
+/// Returns two NAT chains with the same rules: `NAME`, and a copy, `NAME_again`, that runs right after it.
 ///
-/// Rule updates are atomic, but a packet that traverses the chain during an update may be left untranslated, and its
-/// connection would be refused. This happens if the packet sees an old rule whose map is already gone, or sees no table
-/// at all. The copy of the chain evaluates such a packet again under the new rules. Packets that are already translated
-/// skip the copy.
+/// Although `nft` commits an update atomically, a packet may be traversing the chain at that moment. That packet can
+/// see an old rule whose map is already gone, or no table at all. It then stays untranslated, so its connection would
+/// be refused. The copy of the chain evaluates such a packet again under the new rules. Packets that are already
+/// translated skip the copy.
 pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     let chain = |name: &str, priority| {
         format!(" chain {name} {{\n  type nat hook {hook} priority {priority}; policy accept;\n  {rules}\n }}\n")

@@ -6,7 +6,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// Returns true if a socket listens on the port at one of these addresses or at the wildcard address. The check tries
-/// to bind each address, because both kinds of listener make that bind fail.
+/// to bind each of `addresses`. The wildcard address needs no separate attempt, because a listener there also makes
+/// these binds fail.
 pub(super) fn is_taken(protocol: model::Protocol, port: u16, mut addresses: impl Iterator<Item = Ipv4Addr>) -> bool {
     let is_udp = protocol == model::Protocol::Udp;
     let kind = if is_udp { Type::DGRAM } else { Type::STREAM };

@@ -47,7 +47,7 @@ pub(crate) struct GrpcNetwork {
     check_quorum: Arc<CheckQuorum>,
 }
 
-/// The open channels, shared by all clients of a member.
+/// The open channels to other members. All [`GrpcPeer`] clients on this node share them.
 #[derive(Clone)]
 struct ChannelCache {
     dial: Arc<dyn Dial>,
@@ -271,13 +271,13 @@ impl RaftNetworkV2<C> for GrpcPeer {
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // Wait for the first request before dialing, because openraft applies its retry backoff while `input` is
-            // polled. Dialing first would retry an unreachable peer, and log each failure, in a busy loop.
+            // Wait for the first request before dialing, because openraft implements its retry backoff by delaying that
+            // request. Dialing first would retry an unreachable peer, and log each failure, in a busy loop.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
-            // A leader that has lost its majority pauses its appends. Every heartbeat and every retry is a new call,
-            // and so passes through this check. An open replication stream needs no check: it has nothing to send,
-            // because the log does not grow without a majority.
+            // Pause appends if this leader has lost its majority. Checking once per stream is enough, because openraft
+            // calls `stream_append` again for every heartbeat and retry. A replication stream that is already open has
+            // nothing to send, because the log does not grow without a majority.
             self.check_quorum
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;

@@ -183,7 +183,8 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
                 on_all_nodes.entry(key).or_insert(own);
                 Some(first)
             };
-            // A service does not conflict with itself. Compare the service names by pointer, because they may be long.
+            // A service does not conflict with itself. Compare the names' pointers, which is cheaper than comparing
+            // long names.
             conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
         }
         if let Some((name, port)) = conflict {

@@ -1,5 +1,6 @@
-//! Benchmarks that need no cluster: scheduler speed, binary size, the 1,000-node fleet and a migration (rows 8, 10, 14
-//! and 24). The values come from the output of other tools and from file sizes.
+//! Benchmarks that need no cluster: scheduler speed, binary size, a simulated fleet of 1,000 nodes, and a migration
+//! from Docker Swarm. They fill rows 8, 10, 14 and 24 of the result table. The values come from the output of other
+//! tools and from file sizes.
 
 use crate::plan::BenchPlan;
 use crate::table::{Measurement, Product, ResultTable};

@@ -85,9 +85,9 @@ async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
     ])
 }
 
-/// Sets the policy `volume-on-node-loss=wait`, which keeps a task with its volume. Then drains the node of the `db`
-/// task, and checks that `db` starts on another node. To move the volume too, the upgraded leader must have learned the
-/// volume's location from the running task.
+/// Drains the node of the `db` task, and checks that `db` starts on another node. The test first sets the policy
+/// `volume-on-node-loss=wait`, so that `db` moves only together with its volume. To move the volume, the upgraded
+/// leader must have learned its location from the running task.
 async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;

@@ -50,8 +50,8 @@ async fn describe(
     Ok(shown)
 }
 
-/// `GET /swarmlite/volumes/{id}/backups`: works even if the swarm has no record of the volume, so that a new swarm can
-/// list its predecessor's backups during disaster recovery.
+/// `GET /swarmlite/volumes/{id}/backups`: lists a volume's backups, even if the swarm has no record of the volume.
+/// During disaster recovery, this lets a new swarm list the backups that the lost swarm made.
 pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
     let volume = lookup::volume_name(&state, name)?;

@@ -197,8 +197,8 @@ pub(crate) async fn managers_of(name: &str) -> Option<Vec<Destination>> {
     Some(endpoint.host.parse().into_iter().chain(endpoint.fallbacks).collect())
 }
 
-/// Fails if saving the context `name` would overwrite an unrelated context. An existing context may be reused only if
-/// it lists one of the machines in `jobs` as a manager, and that machine is already in a swarm.
+/// Fails if saving the context `name` would overwrite an unrelated context. A context counts as related if one of its
+/// managers is among the machines in `jobs` and is already a swarm member.
 async fn check_context_is_free(name: &str, jobs: &[Job<'_>]) -> Result<(), CliError> {
     let Some(managers) = managers_of(name).await else { return Ok(()) };
     if jobs.iter().any(|job| job.facts.membership().is_some() && managers.contains(&job.machine.destination)) {
@@ -264,7 +264,7 @@ async fn apply(
             names.extend(managers_of(&name).await.is_some_and(|managers| managers.contains(&current)).then_some(name));
         }
     }
-    // Each new manager changes the quorum, so wait until it is reachable before adding the next one.
+    // Each new manager changes the quorum, so wait until that manager is reachable before adding the next one.
     for job in jobs.iter().filter(|job| job.is_manager) {
         job.enter_swarm(ctx).await?;
         for name in &names {
