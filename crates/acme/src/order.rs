@@ -100,8 +100,8 @@ impl From<instant_acme::Error> for OrderError {
 }
 
 /// Returns true if an order can continue after one of its requests failed. The order may have completed despite the
-/// failure (RFC 8555, 7.4), so the caller fetches it again and passes the `result`. A permanent error in `result` means
-/// that the server no longer knows the order or the account.
+/// failure (RFC 8555, 7.4), so the caller fetches the order again. `result` is the outcome of that fetch. A permanent
+/// error there means that the server no longer knows the order or the account.
 fn can_continue(result: &Result<&OrderState, instant_acme::Error>) -> bool {
     match result {
         Ok(state) => state.status != OrderStatus::Invalid,
@@ -144,8 +144,8 @@ impl OrderDriver<'_> {
         let retry_after = RetryAfter::default();
         let mut result = self.order(host, false, &retry_after).await;
         let mut context = String::new();
-        // DNS-01 is only the fallback, for two reasons. The DNS provider may not manage this host's zone. Also, the
-        // host may resolve only through a wildcard DNS record, and the wildcard stops matching while
+        // DNS-01 is only the fallback, for two reasons. The DNS provider may not manage this host's zone. Also, DNS-01
+        // can make the host unreachable: a wildcard DNS record does not match the host while the challenge record
         // `_acme-challenge.HOST` exists (RFC 4592, 2.2.2).
         if let Err(OrderError::Unreachable(reason)) = &result {
             context = format!("{reason}; DNS-01 also failed: ");
@@ -324,8 +324,8 @@ impl OrderDriver<'_> {
         Ok(account)
     }
 
-    /// Opens an order and stores its challenge response. The nodes that serve routes use the stored response for
-    /// HTTP-01 and TLS-ALPN-01. For DNS-01, the leader publishes it.
+    /// Opens an order and stores its challenge response. For HTTP-01 and TLS-ALPN-01, the nodes' HTTP proxies serve the
+    /// response. For DNS-01, the leader publishes it as a TXT record.
     async fn begin(
         &self,
         account: &Account,
@@ -341,7 +341,7 @@ impl OrderDriver<'_> {
             location = Some(solver.locate(domain).await.map_err(OrderError::Dns)?);
         }
         let mut order = self.new_order(account, directory, host, retry_after).await?;
-        // Port 80 may be closed, so alternate between the two challenge types after each failure.
+        // HTTP-01 needs port 80, which may be closed. Switch between HTTP-01 and TLS-ALPN-01 after each failure.
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
         let prefer_tls = known.is_some_and(|order| order.failures % 2 == 1);
         let (mut answers, mut dns_record) = (BTreeMap::new(), None);

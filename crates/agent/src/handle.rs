@@ -73,8 +73,9 @@ impl WorkerHandle {
 
     /// Publishes the current position, payload IDs and plugins.
     pub(crate) fn publish(&self, set: &AssignmentSet, plugins: &OwnedPlugins) {
-        // Publish the payload IDs before the position. Otherwise a session could resume from the new position and still
-        // claim to have a revoked payload.
+        // Publish the payload IDs before the position. A session sends both to the manager when it resumes. In the
+        // opposite order, it could send the new position with the old IDs, and so claim to have a payload that was just
+        // revoked.
         *self.payload_ids.lock() = set.payloads().into_keys().collect();
         *self.position.lock() = set.position;
         self.plugins.lock().clone_from(plugins);
@@ -162,8 +163,8 @@ impl WorkerHandle {
     }
 }
 
-/// Returns whether `other` is active and newer than `task`. Both must belong to the same service. Compares spec
-/// versions first, and creation times only on a tie, because the clocks of successive leaders may differ.
+/// Returns whether `other` is active and newer than `task`. Both must belong to the same service. The higher spec
+/// version wins. Creation times only break ties, because the clocks of successive leaders may differ.
 pub(crate) fn is_newer(other: &Task, task: &Task) -> bool {
     let age = |t: &Task| (t.spec_version, t.meta.created_at, t.id.clone());
     other.is_active() && age(other) > age(task)

@@ -24,7 +24,7 @@ pub struct GossipCounters {
     pub forged: u64,
     /// Dropped: the timestamp is too far from this node's clock.
     pub stale: u64,
-    /// Dropped: a duplicate, or a reflection of this node's own datagram.
+    /// Dropped: a duplicate, or this node's own datagram sent back to it.
     pub replayed: u64,
     /// Dropped: the sender is not a member.
     pub foreign: u64,
@@ -61,10 +61,10 @@ pub struct KeyUsage {
 
 /// The number of datagrams that a node encrypts with one key before it requests a rotation. In a cluster of the maximum
 /// size, a node sends a tenth of this number during a key's 12-hour lifetime. Only runaway traffic (a loop or a flood
-/// of responses) reaches the limit. Random 192-bit nonces would allow far more, but rotating early stays well clear of
-/// the cipher's limits and reduces what a leaked key exposes.
+/// of responses) reaches the limit. The cipher uses random 192-bit nonces, so one key could safely encrypt far more
+/// datagrams. Rotating early leaves a wide safety margin and reduces what a leaked key exposes.
 const DATAGRAMS_MAX: u64 = 1 << 28;
-/// The same limit in bytes.
+/// The number of bytes that a node encrypts with one key before it requests a rotation.
 const BYTES_MAX: u64 = 1 << 38;
 
 /// Shared, thread-safe counters.

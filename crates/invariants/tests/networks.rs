@@ -60,8 +60,9 @@ fn early_address_reuse_is_a_violation() {
     assert!(fixture.put([task(10, 2, Running).into()]).is_empty());
     assert!(fixture.put([task(10, 2, Failed).into()]).is_empty());
     assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "immediate reuse");
-    // An address may be reused once most other addresses have been held. Here, address .2 is reused after .3, .4 and
-    // .5. Address .5 counts even though it is allocated in the same commit as the reuse.
+    // An address may be reused once at least half of the other addresses have been in use since it was last allocated.
+    // Here, address .2 is reused after .3, .4 and .5. Address .5 counts even though it is allocated in the same commit
+    // as the reuse.
     let mut fixture = Fixture::new();
     fixture.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
     fixture.put([task(10, 2, Failed).into(), task(12, 4, Running).into()]);

@@ -24,8 +24,8 @@ pub struct Acme {
     pub account: Option<AcmeAccount>,
     /// Pending orders by host. A host whose certificate does not need renewal has no entry.
     pub orders: BTreeMap<String, CertificateOrder>,
-    /// The records that may exist at the DNS provider. The leader adds a record to this list before creating it at the
-    /// provider, and keeps it here until it is deleted there. A new leader can therefore finish the cleanup.
+    /// The records that may exist at the DNS provider. The leader adds an entry before it creates the DNS record, and
+    /// removes the entry only after it has deleted the DNS record. A new leader can therefore finish the cleanup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_records: Vec<ChallengeRecord>,
 }
@@ -80,7 +80,7 @@ pub struct OpenOrder {
 pub struct ChallengeRecord {
     /// The domain that the challenge validates, without `*.`.
     pub domain: String,
-    /// The record's name: `_acme-challenge.DOMAIN`, or the target of a CNAME record with that name.
+    /// The record's name, normally `_acme-challenge.DOMAIN`. If that name is a CNAME, this is the CNAME's target.
     pub name: String,
     /// The zone that contains the name.
     pub zone: String,

@@ -39,7 +39,7 @@ pub struct Cluster {
     /// The ACME account and the pending certificate orders for route hosts.
     #[serde(default, skip_serializing_if = "Acme::is_none")]
     pub acme: Acme,
-    /// The results of the backups of the swarm's state to the backup repository.
+    /// The results of backing up the swarm's state to the backup repository.
     #[serde(default, skip_serializing_if = "crate::BackupStatus::is_empty")]
     pub state_backup: crate::BackupStatus,
     /// The alerts that have fired, and their delivery to the webhook.
@@ -76,9 +76,10 @@ pub struct ClusterSecurity {
     pub attestation: Option<AttestationKey>,
 }
 
-/// The key for attestations. Managers add an attestation to every certificate that they approve, as proof of that
-/// approval. A certificate without an attestation may have been signed by an external CA without the swarm's approval
-/// (docs/internals/adr/0009). The key is generated when the first external CA is configured and never changes.
+/// The key for attestations. An attestation is a message authentication code in a certificate. It proves that a manager
+/// approved the certificate, and managers add one to every certificate that they approve. A certificate without an
+/// attestation may have been signed by an external CA without the swarm's approval (docs/internals/adr/0009). The key
+/// is generated when the first external CA is configured and never changes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttestationKey {
     /// The key material.
@@ -98,7 +99,8 @@ pub struct GossipRotation {
     pub staged_at: Timestamp,
 }
 
-/// The keyring from which each encrypted network's keys are derived. Created once the swarm supports networks.
+/// The keyring from which each encrypted network's keys are derived. It stays empty until the swarm's first network is
+/// created, which proves that all managers support networks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TunnelKeys {
@@ -113,13 +115,15 @@ pub struct TunnelKeys {
     pub asked: bool,
 }
 
-/// The history that managers need to validate issued certificates, in addition to the node objects.
+/// Past changes that affect issued certificates. Managers validate a certificate against both this history and the
+/// current node objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CertificateHistory {
-    /// The log index before each node's promotion. Certificates issued at or before this index grant no manager access.
-    /// This keeps a demoted node's old manager certificate invalid if the node is promoted again.
+    /// For each promoted node, the Raft log index just before its latest promotion. The node's certificates grant
+    /// manager access only if they were issued after this index. This keeps a demoted node's old manager certificate
+    /// invalid if the node is promoted again.
     pub promoted_after: BTreeMap<NodeId, u64>,
-    /// The Raft IDs of former members and their nodes, oldest first. An ID is never assigned to another node.
+    /// The Raft ID and node ID of each former Raft member, oldest first. A Raft ID is never assigned to another node.
     pub retired_raft_ids: Vec<(u64, NodeId)>,
     /// When the validity period is shortened, existing certificates keep their longer validity. This is the time by
     /// which all of them have expired.
@@ -131,8 +135,8 @@ pub struct CertificateHistory {
 pub struct RootRotation {
     /// The new root CA.
     pub new: RootCa,
-    /// The new root's key and name, signed by the old root, so that nodes that trust only the old root can verify new
-    /// certificates.
+    /// A certificate with the new root's public key and name, signed by the old root. It lets a node verify new
+    /// certificates while the node still trusts only the old root.
     pub cross_signed_pem: String,
     /// When the rotation started.
     pub started_at: Timestamp,
@@ -153,8 +157,8 @@ pub struct CustomJoinToken {
     pub uses_left: Option<u32>,
     /// The initial labels of nodes that join with it.
     pub labels: BTreeMap<String, String>,
-    /// The root CA digest in the token, in the token's encoding. It is not secret. After a CA rotation, a joining node
-    /// finds a root that does not match this digest and aborts.
+    /// The root CA digest, exactly as it appears in the token. It is not secret. A CA rotation makes the token
+    /// unusable: the new root does not match this digest, so the joining node aborts.
     pub root_digest: String,
 }
 
@@ -190,8 +194,9 @@ impl Cluster {
         self.security.root_rotation.as_ref().map_or(&self.root_ca, |r| &r.new)
     }
 
-    /// Returns the one or two PEM root certificates that nodes should trust. Join tokens refer to the first, and the
-    /// last signs new certificates.
+    /// Returns the PEM root certificates that nodes should trust. Normally there is one. During a rotation, the old
+    /// root comes first and the new root second. Join tokens then refer to the old root, while the new root signs
+    /// certificates.
     pub fn trusted_roots_pem(&self) -> String {
         match &self.security.root_rotation {
             None => self.root_ca.cert_pem.clone(),
@@ -327,7 +332,7 @@ pub struct ClusterSpec {
     /// External CAs that sign node certificates instead of the managers, in the order in which they are tried.
     pub external_cas: Vec<ExternalCa>,
     /// What happens by default to a task when the node that holds its volume is lost. It is set when the swarm is
-    /// created, and a label overrides it.
+    /// created. A label on the service or the swarm can override it.
     #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
     pub initial_on_node_loss: crate::OnNodeLoss,
     /// Whether image cleanup and log rotation are on by default. It is false for swarms that were created before these

@@ -4,9 +4,9 @@ use crate::{PortConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl ServiceSpec {
-    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A port either requests a
-    /// specific published number or lets the swarm choose one. If any port requests an entry's number, the entry can be
-    /// paired only with that port.
+    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A fixed port requests a
+    /// specific published number, and a dynamic port lets the swarm choose. Fixed ports take priority: if one requests
+    /// 8080, the entry for 8080 is never paired with a dynamic port.
     pub fn match_mesh_ports<'a>(
         &'a self,
         allocated: &'a [PortConfig],

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 pub struct ProbeRequest {
     /// The probe ID. Every packet carries it, so that unrelated packets are ignored.
     pub id: String,
-    /// The UDP port of the data path.
+    /// The UDP port of the data path, which carries overlay network traffic.
     pub data_path_port: u16,
     /// Whether to also probe the port of encrypted networks.
     #[serde(default)]
@@ -26,7 +26,8 @@ pub struct ProbeRequest {
 pub struct ProbePeer {
     /// The node ID.
     pub node: NodeId,
-    /// The peer's gossip address. The probing node assumes that all nodes use the same gossip port.
+    /// The peer's IP address for gossip. It has no port, because the probing node assumes that all nodes use the same
+    /// gossip port.
     pub addr: Option<IpAddr>,
     /// The control address, if the node is a manager.
     pub control: Option<SocketAddr>,

@@ -3,7 +3,7 @@
 //!
 //! For responses, the proxy sets the window sizes. It makes the connection window larger than all stream windows
 //! combined. For request bodies, the backend sets the window sizes, and one unread body can fill the connection window.
-//! Only one client at a time may therefore send request bodies on a connection.
+//! The pool therefore lets only one client at a time send request bodies on a connection.
 
 use crate::upload::Upload;
 use hyper::client::conn::http2::SendRequest;
@@ -66,7 +66,7 @@ struct PooledConnection {
 /// connection's stream limit.
 pub(crate) struct Http2Lease {
     pub(crate) sender: SendRequest<Upload>,
-    /// The task's limit of concurrent streams.
+    /// The maximum number of concurrent streams that the backend allows on this connection.
     pub(crate) stream_limit: Arc<AtomicUsize>,
     _stream: Option<Arc<()>>,
     _uploader: Option<Arc<ClientId>>,
@@ -75,8 +75,8 @@ pub(crate) struct Http2Lease {
 // === impl Http2Pool ===
 
 impl Http2Pool {
-    /// Leases a connection of the current runtime. `uploader` identifies the client if the request has a body, and is
-    /// `None` otherwise.
+    /// Leases a connection that runs on the current tokio runtime. `uploader` identifies the client if the request has
+    /// a body, and is `None` otherwise.
     pub(crate) fn lease(&self, uploader: Option<ClientId>) -> Option<Http2Lease> {
         let runtime = Handle::current().id();
         let mut state = self.0.lock();

@@ -82,8 +82,8 @@ async fn attack_20_tampered_snapshot_is_rejected() {
         let message = member(&dir, &stores).await.unwrap_err();
         assert!(message.contains("it failed authentication") && message.contains("join again"), "{message}");
     }
-    // A valid snapshot must be rejected after a rename, because the new name would place the state at the wrong log
-    // position.
+    // A snapshot's file name contains its log position. A renamed snapshot would be loaded at the wrong position, so it
+    // must be rejected even if its content is intact.
     std::fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1))).unwrap();
     std::fs::write(snapshot.with_file_name(format!("{:020}-{:020}.snapshot", 99, 1)), &good).unwrap();
     let message = member(&dir, &stores).await.unwrap_err();
@@ -122,7 +122,7 @@ async fn key_rotation_during_writes_loses_nothing() {
     tokio::join!(retired, writer(30, 130));
     assert_eq!(log.last_entry_with_old_key(), None);
     assert!(raft.view().snapshot.is_some_and(|s| s >= old_through));
-    // Compacts the idle log through its last entry.
+    // With no write in progress, compact the whole log, including its last entry.
     let last = raft.view().last_log.unwrap();
     raft.compact_through(last, LIMIT).await.unwrap();
     writer(130, 131).await;

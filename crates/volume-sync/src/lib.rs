@@ -21,8 +21,8 @@
 //!
 //! A pass fails with an error that is not retryable if the volume has more than 256 levels of directories, more than
 //! 5,000,000 entries in a directory, more than 256 KiB of extended attributes on a file, or more than 250,000 files
-//! with pending hard links. A hard link is pending if the sender has visited the file under another name but has not
-//! reached this link yet. Within these limits, each end uses about 32 MB of memory at most.
+//! with pending hard links. A file has pending hard links while the walk has visited some of its names but not all of
+//! them. Within these limits, each end uses about 32 MB of memory at most.
 
 mod error;
 mod index;

@@ -1,5 +1,5 @@
-//! Checks that `docs/internals/security.md` has a row for every listed attack, and that each row cites a test or states
-//! that it has none.
+//! Checks the table of attacks in `docs/internals/security.md`. No row may be missing, and each row must cite a test or
+//! state that it has none.
 
 use crate::cited_tests::{CitedTest, code_spans};
 use crate::run;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 const DOCUMENT: &str = "docs/internals/security.md";
-/// The number of attacks in the list.
+/// The number of attacks that the table must list. They are numbered from 1.
 const ATTACK_COUNT: u32 = 37;
 /// Phrases that mark a row as having no test.
 const UNTESTED_MARKERS: [&str; 2] = ["waits for", "no test"];

@@ -82,7 +82,7 @@ struct Backends {
     tasks: Tasks,
 }
 
-/// Accepts the connections that the target sends through a channel.
+/// Accepts the connections that the fuzz target sends through a channel.
 struct ChannelListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<BoxStream>>);
 
 fn start() -> InputRunner {

@@ -85,8 +85,8 @@ impl Topology {
 }
 
 /// Partitions a healthy cluster, and checks that a write through the connected majority succeeds. Meanwhile, a client
-/// keeps using the old leader, and the client's reads make that leader send heartbeats. In half of the runs, the old
-/// leader also receives a write that it cannot replicate to a majority.
+/// keeps trying to write through the old leader. Each attempt starts with a linearizable read, which makes that leader
+/// send heartbeats. In half of the runs, the old leader also receives a write that it cannot replicate to a majority.
 // Promise: L13
 pub(super) async fn majority_recovers(
     world: &Arc<World>,

@@ -22,7 +22,8 @@ use tokio::time::Instant;
 
 /// How often to check for containers that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The engine abandons a hanging container start after this long, even if no caller is waiting.
+/// How long an attached container may take to start. After that, it is treated as exited, because the engine abandons a
+/// hung start even if no caller is waiting for it.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The network state of one host.
@@ -80,7 +81,7 @@ impl HostNetwork {
         });
     }
 
-    /// Drops the daemon's state after it has exited.
+    /// Drops the state of a daemon that has exited.
     pub(super) fn forget_daemon(&self) {
         *self.daemon.lock() = None;
     }

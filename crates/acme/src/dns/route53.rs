@@ -67,7 +67,7 @@ fn change_batch(list: &str, change: Change, record: &ChallengeRecord, ttl: u32) 
     let position = values.iter().position(|value| value.contains(&record.value));
     let action = match (change, position) {
         (Change::Add, Some(_)) | (Change::Remove, None) => return None,
-        // A deletion must repeat the current TTL and values.
+        // Keep `values` unchanged: a `DELETE` request must include the record set's current TTL and values.
         (Change::Remove, Some(_)) if values.len() == 1 => "DELETE",
         (Change::Remove, Some(position)) => {
             values.remove(position);

@@ -160,12 +160,13 @@ async fn addresses_are_reused_without_managers() {
     for (n, address) in [(3, "10.0.1.7"), (4, "10.0.1.8"), (5, "10.0.1.9")] {
         add_endpoint(&mut desired, n, address, "192.0.2.1", true);
     }
-    // One container is still running.
+    // The managers have recorded these three addresses for this node. Only 10.0.1.8 is still in use, so the node can
+    // reuse the other two.
     let standalone = standalone_containers(&desired, driver(&["10.0.1.8"]));
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.9/24".parse().unwrap()));
-    // No container uses 10.0.1.7, so it becomes free again (`SPARE_ADDRESS_TTL`) while the next request waits for a
-    // manager.
+    // 10.0.1.7 was allocated above, but no container has used it. It becomes free again after `SPARE_ADDRESS_TTL`,
+    // which elapses while the next request waits for a manager.
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
     // A task's address needs no manager.
     let before = Instant::now();

@@ -1,7 +1,8 @@
 //! `docker stats` for a task container on any node.
 //!
 //! A node's agent serves a limited number of concurrent calls, so the manager polls it for single samples instead of
-//! keeping a call open. Like the engine, the manager adds the previous sample's time and CPU counters to each sample.
+//! keeping a call open. Like the engine, the manager fills each sample's `preread` and `precpu_stats` fields with the
+//! previous sample's time and CPU counters.
 
 use crate::Api;
 use crate::engine_proxy::exec::{find_remote_container, unexpected_response};

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 /// The maximum number of concurrent checks per manager. Each check makes every node send probes to every other node.
 pub(crate) const MAX_CONCURRENT_CHECKS: usize = 1;
-/// How long to wait for a node's report. The probes take three seconds. The rest allows time to find the manager that
-/// the node is connected to.
+/// How long to wait for a node's report. The probes take three seconds. The remaining time is for finding the manager
+/// that the node is connected to.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// `POST /swarmlite/networks/check`
@@ -50,7 +50,7 @@ async fn probe_node(api: &Api, node: &NodeId, probe: &ProbeRequest) -> (NodeId, 
         Err(_elapsed) => Err(format!("timed out after {} s", PROBE_TIMEOUT.as_secs())),
     };
     // Estimate how far the node's clock is ahead. The report's transit time is ignored, because it is much smaller than
-    // the skew that is reported as a problem.
+    // the threshold for reporting clock skew.
     let now = i64::try_from(api.deps().env.clock.unix_now().as_millis()).unwrap_or(i64::MAX);
     let node_time = report.as_ref().ok().and_then(|r| i64::try_from(r.unix_ms).ok());
     (node.clone(), ProbeResponse { report, ahead_ms: node_time.map_or(0, |node_time| node_time.saturating_sub(now)) })

@@ -1,8 +1,8 @@
 //! `POST /swarmlite/stacks/{name}/deploy`: deploys a stack for a client that cannot run the CLI, such as the dashboard.
 //!
-//! A deployment is a sequence of API requests. The code that sends them belongs to the CLI, and the binary registers it
-//! with [`install_stack_deployer`]. The handler runs this deployer over in-memory API connections that have the
-//! client's identity.
+//! A deployment is a sequence of API requests. The function that sends them, the *deployer*, is part of the CLI. The
+//! binary registers it with [`install_stack_deployer`]. The handler runs the deployer and connects it to the API in
+//! memory. The deployer's requests carry the original client's identity.
 
 use crate::Api;
 use crate::extensions::dry_run::run_bounded;
@@ -26,8 +26,8 @@ pub type ApiConnector = Box<dyn Fn() -> BoxStream + Send + Sync>;
 /// Deploys the named stack. It runs on the blocking pool.
 pub type StackDeployer = fn(&str, StackDeployRequest, ApiConnector) -> StackDeployResponse;
 
-/// The process's deployer, and a semaphore that allows one deployment at a time. Sharing the dry-run semaphore could
-/// cause a deadlock, because the deployer itself sends dry-run requests.
+/// The process's deployer, and a semaphore that allows one deployment at a time. Dry runs have a separate semaphore.
+/// The deployer sends dry-run requests while it holds its permit, so a shared semaphore could deadlock.
 static DEPLOYER: OnceLock<(StackDeployer, Arc<Semaphore>)> = OnceLock::new();
 
 /// Installs the deployer for all APIs of this process. Later calls have no effect.

@@ -127,7 +127,8 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
             ..shown
         };
         match lookup::network(&state, target) {
-            // Clients send this request before they attach a service to the network, and do not need the member list.
+            // Omit the network's members. Clients use `scope=swarm` to look up a network before they attach a service
+            // to it, and do not need the members for that.
             Ok(found) if scope == "swarm" && !verbose => Ok(with_status(convert::network(found), found)),
             Ok(found) => Ok(with_status(
                 api.describe_network(found, NetworkMembers::from_state(&state, found), verbose).await,
@@ -229,7 +230,7 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
     }
     // Exclude backing networks from the engine's prune, so that containers can still attach to swarm networks. Skip
     // this if the client sent its own `label!` filter. The engine keeps a network only if it has every label in that
-    // filter, so an additional label would delete networks that the client wants to keep.
+    // filter, so adding `SWARM_NETWORK_LABEL` would make the engine delete networks that the client wants to keep.
     if !filters.has("label!") {
         filters.add("label!", SWARM_NETWORK_LABEL);
     }

@@ -22,7 +22,8 @@ pub(crate) struct JsonCache {
 struct Cache<K> {
     objects: BTreeMap<K, (u64, Bytes)>,
     bytes: usize,
-    /// The number of entries after the last eviction of removed objects.
+    /// The number of entries left after the last eviction. An eviction drops the entries of objects that are no longer
+    /// in the store.
     len_after_eviction: usize,
 }
 

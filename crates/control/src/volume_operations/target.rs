@@ -21,8 +21,8 @@ pub(super) struct Targets<'a> {
 }
 
 impl<'a> Targets<'a> {
-    /// Prepares the evaluation. Other operations in progress will bring services to their own target nodes, so capacity
-    /// is reserved there first. `counts` selects the operations to reserve capacity for.
+    /// Prepares the evaluation. Other operations in progress will start services on their target nodes, so this
+    /// function reserves capacity for those services. It skips an operation if `counts` returns false for it.
     pub(super) fn new(
         snapshot: &'a Snapshot,
         group: &'a Group<'a>,

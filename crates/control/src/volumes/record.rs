@@ -21,8 +21,9 @@ pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes())
 }
 
-/// Records the nodes of the service's started tasks as the locations of their volumes. Returns false if the transaction
-/// is full. The caller must then leave the tasks unchanged, because they are the only evidence of those locations.
+/// Records where a service's volumes are. If a task has started, its volumes are on that task's node. Returns false if
+/// the transaction is full. The caller must then leave the tasks unchanged, because they are the only evidence of those
+/// locations.
 pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
     let snapshot = planner.snapshot;
     let mode = snapshot.service(id).map(|service| &service.spec.mode);
@@ -61,11 +62,11 @@ fn is_recorded(snapshot: &Snapshot, task: &Task, name: &VolumeName) -> bool {
         || task.node_id.as_ref() == Some(&copy.node) && snapshot.node(&copy.node).is_none_or(|n| copy.matches_host(n))
 }
 
-/// Bounds the history in a record. Entries of existing services always stay.
+/// Removes excess copies and service names from a record. Never removes those that belong to an existing service.
 fn trim(snapshot: &Snapshot, volume: &mut Volume) {
     let exists = |name: &ServiceName| snapshot.service_named(name).is_some();
     for copy in &mut volume.copies {
-        // This never removes the last service name, which would mark the copy as stale.
+        // A copy with no service names counts as stale. Trimming never empties the set, so it cannot make a copy stale.
         let mut excess = copy.services.len().saturating_sub(limits::VOLUME_HISTORY_MAX);
         copy.services.retain(|name| exists(name) || !take_one(&mut excess));
     }
@@ -86,8 +87,9 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
     if !planner.writes_volumes() || snapshot.volumes().len() <= limits::UNUSED_VOLUMES_MAX {
         return;
     }
-    // If a service has one volume per slot, the store's reference index lists only the volume of slot 1. Keep the
-    // records for the other slots too, because the service may be scaled down only temporarily.
+    // If a service has one volume per slot, `users_of` reports the service only for the volume of slot 1. The volume of
+    // any other slot looks unused while that slot has no task. Keep its record anyway, because the service may be
+    // scaled down only temporarily.
     let has_slots = |name: &ServiceName| {
         snapshot.service_named(name).is_some_and(|service| service.local_mounts(1).any(|mount| mount.per_slot))
     };

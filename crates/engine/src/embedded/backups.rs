@@ -118,7 +118,8 @@ impl BackupStorage {
     }
 }
 
-/// Returns the IDs of the backups to keep. Periods have fixed lengths here, whereas restic follows the calendar.
+/// Returns the IDs of the backups to keep. This simulates `restic forget`, but with periods of fixed length. For
+/// example, a month is always 30 days rather than a calendar month.
 fn kept_ids(newest_first: &[&BackupInfo], retention: BackupRetention) -> BTreeSet<String> {
     let last = if retention == BackupRetention::default() { usize::MAX } else { retention.last as usize };
     let mut kept: BTreeSet<String> = newest_first.iter().take(last).map(|backup| backup.id.clone()).collect();

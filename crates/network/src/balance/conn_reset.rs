@@ -1,4 +1,4 @@
-//! Resets a client's TCP connection whose server is gone.
+//! Resets a client's TCP connection after the server has gone away.
 //!
 //! A client accepts an RST only with the right sequence number, which this host does not know. The host therefore sends
 //! an out-of-window ACK, to which the client replies with its sequence numbers. The caller has already deleted the

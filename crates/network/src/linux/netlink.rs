@@ -27,15 +27,16 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The maximum number of attempts for a dump that concurrent changes interrupt.
+/// The maximum number of attempts for a dump (a request that lists all objects of a kind). A dump is retried if a
+/// concurrent change interrupts it.
 const MAX_DUMP_ATTEMPTS: usize = 10;
 /// The size of the receive buffer. The kernel sends a dump in datagrams of up to 32 KiB.
 const DATAGRAM_BYTES: usize = 64 << 10;
 
 /// A netlink socket and the sequence number of its last request. The open socket keeps its network namespace alive.
 ///
-/// Requests read the socket directly instead of using the connection task of `rtnetlink`. That task would queue all
-/// parsed messages of a dump, which take tens of megabytes on a large network.
+/// This client reads the socket directly instead of using the `rtnetlink` crate's background task. That task would
+/// queue all parsed messages of a dump, which take tens of megabytes on a large network.
 ///
 /// Open a new socket for each operation: after a canceled dump, the kernel rejects further dumps on that socket with
 /// `EBUSY`.
@@ -104,7 +105,7 @@ impl Netlink {
     /// interrupted the dump. The response may then omit even entries that did not change.
     ///
     /// `flags` must include `NLM_F_ACK` or `NLM_F_DUMP`, so that the kernel marks the end of the response. This method
-    /// reads until that end marker. It cannot wait for a data message instead, because the codec silently skips
+    /// reads until that end marker. Waiting for a data message instead could hang, because the codec silently skips
     /// messages that it cannot parse.
     async fn request_once(
         &self,
@@ -186,7 +187,8 @@ impl Netlink {
                     AddressAttribute::Address(any) => Some(*any),
                     _ => None,
                 };
-                // IPv6 addresses have `IFA_LOCAL` only if they have a peer address.
+                // Prefer the `Local` attribute, but fall back to `Address`. For IPv6, the kernel sends `Local` only if
+                // there is also a peer address.
                 let found =
                     address.attributes.iter().find_map(own).or_else(|| address.attributes.iter().find_map(any))?;
                 Some((address.header.index, IpNet::new(found, address.header.prefix_len).ok()?))
@@ -370,7 +372,7 @@ fn entry_address(entry: &NeighbourMessage) -> Option<IpAddr> {
     entry.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some((*address).into()),
         NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => Some((*address).into()),
-        // FDB entries have the bridge family, so only the length reveals the address family.
+        // An FDB entry's address family is always `Bridge`, so use the length to tell IPv4 from IPv6.
         NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => match bytes.len() {
             4 => <[u8; 4]>::try_from(&bytes[..]).ok().map(IpAddr::from),
             _ => <[u8; 16]>::try_from(&bytes[..]).ok().map(IpAddr::from),

@@ -198,7 +198,8 @@ impl Machine {
         command
     }
 
-    /// Starts the host's network driver by running `test` there. The test must act as the driver if `variable` is set.
+    /// Starts the host's network driver by running `test` there. The test must act as the driver when it finds the
+    /// environment variable named by `variable`.
     pub(crate) fn start_driver(&mut self, test: &str, variable: &str) {
         self.driver = Some(self.this_test(test, variable).spawn().unwrap());
     }

@@ -1,4 +1,4 @@
-//! Reports a node's keys for encrypted networks to the leader through gossip.
+//! Tells the leader, through gossip, which keys this node has for encrypted networks. Only the key IDs are sent.
 
 use crate::keys::gossip_keys::format_ids;
 use control::key_ring::KeyReport;
@@ -23,7 +23,8 @@ pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetwo
     }
 }
 
-/// Returns the key IDs that all encrypted networks share, or `None` if they differ or there is no such network.
+/// Returns the list of key IDs if it is the same for every encrypted network. Returns `None` if the lists differ or no
+/// network is encrypted.
 fn common_key_ids(desired: &DesiredNetworks) -> Option<String> {
     let mut found: BTreeSet<String> = desired.keys.values().map(|record| format_ids(&record.keys)).collect();
     found.pop_first().filter(|_| found.is_empty())

@@ -168,7 +168,7 @@ async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
     let path = layout.root().to_owned();
     let list = env.disk.list(&path).await;
     let list = list.map_err(|source| RestoreError::Disk { path: path.clone(), source })?;
-    // The files left by a daemon that was never in a swarm.
+    // Ignore these files. They hold no swarm state, and can exist even if the daemon was never in a swarm.
     let no_state = [
         layout.lock(),
         layout.networks(),
@@ -208,7 +208,7 @@ async fn write_data_dir(
     let store: Arc<Store> = state.into();
     let raft = open_offline(layout, &context).await.map_err(ForceNewError::from)?;
     let state = write_new_group(&raft, &store, last, &manager, &context.env).await?;
-    // The certificate is issued from the new cluster's initial state.
+    // A certificate records the Raft log index at which it was issued. Use the index of the new group's initial state.
     let identity = identity::bootstrap_identity(&cluster, state.index(), &node_id, &context.env).await;
     let identity = identity.map_err(|e| RestoreError::Certificate(e.to_string()))?;
     let saved = identity.save(disk, layout.root()).await;

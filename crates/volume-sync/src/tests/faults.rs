@@ -206,8 +206,8 @@ fn cancellation_ends_both_ends() {
     measure(&f.source, &progress).unwrap_err();
 }
 
-/// Creates more files with hard links than a pass supports. The walk visits all `a*` files before their `b*` links, so
-/// it has to track all of them at once.
+/// Creates 501 hard-linked files, one more than a pass can track in test builds. The walk visits all `a*` files before
+/// their `b*` links, so it has to track all of them at once.
 fn create_too_many_links(root: &std::path::Path) {
     for number in 0..501 {
         fs::write(root.join(format!("a{number}")), "x").unwrap();

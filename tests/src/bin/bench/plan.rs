@@ -1,5 +1,6 @@
 //! Parses the benchmark's command line into a [`BenchPlan`]. A row is a numbered group of benchmarks, and a round is
-//! one repetition of a measurement. The rounds are divided among passes. Each pass measures every product in turn.
+//! one repetition of a measurement. A pass measures each product (Swarmlite, Docker Swarm, Nomad) in turn. If there are
+//! several passes, each runs a share of the rounds.
 
 use crate::table::Product;
 use std::collections::BTreeSet;
@@ -98,7 +99,7 @@ impl BenchPlan {
         rows.iter().copied().filter(|row| self.rows.contains(row)).collect()
     }
 
-    /// Returns the order in which the products are measured. Each pass reverses the previous one, so that a change in
+    /// Returns the order in which the products are measured. The order is reversed after each pass, so that a change in
     /// the host's speed affects all products alike.
     pub(crate) fn turns(&self) -> Vec<Product> {
         let mut products = Product::ALL.to_vec();

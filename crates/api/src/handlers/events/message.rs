@@ -22,7 +22,7 @@ pub(super) fn has_events(kind: Kind) -> bool {
     !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume | Kind::Image)
 }
 
-/// Returns the events for a change. `state` supplies the hostnames in the events of a volume operation.
+/// Returns the events for a change. `state` is used only to look up hostnames for volume operation events.
 pub(super) fn messages(state: &Snapshot, delta: &Delta, at_unix_ns: u64, author: Author<'_>) -> Vec<EventMessage> {
     let Some(object) = delta.after.as_ref().or(delta.before.as_ref()).filter(|o| has_events(o.kind())) else {
         return Vec::new();

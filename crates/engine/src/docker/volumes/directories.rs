@@ -30,8 +30,8 @@ pub(super) fn volumes_dir(root: &Path, engine_id: &str) -> Result<PathBuf, Volum
     };
     fs::read_dir(&dir).map_err(|error| invisible(&error.to_string()))?;
     // An engine in a container or a virtual machine can report the same path as an engine on this host. To detect that,
-    // compare the engine's ID with the `engine-id` file, which Docker 23 and later write. Earlier releases ignore the
-    // file, so skip the check for them. They can be recognized by the colons in their IDs.
+    // compare the engine's ID with the `engine-id` file, which Docker 23 and later write. Skip the check if the ID
+    // contains a colon. Such an ID comes from an earlier Docker release, which ignores the file.
     let stored_id = fs::read_to_string(root.join("engine-id")).ok().filter(|_| !engine_id.contains(':'));
     if stored_id.is_some_and(|id| id.trim() != engine_id) {
         return Err(invisible("the directory belongs to a Docker Engine other than the one at --docker-host"));
@@ -71,8 +71,8 @@ pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
             data.display()
         )));
     }
-    // The ID omits the device number, because it can change at a reboot. The creation time, if the file system records
-    // it, distinguishes the directory from a later one that reuses its inode.
+    // The ID uses the inode number but not the device number, which can change at a reboot. A later directory can reuse
+    // the inode number, so the ID also includes the creation time if the file system records it.
     let created = match rustix::fs::statx(CWD, data, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
         Ok(stat) if stat.stx_mask & StatxFlags::BTIME.bits() != 0 => (stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec),
         Ok(_) | Err(rustix::io::Errno::NOSYS) => (0, 0),
@@ -112,14 +112,14 @@ pub(super) fn sync_parents(data: &Path) -> Result<(), VolumeFailure> {
     data.ancestors().skip(1).take(2).try_for_each(sync)
 }
 
-/// Creates the directory for the index of transfers to `data` unless it exists, and returns its path.
+/// Creates `INDEX_DIR` next to `data` if it is missing, and returns its path.
 pub(super) fn create_index(data: &Path) -> Result<PathBuf, VolumeFailure> {
     let dir = data.with_file_name(INDEX_DIR);
     create_private(&dir)?;
     Ok(dir)
 }
 
-/// Removes the index of transfers to `data`, if there is one.
+/// Removes the `INDEX_DIR` next to `data`, if there is one.
 pub(super) fn remove_index(data: &Path) -> Result<(), VolumeFailure> {
     remove_tree(&data.with_file_name(INDEX_DIR))
 }

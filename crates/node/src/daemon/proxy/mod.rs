@@ -40,9 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for polling the request counts.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay before reconnecting for traffic samples.
+/// The delay before the daemon reconnects to the proxy's stream of traffic samples.
 const TRAFFIC_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a new proxy may take to open its socket before the daemon reports that a port is in use.
+/// If no proxy responds within this time, the daemon checks whether the proxy's ports are in use and reports the error.
 const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 
 /// The location of a host's proxy. Nodes that share a host also share the proxy.
@@ -139,8 +139,9 @@ fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
     desired.networks.values().find(|network| network.spec.ingress).map(|network| &network.id)
 }
 
-/// Returns the addresses of the containers on the ingress network, excluding those that have exited or whose node is
-/// down. Returns `None` if this node has not received the ingress network.
+/// Returns the addresses of the starting and running containers on the ingress network. `desired` already omits
+/// containers that have exited or whose node is down. Returns `None` if the managers have not sent the ingress network
+/// to this node.
 fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
     Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect())
@@ -208,8 +209,9 @@ fn certificates(secrets: &BTreeSet<SecretId>, payloads: &BTreeMap<PayloadId, Dat
     newest.into_values().map(|data| Pem(String::from_utf8_lossy(data.expose()).into_owned())).collect()
 }
 
-/// Returns the message that updates a proxy from `sent` to `config`, if they differ. The container addresses change
-/// constantly and the rest of the configuration is large, so the addresses are sent alone if nothing else changed.
+/// Returns the message that gives the proxy `config`, or `None` if nothing changed. `sent` tracks the last
+/// configuration sent. The container addresses change constantly and the rest of the configuration is large, so the
+/// addresses are sent alone if nothing else changed.
 fn next_update(sent: &mut Option<Config>, config: Config) -> Option<ProxyCommand> {
     let before = sent.as_mut().map(|sent| std::mem::replace(&mut sent.containers, config.containers.clone()));
     if sent.as_ref() != Some(&config) {
