@@ -30,8 +30,8 @@ pub(crate) fn needs_engine_info(value: &TemplateValue) -> bool {
     matches!(value, NodeHostname | NodeOs | NodeArchitecture)
 }
 
-/// Validates a mount. The container API would treat a volume with an absolute source as a bind mount, and a bind mount
-/// with a relative source as a volume.
+/// Validates a mount. Without this check, the container API would treat a volume with an absolute source as a bind
+/// mount, and a bind mount with a relative source as a volume.
 fn check_mount(mount: &Mount) -> Result<(), String> {
     let (source, target) = (mount.source.as_str(), mount.target.as_str());
     let absolute = source.starts_with('/');

@@ -10,7 +10,8 @@ use swarmlite_agent::{AgentConfig, remove_everything};
 
 const NET: &str = "net:latest";
 
-/// Returns a task of the service `web` that runs the plugin `net` from `remote`. `n` is also its creation time.
+/// Returns a task of the service `web` that runs the plugin `net` from `remote`. `n` determines the task's ID and its
+/// creation time.
 fn plugin(n: u8, remote: &str) -> Task {
     plugin_with(n, remote, |_| {})
 }

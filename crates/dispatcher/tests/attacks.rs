@@ -1,5 +1,5 @@
-//! Tests that one node cannot act as another. The number in a test's name refers to an entry in the project's list of
-//! attacks.
+//! Tests that one node cannot act as another. The number in a test's name refers to an entry in the list of attacks in
+//! `docs/internals/security.md`.
 
 use crate::common::{self, CountingRng, Manager, Session, as_node, id};
 use async_trait::async_trait;

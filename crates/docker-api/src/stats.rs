@@ -57,7 +57,8 @@ bodies! {
         "Usage" usage: Option<UsageStats>, "omit";
         /// The total reservations of its running tasks.
         "Reserved" reserved: ResourceTotals;
-        /// The total limits of its running tasks, or zero if one of them is unlimited.
+        /// The total limits of its running tasks. A resource's total is zero if any task has no limit for that
+        /// resource.
         "Limit" limit: ResourceTotals;
         /// The number of running tasks.
         "RunningTasks" running_tasks: u64;

@@ -65,7 +65,7 @@ bodies! {
 
     /// The user-specified settings of a swarm.
     pub struct SwarmSpec {
-        /// `default`.
+        /// The swarm's name: `default`.
         "Name" name: String, "omit";
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
@@ -85,7 +85,7 @@ bodies! {
 
     /// The body of `POST /swarm/update`: a complete or partial [`SwarmSpec`].
     pub struct SwarmUpdate {
-        /// `default`, or empty.
+        /// The swarm's name: `default`, or empty.
         "Name" name: String, "omit";
         /// All user labels.
         "Labels" labels: Option<BTreeMap<String, String>>, "omit";
@@ -145,7 +145,7 @@ bodies! {
 
     /// An external CA that signs node certificates.
     pub struct ExternalCa {
-        /// `cfssl`.
+        /// The signing protocol: `cfssl`.
         "Protocol" protocol: String;
         /// The URL for signing requests.
         "URL" url: String;

@@ -11,13 +11,13 @@ use tonic::Status;
 /// Records the join token of each node that this manager admitted, until the node's agent first connects.
 ///
 /// A token may allow a limited number of uses. A withdrawal gives one use back to the token recorded here, and ignores
-/// the token in the request. Otherwise, a caller could join with a worker token and then name a used-up manager token
-/// in the withdrawal to make it valid again. The records are kept only in memory. A manager that has no record of the
-/// join removes the node without a refund.
+/// the token in the request. Otherwise, a caller could make a used-up manager token valid again: it could join with a
+/// worker token, and then name the manager token in the withdrawal. The records are kept only in memory. A manager that
+/// has no record of the join removes the node, but does not give the use back.
 #[derive(Default)]
 pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
 
-/// A use of a join token that an admission consumed.
+/// One use of a join token, consumed when a node was admitted.
 pub(crate) struct TokenUse {
     pub(crate) token_id: String,
     /// The node's creation time. It identifies this admission: if another manager admits the same node again later, the
@@ -28,7 +28,7 @@ pub(crate) struct TokenUse {
 // === impl PendingJoins ===
 
 impl PendingJoins {
-    /// Records that `node` took a use of a token, and drops the records of nodes that `state` shows as joined or gone.
+    /// Records which token `node` used. Also drops the records of nodes that have since connected or been removed.
     pub(crate) fn record(&self, state: &Snapshot, node: NodeId, used: Option<TokenUse>) {
         let mut pending = self.0.lock();
         pending.remove(&node);
@@ -36,8 +36,8 @@ impl PendingJoins {
         pending.extend(used.map(|used| (node, used)));
     }
 
-    /// Removes the node that joined with `secret`. Does nothing if the node is gone, has already connected, or is in
-    /// the Raft group.
+    /// Removes the node that generated `secret` for its join request. Does nothing if the node is gone, has already
+    /// connected, or is in the Raft group.
     pub(crate) async fn withdraw(&self, store: &dyn StoreClient, secret: &str, now: Timestamp) -> Result<(), Status> {
         for _ in 0..tokens::ATTEMPTS {
             let state = store.current().await.map_err(|e| Status::unavailable(e.to_string()))?;

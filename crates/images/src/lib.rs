@@ -1,8 +1,8 @@
 //! Stores pushed images on the managers, and delivers them to nodes.
 //!
 //! **Owns** the data of pushed images. An image's configuration and layers are split into *chunks*, which are named by
-//! their digests, and a [`Manifest`] lists them. Every transfer moves one chunk at a time, so it needs little memory
-//! and can continue with another manager.
+//! their digests, and a [`Manifest`] lists them. Every transfer moves one chunk at a time, so it needs little memory.
+//! If a manager fails, the transfer can continue with another manager.
 //!
 //! **Must never** put image data into the Raft log, or use a chunk without verifying its digest.
 

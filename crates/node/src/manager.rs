@@ -422,8 +422,9 @@ impl OtherManagers<ExecCalls> for ManagerClient {
 /// Returns a counter that increases whenever the identity or the attestation key changes. Existing channels must then
 /// be replaced.
 ///
-/// The attestation key verifies that a peer's certificate was approved by a manager. A starting manager connects to its
-/// peers before it has read that key from its log. It must reconnect once it has the key, to verify them.
+/// The attestation key is used to verify that a peer's certificate was approved by a manager. A starting manager
+/// connects to its peers before it has read that key from its log. Once it has the key, it must reconnect to verify the
+/// peers' certificates.
 fn channel_generations(
     mut identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     mut attestation_key: watch::Receiver<Option<model::AttestationKey>>,
@@ -474,7 +475,7 @@ fn leader_terms(
     receiver
 }
 
-/// Keeps gossip informed of the nodes that it should see.
+/// Publishes the set of nodes that take part in gossip, and keeps it up to date.
 async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<NodeId>>) {
     let mut changes = client.changes().of_cluster_and_nodes();
     loop {
@@ -489,8 +490,9 @@ async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<B
     }
 }
 
-/// Waits until a node is added, removed or changes its role. Returns false if the change stream has closed. Most
-/// commits concern tasks, and scanning all nodes after each would be costly in a large cluster.
+/// Waits until a node is added, removed or changes its role. Returns false if the change stream has closed. Commits
+/// without such a change are skipped, because the caller scans all nodes whenever this function returns. Most commits
+/// concern tasks, and a scan after each one would be costly in a large cluster.
 async fn wait_for_node_change(changes: &mut Changes) -> bool {
     loop {
         match changes.next().await {

@@ -52,8 +52,8 @@ async fn join(host: &Host, manager: &Host, token: &str) -> Result<(), SwarmError
 async fn join_token_enforces_limits_and_sets_labels() {
     let mut hosts = support::cluster(1, 0).await;
     let manager = hosts.remove(0);
-    // A new leader writes a key for encrypted networks to the cluster object, which also prunes expired tokens. Wait
-    // for that write, so that it cannot remove the expired token created below.
+    // A new leader writes a key for encrypted networks to the cluster object. That write also prunes expired tokens.
+    // Wait for it, so that it cannot remove the expired token created below.
     let has_key = async || state(&manager).await.cluster()?.tunnel_keys.keys.first().map(drop);
     support::until("the leader to have made its first key", has_key).await;
     let (mut one, mut two) = (Host::start(240, 2).await, Host::start(240, 3).await);

@@ -33,7 +33,8 @@ pub struct Config {
     pub balancers: Vec<IpNet>,
     /// The HTTP proxies whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
-    /// The data of the secrets for `basicauth.usersfile`, by secret ID.
+    /// The htpasswd files for the middleware option `basicauth.usersfile`, keyed by the ID of the secret that holds
+    /// each file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub users_files: BTreeMap<String, UsersFile>,
 }
@@ -102,7 +103,7 @@ impl UsersFile {
             if let DependencyId::Secret(secret) = &id.of
                 && ids.contains(secret.as_str())
             {
-                // The map is ordered by version, so the newest wins.
+                // `payloads` lists each secret's versions in ascending order, so the newest overwrites the others.
                 newest.insert(secret.to_string(), UsersFile(String::from_utf8_lossy(data.expose()).into_owned()));
             }
         }

@@ -83,25 +83,25 @@ pub const TABLE: &[AccessRule] = &[
 /// Looks up a node's *current* role in the cluster state. Certificates are valid for months, so this check is what
 /// makes a removal or demotion take effect immediately.
 ///
-/// The `issued` argument comes from the caller's certificate. It holds the Raft log index at which the certificate was
-/// issued. Until the local state reaches that index, the state may lack the node or show an outdated role. An
-/// implementation must verify `issued` before it relies on the index ([`IssuanceClaim::verified_index`]).
+/// The methods' `issued` argument comes from the caller's certificate. It holds the Raft log index at which the
+/// certificate was issued. Until the local state reaches that index, the state may lack the node or show an outdated
+/// role. An implementation must verify `issued` before it relies on the index ([`IssuanceClaim::verified_index`]).
 pub trait Admission: Send + Sync + 'static {
     /// Returns the node's role in the applied state, or `None` if it is not, or no longer, a member.
     fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role>;
 
     /// Returns whether a node with a manager certificate may make Raft calls to this node.
     ///
-    /// Defaults to [`Admission::current_role`]. A manager whose state is empty or behind does not know a manager that
-    /// joined later. If the newer manager becomes the leader and its calls are rejected, the lagging manager can never
-    /// catch up. An implementation should therefore reject nodes that it *knows* to be removed or demoted, and accept
-    /// unknown nodes while its state may be stale.
+    /// By default, this is true if [`Admission::current_role`] reports a manager. However, a manager whose state is
+    /// empty or behind does not know about a manager that joined later. If the newer manager becomes the leader and its
+    /// calls are rejected, the lagging manager can never catch up. An implementation should therefore reject nodes that
+    /// it *knows* to be removed or demoted, and accept unknown nodes while its state may be stale.
     fn is_raft_peer(&self, node: &NodeId, issued: &IssuanceClaim) -> bool {
         self.current_role(node, issued) == Some(Role::Manager)
     }
 
-    /// Returns whether a manager has this address. This grants no access; it only keeps the connection's handshake from
-    /// queuing behind those of workers.
+    /// Returns whether a manager has this address. This grants no access; it only keeps handshakes from this address
+    /// from queuing behind those of workers.
     fn has_manager_at(&self, _address: std::net::IpAddr) -> bool {
         false
     }
@@ -161,7 +161,7 @@ pub fn find(path: &str) -> Option<&'static AccessRule> {
 }
 
 /// Authorizes one call. `caller` comes from the verified client certificate, if there is one. Returns the caller with
-/// its current role, which is manager only if both the certificate and the state agree.
+/// its current role. The caller counts as a manager only if both the certificate and the cluster state say so.
 ///
 /// # Errors
 /// Returns the reason if the call is denied.

@@ -42,7 +42,8 @@ macro_rules! kinds {
                 match self { $(ObjectId::$kind(_) => Kind::$kind,)* }
             }
 
-            /// Returns the ID as a string. For a payload, this is the ID of its secret or config.
+            /// Returns the ID as a string. For a payload (the data of a secret or config), this is the ID of that
+            /// secret or config.
             pub fn as_str(&self) -> &str {
                 match self { $(ObjectId::$kind(id) => id.as_str(),)* }
             }
@@ -59,8 +60,8 @@ macro_rules! kinds {
                 match self { $(Object::$kind(o) => ObjectId::$kind(o.id.clone()),)* }
             }
 
-            /// Returns the name, which should be unique within the kind, or `None` for kinds that are not looked up by
-            /// name.
+            /// Returns the name, or `None` for kinds that are not looked up by name. A name should be unique within its
+            /// kind.
             #[allow(unused_variables)] // for kinds without a name
             pub fn name(&self) -> Option<&str> {
                 match self { $(Object::$kind(o) => [$($(o.$spec.$name.as_str())?)?].first().copied(),)* }

@@ -214,8 +214,8 @@ impl Transaction {
         if bytes.len() > limits::TRANSACTION_BYTES_MAX || self.changes.len() > limits::TRANSACTION_CHANGES_MAX {
             return Err(TransactionTooLarge { changes: self.changes.len(), bytes: bytes.len() });
         }
-        // Drop the spare capacity. The cache of recent log entries counts only each entry's length toward its size
-        // limit.
+        // Drop the spare capacity. The cache of recent log entries measures entries by their length, so spare capacity
+        // would use memory beyond the cache's size limit.
         Ok(bytes.into_boxed_slice().into())
     }
 

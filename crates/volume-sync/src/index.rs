@@ -11,8 +11,8 @@ use crate::error::{Result, SyncError};
 use crate::wire::{Decoder, Encode as _, hash};
 
 pub(crate) const PAGE: usize = if cfg!(test) { 1000 } else { 256 << 10 };
-/// The number of pages that a reader caches. Each pass appends its block lists to the block file, so a reader
-/// alternates between several regions of that file.
+/// The number of pages that a reader caches. Each pass appends its new block lists to the block file, so the lists are
+/// not all in walk order. A reader therefore alternates between several regions of that file.
 const CACHED_PAGES: usize = 12;
 /// The size of the entry file's header, in bytes.
 pub(crate) const HEADER: usize = 16;
@@ -28,7 +28,7 @@ pub(crate) enum Part {
     Blocks,
 }
 
-/// Provides the pages of an index. Only the last page of a file is short.
+/// Provides the pages of an index. Only the last page of a file can be shorter than [`PAGE`].
 pub(crate) trait Pages {
     fn page(&mut self, part: Part, number: u64) -> Result<Vec<u8>>;
 }
@@ -36,8 +36,8 @@ pub(crate) trait Pages {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
     Directory,
-    /// A regular file. If it has several hard links, only the first name that the directory walk visits has this kind,
-    /// and only that name is used to update the file in place.
+    /// A regular file. If it has several hard links, only the first link in walk order has this kind. The receiver
+    /// updates the file in place only through that link.
     File,
     /// A symbolic link or a special file. As with `File`, only the first of several hard links has this kind.
     Special,
@@ -80,7 +80,7 @@ impl Record {
     }
 }
 
-/// Adds a block to the digest of a file's content, which starts at zero.
+/// Adds a block to the digest of a file's content. The digest's initial value is zero.
 pub(crate) fn add_block(content: &mut u128, number: u64, block_hash: u128) {
     *content = content.wrapping_add(hash(&encode_block(number, block_hash)));
 }

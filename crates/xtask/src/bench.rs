@@ -42,7 +42,7 @@ const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
 /// The variable that passes the results of the fleet simulation to the harness.
 const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
 
-/// The variable that passes the path of a build without encryption at rest to the harness.
+/// The variable that tells the harness where to find a binary built without encryption at rest.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
 
 /// The variable that passes the output of a migration to the harness.

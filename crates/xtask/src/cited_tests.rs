@@ -50,8 +50,8 @@ const TITLE_PREFIX: &str = "== ";
 // === impl CitedTest ===
 
 impl CitedTest {
-    /// Parses `crate/file::test`, `crate:module::test`, `chaos::test`, `conformance::module::test` or `scenario file:
-    /// title`. Returns `None` for any other text.
+    /// Parses a citation of the form `crate/file::test`, `crate:module::test`, `chaos::test`,
+    /// `conformance::module::test` or `scenario file: title`. Returns `None` for any other text.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some((file, title)) = text.strip_prefix("scenario ").and_then(|rest| rest.split_once(": ")) {
             return Some(Self { location: Path::new(SCENARIOS).join(file), test: format!("{TITLE_PREFIX}{title}") });

@@ -1,4 +1,4 @@
-//! Checks that every container field of a service gets from the CLI to the container on the node's engine.
+//! Checks that every container field of a service is passed from the CLI to the container on the node's engine.
 
 use super::{SHORT_MONITOR, check_contains};
 use serde_json::{Value, json};
@@ -9,8 +9,9 @@ use swarmlite_tests::{Cli, Cluster, Engine, Outcome, image, wait};
 /// How long replacing a task may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns each flag with the JSON pointer and value that `docker inspect` should show. A row with an empty pointer is
-/// checked by another row. `slot` is the expected expansion of `{{.Service.Name}}-{{.Task.Slot}}`.
+/// Returns each flag with the JSON pointer and value that `docker inspect` should show. If a flag's pointer is empty,
+/// another row's expected value covers that flag. `slot` is the expected expansion of
+/// `{{.Service.Name}}-{{.Task.Slot}}`.
 fn flags(slot: &str, port: u16) -> Vec<(Vec<String>, &'static str, Value)> {
     let publish = format!("mode=host,target=80,published={port}");
     let publish: &[&str] = &["--publish", &publish];
@@ -105,8 +106,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     shown.extend([("/Config/Env/0", json!("ZONE=b")), ("/Config/Env/1", json!(node))]);
     wait_container(&engine, cluster, |found| differences(found, &shown)).await?;
 
-    // Set the remaining fields through the API. Some have no CLI flag. The `docker` CLI omits the rest when the engine
-    // is as old as the version in Debian.
+    // Set the remaining fields through the API. Some have no CLI flag. The others have a flag, but the `docker` CLI
+    // does not send them to an engine as old as Debian's.
     update_service(&one.api(), &name, |spec| {
         let task = &mut spec["TaskTemplate"];
         task["ContainerSpec"]["Privileges"] = json!({
@@ -140,8 +141,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     check_policy_fields(cli, cluster, &engine).await
 }
 
-/// Checks container settings that Docker's service spec lacks. Service labels set them, if the swarm's policy allows
-/// it. Also checks that a global service gets the swarm's default log driver.
+/// Checks container settings that Docker's service spec lacks. These settings come from service labels, if the swarm's
+/// policy allows it. Also checks that a global service gets the swarm's default log driver.
 async fn check_policy_fields(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<()> {
     let one = &cluster.nodes[0];
     let create = [

@@ -10,7 +10,8 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::laptop::{Laptop, busybox};
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, programs, wait};
 
-/// If this variable is set, the engines use the image stores that [`USES_CONTAINERD`] selects instead of their default.
+/// If this variable is set, [`USES_CONTAINERD`] selects each engine's image store. Otherwise, the engines use their
+/// default store.
 const ENV_MIXED_STORES: &str = "SWARMLITE_TEST_MIXED_IMAGE_STORES";
 /// Whether each engine uses the containerd image store. The first four entries are the nodes; the last is the laptop.
 const USES_CONTAINERD: [bool; 5] = [true, false, false, true, true];
@@ -208,7 +209,8 @@ async fn resume_interrupted_push(manager: &Node, laptop: &Laptop) -> Outcome<Str
     laptop.write("large/Dockerfile", "FROM shop-web\nCOPY data /data\n")?;
     laptop.write_random("large/data", LARGE_LAYER_BYTES)?;
     laptop.docker("build --tag large:1 large").await?;
-    // A push has at most 6 MiB in flight, so the manager has stored some chunks by the time the command is killed.
+    // Kill the command after it has sent 9 MiB. A push has at most 6 MiB in flight, so the manager has stored some
+    // chunks by then.
     laptop.kill_after_sending(manager, "image push large:1", LARGE_LAYER_BYTES * 3 / 4).await?;
     check_lacks(&laptop.swarmlite(manager, "image ls", 0).await?.stdout, "large:1")?;
     let (output, sent) = laptop.count_sent(manager, "image push large:1").await?;
@@ -299,7 +301,7 @@ fn mixed_store_args(dir: &Path) -> Outcome<Vec<Vec<String>>> {
     Ok(args)
 }
 
-/// Checks that the configuration took effect, because an old engine ignores an unknown feature.
+/// Checks that each engine uses the configured image store. An old engine ignores the setting without an error.
 async fn check_mixed_stores(cluster: &Cluster, laptop: &Laptop) -> Outcome<()> {
     for (engine, uses_containerd) in cluster.private_engines.iter().chain([&laptop.engine]).zip(USES_CONTAINERD) {
         let status = engine.api().get("/info").await?["DriverStatus"].to_string();

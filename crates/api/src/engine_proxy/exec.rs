@@ -1,8 +1,8 @@
 //! `docker exec` in a container on any node, through any manager. The local engine handles the containers that it
 //! knows. A task container on another node is looked up in the store, and the request is relayed to that node's agent.
 //!
-//! An exec ID is the hex-encoded node ID followed by the engine's exec ID, so managers need no state to route later
-//! requests.
+//! For a container on another node, the client's exec ID is the hex-encoded node ID followed by the engine's exec ID.
+//! Managers therefore need no state to route later requests.
 
 mod id;
 mod tunnel;

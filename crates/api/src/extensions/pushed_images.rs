@@ -61,7 +61,8 @@ pub(crate) async fn upload(api: &Api, mut request: Request, digest: &str) -> Res
     Ok(empty())
 }
 
-/// `POST /swarmlite/images`: copies an uploaded image to a majority of the managers, and then records it.
+/// `POST /swarmlite/images`: copies an uploaded image to a majority of the managers, and then records it in the swarm's
+/// state.
 pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let sent: ImageCommitRequest = request.json().await?;
     let tag = image_key(&sent.name);
@@ -113,7 +114,7 @@ pub(crate) async fn check_demotion(api: &Api, node: &str) -> Result<(), Failure>
 }
 
 fn repository(api: &Api) -> Result<Arc<Repository>, Failure> {
-    // The store's error explains why this node is not a manager.
+    // If this node is not a manager, return the error of `store()`, which explains why.
     api.store()?;
     api.deps().swarm.images().ok_or_else(|| Failure::new(503, errors::MANAGER_NOT_READY))
 }

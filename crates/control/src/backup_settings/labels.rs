@@ -264,7 +264,8 @@ fn parse_retention(text: &str) -> Option<BackupRetention> {
             return None;
         }
     }
-    // A policy of only zeros represents `all`. Reject it here, because `last=0` reads as "keep none".
+    // Internally, a policy of only zeros means "keep all". Reject input such as `last=0`, which looks like "keep none"
+    // but would keep every backup.
     (retention != BackupRetention::default()).then_some(retention)
 }
 

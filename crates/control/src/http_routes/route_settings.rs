@@ -1,5 +1,5 @@
-//! Validates the swarm's route settings, and keeps them in sync with the config that holds Traefik's dynamic
-//! configuration.
+//! Validates the swarm's route settings. The settings can name a swarm config that holds Traefik's dynamic
+//! configuration. This module keeps the settings in sync with that config.
 //!
 //! The cluster object stores a parsed copy of the config's data. Any transaction that selects the config or changes its
 //! data also updates that copy. As a result, only the API parses the file, and only valid data reaches the proxies.
@@ -10,11 +10,12 @@ use routes::{Labels, ParsedLabels, ROUTE_LABEL, Resolution, Route, RouteSettings
 use std::collections::BTreeSet;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 
-/// Loads the dynamic configuration that the updated `cluster` names, and validates its route settings.
+/// Validates the route settings of the updated `cluster`. If they name a config, also stores the config's parsed data
+/// in them.
 ///
 /// # Errors
-/// Fails if the config is missing or invalid, if a node runs a release that would ignore the settings, or if they would
-/// make a working route reject requests.
+/// Fails if the config is missing or invalid, if a node runs a release that would ignore the settings, or if the
+/// settings would make a working route reject requests.
 pub fn update_cluster(state: &Snapshot, cluster: &mut Cluster, tx: &mut Transaction) -> Result<(), String> {
     let Some(before) = state.cluster().map(|cluster| &cluster.spec.policy.routes.traefik) else { return Ok(()) };
     let settings = &mut cluster.spec.policy.routes.traefik;
@@ -69,8 +70,8 @@ pub fn check_initial(policy: &RoutePolicy) -> Result<(), String> {
     check_reservations(policy)
 }
 
-/// Returns the cluster if its route settings use the config. Even for an unused config, this makes `tx` fail if the
-/// cluster changes concurrently.
+/// Returns the cluster if its route settings use the config. Whether or not they use it, adds a check so that `tx`
+/// fails if the cluster changes concurrently.
 fn cluster_naming<'a>(state: &'a Snapshot, config: &Dependency, tx: &mut Transaction) -> Option<&'a Cluster> {
     let cluster: &Cluster = state.cluster().filter(|_| Kind::from(config.id.kind()) == Kind::Config)?;
     tx.check(Check::Unchanged { id: ObjectId::from(&cluster.id), version: cluster.meta.version });

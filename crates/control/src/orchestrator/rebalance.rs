@@ -12,13 +12,13 @@
 //! A move is made only if it improves the balance. The source and target nodes are compared by three task counts, in
 //! order. The first is the number of the service's tasks in the node's branch (the nodes that share a value of a
 //! placement preference, such as a zone). The second is the number of the service's tasks on the node, and the third is
-//! the number of all tasks on the node. The moved task is not counted. The first count that differs must be higher for
-//! the source.
+//! the number of all tasks on the node. The moved task is not counted. The first count that differs between the two
+//! nodes decides: the move is made if that count is higher for the source.
 //!
-//! This rule guarantees that rebalancing terminates. Each move evens out one of the counts (its sum of squares falls),
-//! and makes none of the earlier counts less even.
+//! This rule guarantees that rebalancing terminates. Each move evens out the deciding count: the sum of its squares
+//! over all branches or nodes falls. The counts that are compared before it do not become less even.
 //!
-//! Tasks that are tied to the node of a volume are never moved.
+//! A task is never moved if a volume ties it to its node.
 
 use crate::orchestrator::placement::assign;
 use crate::planning::context::ServiceContext;
@@ -100,16 +100,16 @@ pub(crate) fn advance(
     (progress != service.progress).then(|| Service { progress, ..service.clone() })
 }
 
-/// Monitors the current move. Returns `None` while it is in progress or being monitored, and otherwise records its
-/// outcome.
+/// Monitors the current move. Returns `None` while the replacement is starting or being monitored. Otherwise, records
+/// the move's outcome in `rebalance`.
 fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut Rebalance) -> Option<()> {
     let current_move = rebalance.moving.as_ref()?;
     let config = context.service.spec.update.clone().unwrap_or_default();
     let monitor = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
     let slot = slots.values().find(|s| s.items.iter().any(|i| i.task.id == current_move.task));
     let was_wanted = |i: &&SlotTask| context.snapshot.task(&i.task.id).is_some_and(|t| t.should_run());
-    // Keep the move record while the stored state has two active tasks in the slot. This plan may stop one of them, but
-    // that change may not fit in its transaction.
+    // Keep the move record while the stored state has two active tasks in the slot. Even if the current plan stops one
+    // of them, the stop might not be stored, because the plan's transaction has a size limit.
     if slot.is_some_and(|s| s.items.iter().filter(was_wanted).count() > 1) {
         return None;
     }
@@ -133,8 +133,8 @@ fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut
     Some(())
 }
 
-/// Returns true if the service has converged: no update is in progress, and each slot either runs one up-to-date task
-/// or gets no further task.
+/// Returns true if the service has converged: no update is in progress, and each slot either runs exactly one
+/// up-to-date task or has no task that is meant to run.
 fn is_converged(context: &ServiceContext<'_>, slots: &Slots) -> bool {
     let updating = context.service.current_update().is_some_and(|u| u.state.is_in_progress());
     let runs = |i: &SlotTask| {
@@ -237,7 +237,8 @@ fn active_tasks(slots: &Slots) -> Vec<&Arc<Task>> {
 struct BranchCounts<'a> {
     snapshot: &'a Snapshot,
     preferences: &'a [Preference],
-    /// The number of tasks in each branch, keyed by its path.
+    /// The number of tasks in each branch, keyed by the branch's path (its placement preference values, outermost
+    /// first).
     branches: BTreeMap<Vec<&'a str>, usize>,
     /// The number of tasks on each node.
     nodes: BTreeMap<NodeId, usize>,

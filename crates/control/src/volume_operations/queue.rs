@@ -10,15 +10,15 @@ use store::{Snapshot, Transaction};
 const TRANSFERS_PER_NODE: usize = 2;
 /// The number of most recently finished operations that are always kept.
 const HISTORY_MIN: usize = 100;
-/// The number of finished operations to keep for each volume and trigger, even if the total exceeds [`HISTORY_MIN`].
-/// Retry delays are computed from this history.
+/// The number of finished operations to keep for each combination of volume and [`OperationTrigger`], even if the total
+/// exceeds [`HISTORY_MIN`]. Retry delays are computed from this history.
 const HISTORY_PER_VOLUME: usize = 6;
-/// The maximum number of finished operations.
+/// The maximum number of finished operations to keep in total.
 const HISTORY_MAX: usize = 1000;
 /// The maximum number of operations that one transaction deletes.
 const PRUNED_AT_ONCE: usize = 100;
 
-/// Starts the next queued operation that the limits allow. Scheduled backups yield to all other operations.
+/// Starts the next queued operation that the limits allow. Scheduled backups have the lowest priority.
 ///
 /// Wait for the outcome of the returned transaction before calling this function again.
 pub(super) fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {

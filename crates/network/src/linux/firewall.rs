@@ -1,14 +1,14 @@
 //! Lets traffic for published ports pass the host's firewall. This is needed because the Docker engine configures
 //! iptables to drop forwarded traffic by default.
 //!
-//! Swarmlite's iptables chain accepts packets to and from ingress containers. It does so only for connections that
-//! Swarmlite's nftables rules have already filtered and marked. An iptables accept cannot override an nftables drop.
-//! The jump to the chain follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's
-//! `--internal` networks take precedence.
+//! Swarmlite's iptables chain accepts packets to and from containers on the ingress network. It does so only for
+//! connections that Swarmlite's nftables rules have already filtered and marked. An iptables accept cannot override an
+//! nftables drop. In `FORWARD`, the jump to Swarmlite's chain comes after the jumps to `DOCKER-USER` and the engine's
+//! isolation chains, so the user's rules and the engine's `--internal` networks take precedence.
 //!
-//! firewalld rejects traffic from other nodes to local containers unless the interfaces are in a zone that allows such
-//! traffic. The zone is checked whenever the firewall's state is read, because a firewalld reload resets the zone
-//! assignment.
+//! firewalld rejects traffic from other nodes to local containers unless the host's interfaces to those containers are
+//! in a zone that allows such traffic. The zone is checked whenever the firewall's state is read, because a firewalld
+//! reload resets the zone assignment.
 
 use crate::balance::{Family, Namespace};
 use crate::ingress::{FirewallState, SWARMLITE_MARK_MASK, TO_CONTAINERS};

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 const PROBES: u32 = 5;
 /// The delay between those attempts.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
-/// How many times each follower campaigns before it leaves the election to the usual timeouts.
+/// How many times each follower tries to start an election. After that, it waits for the usual election timeout.
 const CAMPAIGNS: u32 = 2;
 
 /// A drop guard that wakes [`FastFailover`] when the replication stream from the leader ends.

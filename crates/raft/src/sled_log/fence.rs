@@ -3,13 +3,13 @@
 //!
 //! After a power cut, sled can lose all its data and still open without an error. A member that has lost its stored
 //! vote may vote twice in one term. A member that has lost entries may help elect a leader that lacks them. To prevent
-//! both, opening the log fails if its vote count or last index is lower than the fence records.
+//! both, the log refuses to open if its vote count or last index is lower than the value in the fence.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// The state that the log certainly held when the fence was written.
+/// Lower bounds for the log's vote count and last index. The log had reached both when the fence was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Fence {
     /// The number of votes written so far.

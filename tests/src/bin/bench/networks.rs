@@ -28,9 +28,9 @@ const HOST_PORT: u16 = 5202;
 const WEB_PORT: u16 = 8080;
 /// The number of sequential connections whose median setup time is reported.
 const CONNECTIONS: &str = "1000";
-/// The number of TCP measurements of each product in a pass. Each measurement opens [`CONNECTIONS`] connections, whose
-/// ports stay reserved in TIME_WAIT. The total must stay below half of the 28,000 ephemeral ports. Above that limit,
-/// `connect` spends time searching for a free port.
+/// The number of TCP measurements on each swarm. Each measurement opens [`CONNECTIONS`] connections, whose ports stay
+/// reserved in TIME_WAIT. Together, the measurements must reserve fewer than half of Linux's roughly 28,000 ephemeral
+/// ports. Above that limit, `connect` spends time searching for a free port.
 const TCP_ROUNDS: usize = 10;
 /// The duration of a throughput measurement in each TCP round.
 const TCP_ROUND_SECONDS: &str = "1";
@@ -239,7 +239,8 @@ impl LoadGenerator {
         parse_numbers(&docker(&self.engine, &[&["exec", &client, "/load"], args].concat()).await?)
     }
 
-    /// Measures the time from a new task listening until a client on the other host reaches it by name.
+    /// Measures how long a client on the other host needs to reach a new task by name. The time starts when the task
+    /// begins to listen.
     async fn time_until_reachable(&self, hosts: &dyn HostPair, name: &str) -> Outcome<Duration> {
         let manager = hosts.manager();
         let listening = async {

@@ -1,6 +1,6 @@
 //! The table of flags for `service create` and `service update`. Each row gives the parser, the spec field and the help
-//! text. A flag that needs custom logic has an `on_apply` function instead of a field. The remaining flags control the
-//! command itself, like `--detach`, or are applied in `spec.rs`.
+//! text. A flag that needs custom logic has an `on_apply` function instead of a field. Flags with neither are applied
+//! in `spec.rs`, or control the command itself, like `--detach`.
 //!
 //! `service inspect --pretty` is implemented separately in `pretty.rs`, because Docker shows only about half of these
 //! settings, in its own order and format.
