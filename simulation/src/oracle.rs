@@ -20,7 +20,7 @@ pub struct CommitOracle {
     witness: HistoryChecker,
     turns: AddressReuseChecker,
     volumes: VolumeChecker,
-    /// The hash of the state, by log index. The hash does not cover the index.
+    /// The first state hash seen at each compared log index. All managers must have the same hash there (S4).
     hashes: BTreeMap<u64, StateHash>,
 }
 

@@ -179,8 +179,8 @@ fn fetch(address: SocketAddr) -> io::Result<String> {
     Ok(answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default())
 }
 
-/// Returns the first address of a name. A static binary cannot use the C library's resolver, which needs files that
-/// this image lacks.
+/// Returns the first address of a name. Sends the DNS query itself, because in a static binary the C library's resolver
+/// needs files that this image lacks.
 fn resolve(name: &str) -> io::Result<Ipv4Addr> {
     if let Ok(address) = name.parse() {
         return Ok(address);

@@ -99,7 +99,7 @@ impl Database {
         Self { namespace: cluster.network().namespace_path(cluster.nodes.len()), addresses }
     }
 
-    /// Like [`Database::at`], for a client in this network namespace.
+    /// Like [`Database::at`], for a client in the given network namespace.
     pub fn from_namespace(namespace: PathBuf, addresses: Vec<SocketAddr>) -> Self {
         Self { namespace, addresses }
     }

@@ -66,9 +66,9 @@ impl Reporter<'_> {
         loop {
             let schedule = self.schedule.lock().clone();
             let is_full_pass = host.is_new() || last_full_pass.elapsed() >= schedule.normal;
-            // A full pass samples the host and all running tasks. Send its report even if it is empty. As long as these
-            // reports arrive, the managers can take the absence of traffic reports to mean that the node has no
-            // traffic.
+            // A full pass samples the host and all running tasks. Send its report even if it is empty. It shows the
+            // managers that the node is still reporting. If they get no traffic reports, they then know that the node
+            // has no traffic.
             let must_report = is_full_pass && host.attempts > 0;
             let samples = self.sample_tasks(&mut tasks, &schedule, is_full_pass).await;
             let mut report = UsageReport { tasks: samples, ..UsageReport::default() };

@@ -10,9 +10,9 @@ const PER_POWER_BITS: u32 = PER_POWER.trailing_zeros();
 
 /// Counts recorded values by magnitude.
 ///
-/// Values up to 7 are exact. Above that, each power of two is split into four buckets. Only the buckets up to the
-/// largest recorded value are allocated, at 8 bytes each. In total, that is at most 320 bytes for values up to 1,024,
-/// and 2 KB for the whole `u64` range.
+/// Values up to 7 are exact. Above that, the range from one power of two to the next is split into four buckets. Only
+/// the buckets up to the largest recorded value are allocated, at 8 bytes each. In total, that is at most 320 bytes for
+/// values up to 1,024, and 2 KB for the whole `u64` range.
 ///
 /// `T` is unused. It exists for compatibility with the published `base2histogram` crate, where it is the metadata of a
 /// time slot.

@@ -37,7 +37,8 @@ impl PemFile {
         if bytes.len() > BYTES_MAX {
             return invalid(format!("it is longer than {} MiB", BYTES_MAX >> 20));
         }
-        // Detect binary DER, which starts with the tag of a SEQUENCE and a length above 127 bytes.
+        // Detect binary DER. It starts with the SEQUENCE tag (0x30). The next byte has its high bit set if the sequence
+        // is longer than 127 bytes.
         if matches!(bytes, [0x30, 0x80..=0xff, ..]) {
             return invalid(
                 "it is binary but must be PEM: convert it with `openssl x509 -inform der` (a certificate), `openssl pkey -inform der` (a key) or `openssl pkcs12 -nodes` (a .pfx or .p12)"

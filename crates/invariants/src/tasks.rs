@@ -17,7 +17,8 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Vio
     }
 }
 
-/// S13: the leader creates tasks and may assign them in the same commit. No agent can have advanced them yet.
+/// S13: a new task's state is at most `Assigned`. The leader may create and assign a task in one commit, but no agent
+/// can have advanced the task yet.
 // Promise: S13
 fn check_created(task: &Task, out: &mut Vec<Violation>) {
     let state = task.status.state;

@@ -1,5 +1,5 @@
-//! Tests the invariant checks for rolling updates (S21) and canary deployments (S46). They must report each violation
-//! and accept valid commits.
+//! Tests the invariant checks for rolling updates (S21) and canary deployments (S46). The checks must report each
+//! violation and accept valid commits.
 
 use model::*;
 use std::sync::Arc;
@@ -58,7 +58,8 @@ fn in_state(state: UpdateState) -> Service {
     Service { update_status, ..service }
 }
 
-/// Returns the task of a slot and version. IDs start at `1` for version 1 and at `a` for version 2.
+/// Returns the task of a slot and version. Its ID repeats one character, chosen by the slot: `1` to `4` for version 1,
+/// and `a` to `d` for version 2.
 fn task(slot: u64, version: u64, state: TaskState) -> Task {
     let names = if version == 1 { ['1', '2', '3', '4'] } else { ['a', 'b', 'c', 'd'] };
     Task {

@@ -63,15 +63,16 @@ fn next_percentile() -> u64 {
 // === impl BackendPool ===
 
 impl BackendPool {
-    /// Returns the members in the order in which one request tries them, starting with the index `preferred`.
+    /// Returns the members in the order in which one request tries them, starting with the member at index `preferred`,
+    /// if given.
     ///
-    /// The backend with the fewest requests in flight comes first. Ties go to a local backend, then to the least
-    /// recently used one.
+    /// Among the other members, the backend with the fewest requests in flight comes first. Ties go to a local backend,
+    /// then to the least recently used one.
     ///
     /// During a canary deployment, `canary_percent` of the requests try the canaries first, and the rest try the other
-    /// tasks first. Load decides the order only within each group. Ordering by load alone would favor a task that fails
-    /// fast, because it always looks idle. Locality is ignored during the deployment, so that remote canaries get
-    /// requests too.
+    /// tasks first. Load decides the order only within each group. If load alone decided, a broken task that returns
+    /// errors immediately would always look idle and attract more requests. Locality is ignored during the deployment,
+    /// so that remote canaries get requests too.
     pub(crate) fn candidates(&self, mut preferred: Option<usize>) -> impl Iterator<Item = &PoolMember> + Send {
         let wants_canary = self.canary_percent.is_some_and(|percent| next_percentile() < u64::from(percent));
         let mut remaining: Vec<&PoolMember> = self.members.iter().collect();

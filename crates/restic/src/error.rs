@@ -23,7 +23,7 @@ pub(crate) enum Cause {
     Unreachable,
     NoRepository,
     Unreadable,
-    /// The volume changed during a backup for which its tasks were stopped.
+    /// The volume changed during the backup, even though the tasks that use it were stopped.
     Changed,
     /// restic refused to save a snapshot without files.
     Empty,

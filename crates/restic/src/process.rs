@@ -14,12 +14,12 @@ use tokio::time::Instant;
 
 /// A command is treated as failed after this long without CPU or I/O activity.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time for which a command that has reported a network error can stay idle.
+/// The shorter idle timeout that applies after a command has reported a network error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a command's activity is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum I/O and CPU time (in hundredths of a second) per interval for a command to count as active. The progress
-/// messages and timers of an idle command stay below these thresholds.
+/// A command counts as active if it reaches either threshold within one interval: bytes of I/O, or CPU time in ticks
+/// (hundredths of a second). The progress messages and timers of an idle command stay below these thresholds.
 const ACTIVE_BYTES_MIN: u64 = 4096;
 const ACTIVE_TICKS_MIN: u64 = 3;
 /// The maximum length of a line of standard output. A list of snapshots is one line, with about 1 KiB per snapshot.
@@ -44,8 +44,8 @@ const INHERITED: [&str; 9] = [
 ///
 /// A background shell waits until the script's standard input is closed, which happens when the daemon drops the
 /// command or is killed. The shell then sends SIGINT, so that restic can remove its repository lock. Five seconds
-/// later, the shell kills the whole process group, including ssh. The shell also keeps the output pipes open for
-/// reading, because SIGPIPE would end restic before the cleanup.
+/// later, the shell kills the whole process group, including ssh. The shell also holds the read ends of restic's output
+/// pipes. Otherwise, once the daemon closed its ends, SIGPIPE could kill restic before it removed the lock.
 const LAUNCHER: &str = r#"
 exec 3<&0 4</proc/self/fd/1 5</proc/self/fd/2
 (read -r line <&3; kill -s INT $$; sleep 5; kill -s KILL 0) >/dev/null 2>&1 &

@@ -18,8 +18,8 @@ pub(crate) const MIDDLEWARES_LABEL: &str = "swarmlite.route.middlewares";
 const ANY_HOST_LABEL: &str = "swarmlite.route.any-host";
 const FILE_PREFIX: &str = "swarmlite.route.file.";
 /// A prefix that hides service labels from proxies of earlier releases. It is added when the swarm has default
-/// middlewares or a dynamic configuration. Earlier proxies ignore both settings, so they would serve the routes without
-/// the protection that the settings provide.
+/// middlewares or a dynamic configuration. These settings can protect routes, but earlier proxies ignore them. If those
+/// proxies saw the labels, they would serve the routes unprotected.
 const GUARDED_PREFIX: &str = "swarmlite.route.guarded.";
 
 /// The swarm settings that affect how labels become routes.
@@ -36,14 +36,15 @@ pub struct RouteSettings {
     pub middlewares: Vec<String>,
     /// Maps the lowercase names of custom entry points to `http` or `https`.
     pub entry_points: BTreeMap<String, String>,
-    /// Whether routers whose rule names no host are served.
+    /// Whether to serve a router even if its rule does not specify a host.
     pub allows_any_host: bool,
 }
 
 /// The settings that [`RouteSettings::apply`] encoded in labels.
 #[derive(Default)]
 pub(crate) struct SharedSettings {
-    /// The comma-separated default middlewares. `None` if the services' labels do not have `GUARDED_PREFIX`.
+    /// The comma-separated default middlewares. This is `Some`, possibly with an empty string, exactly when `apply`
+    /// added `GUARDED_PREFIX` to the services' labels.
     pub(crate) middlewares: Option<String>,
     pub(crate) file: Labels,
     pub(crate) tls: NamedTlsOptions,

@@ -180,8 +180,8 @@ async fn busy_workers_do_not_block_managers() {
     let meanwhile = async {
         started.notified().await;
         manager_behind_nat.relay(Subscription::default()).await.unwrap();
-        // This connection takes the only anonymous slot. A manager's address has a separate quota, so the manager below
-        // can still connect.
+        // Every connection counts as anonymous during its handshake, and this one uses up `anonymous_max`. Connections
+        // from managers' addresses have a separate quota, so the manager below can still connect.
         let _anonymous = world.net.connect(MANAGER_ADDR.parse().unwrap()).await.unwrap();
         *world.net.source.lock() = Some(OTHER_MANAGER);
         client('o', Role::Manager).relay(Subscription::default()).await.unwrap();
@@ -254,7 +254,8 @@ async fn half_open_connection_is_detected_and_replaced() {
 async fn anonymous_connections_have_count_and_time_limits() {
     let limits = ServerLimits { anonymous_max: 3, anonymous_per_source_max: 3, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
-    // Three connections that never start TLS take all anonymous slots, which blocks further handshakes.
+    // Every connection occupies an anonymous slot during its handshake. Three connections that never start TLS take all
+    // the slots, so even a member cannot connect.
     let addr = MANAGER_ADDR.parse().unwrap();
     let mut slow = Vec::new();
     for _ in 0..3 {

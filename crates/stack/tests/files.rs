@@ -77,7 +77,7 @@ fn loaded_values_match_docker() {
             assert_eq!(load(&repeated, &[], &RecordedFiles).map(|loaded| loaded.tree).as_ref(), Ok(&ours), "{name}");
         }
 
-        // Docker's output is itself a Compose file, but already interpolated.
+        // Docker's output is itself a Compose file. It is already interpolated, so escape each `$` before loading it.
         let mut printed = source(entry.clone()).unwrap();
         printed.text = String::from_utf8(printed.text).unwrap().replace('$', "$$").into_bytes();
         let docker = load(&[printed], &[], &RecordedFiles).unwrap_or_else(|errors| panic!("{errors:?}")).tree;

@@ -28,8 +28,8 @@ use crate::wire::{BUSY, Decoder, MESSAGES, REPLY, REQUEST, Wire, hash};
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Messages are collected into frames of at least this size.
 const FRAME_BYTES: usize = 64 << 10;
-/// The maximum number of bytes to send between two requests. Regular requests are needed because the receiver can
-/// report a failure only in a reply.
+/// After this many bytes of messages without a request, the sender sends `Request::Check`. The receiver can report a
+/// failure only in a reply, and it replies only to requests.
 const CHECK_INTERVAL: usize = 64 << 20;
 /// The magic numbers of ext4, XFS, Btrfs and F2FS. After these file systems flush a memory-mapped page, the next write
 /// to that page updates the file's change time. Other file systems, such as tmpfs, do not guarantee this, so on them
@@ -111,8 +111,8 @@ fn add_version(sum: &mut u128, step: &Step) {
 /// time. Returns `None` if the file system gives no such guarantee.
 ///
 /// A process can write to a dirty memory-mapped page without the kernel noticing. This function therefore flushes the
-/// file system, which write-protects all such pages. A final pass does not call this function, because the flush would
-/// add to the downtime.
+/// file system, which write-protects all such pages, so that the kernel notices the next write. A final pass does not
+/// call this function, because the flush would add to the downtime.
 fn trusted_before(root: &File, settle_time: Duration) -> Result<Option<Timespec>> {
     let file_system = fs::fstatfs(root).cannot("identify the volume's file system")?.f_type;
     if !u32::try_from(file_system).is_ok_and(|magic| TRACKS_MAPPED_WRITES.contains(&magic)) {

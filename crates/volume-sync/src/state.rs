@@ -1,5 +1,5 @@
-//! The state directory on the node that receives a copy of a volume. It stores the index, which describes the copy,
-//! from one pass (one run of the transfer) to the next.
+//! The state directory on the node that receives a copy of a volume. The directory keeps an index of the copy between
+//! passes. A pass is one run of the transfer.
 //!
 //! The index consists of an entry file, with a record for each directory entry, and a block file, with the hashes of
 //! the files' blocks. The entry file exists only while it describes the copy exactly. A pass durably removes it before
@@ -69,8 +69,9 @@ fn create_entries(dir: &File) -> Result<File> {
     Ok(file)
 }
 
-/// Returns the header of the entry file: a hash of the format version, the block file's length and the root directory's
-/// version. The header prevents reuse of an index if the root was emptied or replaced after the last pass.
+/// Returns the header of the entry file: a hash of the format version, the block file's length and the metadata of the
+/// copy's root directory. The header prevents reuse of an index if the root was emptied or replaced after the last
+/// pass.
 fn header(root: &File, blocks_length: u64) -> Result<[u8; HEADER]> {
     Ok(hash(Vec::new().u32(VERSION).u64(blocks_length).u128(Stat::of(root)?.version())).to_le_bytes())
 }
@@ -117,9 +118,9 @@ impl State {
         Ok(state)
     }
 
-    /// Rebuilds the old index by reading the copy. The sender normally skips unchanged files by their
-    /// `Record::source_version`. That value cannot be recovered from the copy, so the sender will compare the content
-    /// of every file.
+    /// Rebuilds the old index by reading the copy. The sender normally uses `Record::source_version` to recognize and
+    /// skip unchanged files. That value describes the source file and cannot be recovered from the copy, so the sender
+    /// will compare the content of every file.
     fn rebuild(&mut self, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<()> {
         self.blocks.get_ref().set_len(0).cannot(WRITE)?;
         self.blocks_length = 0;

@@ -460,8 +460,8 @@ impl FaultInjector {
         self.world.event("world", format_args!("m{slot} is replaced: {done}"));
     }
 
-    /// Waits until a majority confirms a leader, then returns the result of `detail` for that leader's view and `id`.
-    /// Returns `None` if no leader is confirmed.
+    /// Waits until a majority confirms a leader, then returns `detail(view, id)`, where `view` is that leader's Raft
+    /// view. Returns `None` if no leader is confirmed.
     async fn query_leader(&self, id: u64, detail: impl Fn(&RaftView, u64) -> bool) -> Option<bool> {
         for _ in 0..STEPS_MAX {
             if let Some(process) = self.world.leader().and_then(|m| self.world.manager(m).process()) {
@@ -487,7 +487,8 @@ impl FaultInjector {
                 if done && matches!(confirmed, Some(Ok(_))) {
                     return true;
                 }
-                // Removal is unsafe while other managers are unreachable, so give up early and keep the member.
+                // The leader refuses a removal that would leave no reachable majority. If a removal keeps failing, give
+                // up early and keep the member.
                 if !add && step > STEPS_MAX / 4 {
                     return false;
                 }

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use store::{Object, Snapshot};
 
-/// The file that holds the data keys. Unlike the other files, it is not encrypted with those keys.
+/// The file with the keys that encrypt the node's other files. It is not itself encrypted with those keys.
 const DATA_KEYS_FILE: &str = "data-keys";
 const ASSIGNMENTS_FILE: &str = "agent/assignments";
 

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 /// The port on which each node serves the Docker Engine HTTP API. Production uses a Unix socket.
 pub const API_PORT: u16 = 2375;
 pub(super) const DATA_DIR: &str = "/var/lib/swarmlite";
-/// The delay after which the service manager restarts a daemon that failed to start.
+/// The delay before a daemon that failed to start is restarted, as systemd would do.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// In one of every `DATA_KEY_SEEDS` runs, managers keep rotating the keys that encrypt their data at rest. This makes
 /// key rotation overlap with disk faults.

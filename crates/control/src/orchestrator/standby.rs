@@ -17,7 +17,8 @@ use model::{
 };
 use std::collections::BTreeMap;
 
-/// Returns the node that the slot's old task is about to leave, unless the standby was placed on the same node.
+/// Returns the node of the old task that the slot's standby will replace. Returns `None` if there is no standby, or if
+/// both tasks are on the same node.
 pub(crate) fn vacated_node(slot: &Slot) -> Option<&NodeId> {
     slot.handover().filter(|h| h.old.node_id != h.standby.node_id)?.old.node_id.as_ref()
 }

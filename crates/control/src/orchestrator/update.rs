@@ -42,9 +42,9 @@ struct UpdateProgress {
 struct MonitorPeriod {
     /// The period for each task, from when it starts running.
     each: Duration,
-    /// Set once the update's last new task has started. Holds that task's start time, and an extended monitoring period
-    /// that applies to every new task from then on. As in Docker, this period exceeds the update delay, so that a
-    /// failure during the last delay is noticed.
+    /// The start time of the update's last new task, and the period that replaces `each` from that time on. `None`
+    /// until that task has started. As in Docker, this period is extended, if necessary, to exceed the update delay. A
+    /// failure during the delay after the last task is then still noticed.
     last: Option<(Timestamp, Duration)>,
 }
 
@@ -96,8 +96,8 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
             replace(context, slot, config.order, keeps_running);
         }
     }
-    // As in Docker, an update is complete once every slot has been tried. From then on, tolerated failures are handled
-    // as restarts.
+    // As in Docker, an update is complete once every slot has been tried. From then on, the restart policy handles any
+    // failed tasks that the update tolerated.
     let done = progress.outdated.is_empty()
         && progress.busy == 0
         && progress.monitoring_done
@@ -110,13 +110,13 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
 }
 
-/// Returns true if the update must wait for the replacement of a task that never had a node.
+/// Returns true if the update must wait for a new task that replaced an unassigned task (one without a node).
 ///
 /// An unassigned task is deleted when it is replaced. Its slot then has no outdated task, so [`is_in_update`] ignores
 /// the slot. The user still expects the update to wait until the replacement starts.
 ///
-/// The wait times out if the replacement cannot be scheduled. An update that never completed would block rebalancing
-/// and the rollout of new secret and config data.
+/// The wait times out if the replacement cannot be scheduled. Without the timeout, the update could stay in progress
+/// forever, which would block rebalancing and the rollout of new secret and config data.
 fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     let Some(since) = context.service.current_update().map(|u| u.started_at) else { return false };
     let mut any = false;
@@ -135,9 +135,9 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
 
 /// Returns the update or rollback configuration in effect.
 ///
-/// A rollback is never rolled back. The rollback configuration stays in effect after the rollback has completed, so
-/// that it also applies when failed replacements are retried. Switching back to the update configuration would be
-/// unsafe. A different `order` could stop the old task even though its replacement has already failed. A different
+/// A rollback uses the rollback configuration and is never itself rolled back. Failed replacements can be retried after
+/// the rollback has completed, so that configuration stays in effect. Switching back to the update configuration would
+/// be unsafe. A different `order` could stop the old task even though its replacement has already failed. A different
 /// monitoring period could hide that failure.
 fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
@@ -186,7 +186,7 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
                 continue;
             };
             let retry_delay = restart_delay(service, failures(context, slot));
-            // Evaluate both timers without short-circuiting, so that each requests its wake-up.
+            // Check both delays without short-circuiting. Each check schedules a wake-up for the end of its delay.
             match (
                 has_delay_elapsed(context, slot, newest, config.delay),
                 context.has_elapsed(failed.task.status.at, retry_delay),
@@ -197,8 +197,8 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
             }
             continue;
         }
-        // As in Docker, a tolerated failure, or one after the monitoring period, is handled as a restart. The update
-        // does not wait for it.
+        // As in Docker, the restart policy handles a failure that the update tolerates or that occurs after the
+        // monitoring period. The update does not wait for the restarted task.
         let is_final = !newest.is_wanted() && !may_restart(slot, newest);
         if is_final || failures(context, slot) > 0 {
             let failed = |i: &SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
@@ -250,10 +250,11 @@ fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateCo
     MonitorPeriod { each, last: last.map(|at| (at, longer)) }
 }
 
-/// Returns the update's last task that failed in the slot while it was monitored.
+/// Returns the slot's most recent task that belongs to this update and failed while it was monitored.
 ///
 /// If the slot's first new task survived its monitoring period, later failures are ordinary restarts and are ignored.
-/// The exception is a slot whose old task is still running: there, every replacement belongs to the update.
+/// The exception is a slot whose old task is still running: there, each replacement is another attempt to update the
+/// slot, so its failure can still count.
 fn failure<'a>(
     service: &Service,
     slot: &'a Slot,
@@ -344,7 +345,8 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     } else {
         (UpdateState::Completed, "update completed")
     };
-    // An ineligible node keeps its old task, which is not a failure.
+    // Count only the slots that are part of the update. A global service also keeps its old task on a node that accepts
+    // no new tasks, such as a paused node, but no replacement failed there.
     let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
     // Keep the text ", but for ": the CLI of every release searches this message for it.
     let message = match tolerated.count() {
@@ -352,7 +354,8 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
         1 => format!("{message}, but for 1 task the replacement failed and the old task is still running"),
         n => format!("{message}, but for {n} tasks the replacements failed and the old tasks are still running"),
     };
-    // A rollback of canaries completes almost immediately, so keep its reason visible.
+    // A rollback of canaries completes almost immediately. Repeat its reason in the final message, so that the user can
+    // still see it.
     let message = match lifecycle::rollback_reason(context.service) {
         Some(reason) => format!("{message}; {}{reason}", lifecycle::FAILED),
         None => message,

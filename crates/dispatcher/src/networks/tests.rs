@@ -268,7 +268,8 @@ fn late_commit_still_reports_removals() {
         let (index, changes) = (fixture.index() + 1, [5, 6].map(|n| put(task(n, 1, state))).into());
         fixture.store.apply(index, &Transaction { changes, ..Transaction::new(model::Timestamp(index)) }).unwrap();
     };
-    // Task 6 is new. Both tasks then fail before this manager processes either commit.
+    // The first commit sets task 5 and the new task 6 to running, and the agent gets that state from another manager.
+    // In the second commit, both tasks fail. Only then does this manager process the two commits.
     apply(&mut fixture, TaskState::Running);
     let elsewhere = fixture.restarted().delta_for(&front, None, fixture.index()).unwrap();
     let mut known = NetworkVersion { is_from_this_manager: false, ..fixture.known(&elsewhere) };
@@ -362,7 +363,8 @@ fn ingress_lists_published_ports_and_all_nodes() {
     }
     assert_eq!((services.len(), services[0].name.as_str(), services[0].ports.len()), (1, "web", 1));
     assert_eq!(nodes.iter().map(|n| n.data_path.to_string()).collect::<Vec<_>>(), ["10.0.0.1", "10.0.0.2"]);
-    // A service with routes and `--endpoint-mode dnsrr` has neither a port nor an address on the network.
+    // A service with routes and `--endpoint-mode dnsrr` has neither a port nor an address on the network. The nodes
+    // must still be notified when it gains or loses its routes.
     let mut routed = testing::service("routed");
     for has_routes in [true, false] {
         routed.spec.has_traefik_routes = has_routes;
@@ -405,7 +407,7 @@ fn encrypted_network_has_distinct_keys() {
     let (a, b) = (keys(&first).unwrap(), keys(&fixture.delta(&id(92), None).unwrap()).unwrap());
     assert_eq!((a[0].id, a.len(), keys(&fixture.delta(&network().id, None).unwrap())), (1, 1, None));
     assert!(a[0].key != b[0].key && a[0].key != [1; 32], "each network has a distinct derived key");
-    // Members receive new keys, but no other change to the cluster.
+    // The network's nodes are notified of new keys, but not of other changes to the cluster object.
     let mut known = fixture.known(&first);
     assert_eq!(fixture.commit([put(cluster(&[1, 2]))]), [id(1)]);
     let delta = fixture.delta(&id(91), Some(&mut known)).unwrap();

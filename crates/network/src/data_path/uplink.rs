@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl DataPath {
-    /// Finds the uplink. Fails if the data path address is lost and the swarm has other nodes, for example while a VPN
+    /// Finds the uplink. In a swarm with other nodes, fails if the data path address is lost, for example while a VPN
     /// is down. Without this check, containers would start with no connectivity and with the MTU of the wrong
     /// interface.
     pub(super) async fn uplink(self: &Arc<Self>, desired: &DesiredNetworks) -> Result<Uplink, FabricError> {

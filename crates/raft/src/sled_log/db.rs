@@ -10,8 +10,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The size of sled's page cache. It is small, because recent entries come from the entry cache, and older ones are read
-/// only for a lagging follower and when they are purged.
+/// The size of sled's page cache. It can be small, because the log has its own cache of recent entries. Older entries
+/// are read only to send them to a lagging follower or to purge them.
 const CACHE_BYTES: u64 = 1 << 20;
 
 /// An open database with two sled trees: one for log entries and one for metadata records.

@@ -56,8 +56,8 @@ fn with_defaults(mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// Removes default values from a mount. The daemon omits empty options, and adds its default propagation to non-empty
-/// bind options.
+/// Removes default values from a mount, so that the daemon's version compares equal to the Compose file's. The daemon
+/// omits empty options, and fills in the default propagation (`rprivate`) if any other bind option is set.
 fn without_defaults(mount: &mut Mount) {
     fn clear_if_default<T: Default + PartialEq>(options: &mut Option<T>) {
         if *options == Some(T::default()) {

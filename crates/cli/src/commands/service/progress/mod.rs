@@ -105,7 +105,8 @@ pub(crate) async fn wait_for_run(ctx: &Context, id: &str, quiet: bool) -> Result
     watch(ctx, id, quiet, ProgressWatcher { runs_now: true, ..ProgressWatcher::default() }).await
 }
 
-/// Like [`wait`], for a stack deployment, which requires all tasks to run whatever the outcome of the update.
+/// Like [`wait`], but also waits until all tasks are running, even if the update has already completed. Used for stack
+/// deployments.
 pub(crate) async fn wait_for_all(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
     watch(ctx, id, quiet, ProgressWatcher { require_all_running: true, ..ProgressWatcher::default() }).await
 }
@@ -187,7 +188,7 @@ impl ProgressWatcher {
             Some(outcome) => return outcome,
             None => false,
         };
-        // During an update, its failure action decides what happens after a failure.
+        // Do not report a failed task while an update is in progress. The update's failure action handles it.
         let is_updating = service
             .update_status
             .as_ref()
@@ -220,7 +221,7 @@ impl ProgressWatcher {
         }
         self.finished_at = None;
         if up && is_completed {
-            // The update has already monitored the tasks.
+            // Skip the countdown, because the daemon already monitored the tasks during the update.
             return Outcome::Converged;
         }
         if up && super::spec::is_job(&service.spec.mode) {
@@ -313,7 +314,7 @@ impl ProgressWatcher {
     }
 
     /// Returns how long to wait without progress before asking the daemon for the reason. The wait is shorter while the
-    /// service has no tasks, because a global service may have no eligible node.
+    /// service has no tasks, to detect quickly that a global service has no eligible node and will get no tasks.
     fn stall_timeout(&self) -> Duration {
         if self.tracker.started { STALL_TIMEOUT } else { SETTLE_TIME }
     }
