@@ -52,8 +52,8 @@ fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (units, rest) = bytes.as_chunks::<2>();
-    // Turns a trailing odd byte into an unpaired surrogate, so that decoding fails.
-    let rest = (!rest.is_empty()).then_some(0xdc00);
+    // Turns a trailing odd byte into an unpaired high surrogate, so that decoding fails.
+    let rest = (!rest.is_empty()).then_some(0xd800);
     let mut text = String::with_capacity(units.len());
     for character in char::decode_utf16(units.iter().copied().map(unit).chain(rest)) {
         match character {
@@ -103,6 +103,7 @@ mod tests {
             (b"A=1\nB=\0\n", "line 2: unexpected NUL character"),
             (b"\xff\xfeA\0\n\0\0\xd8A\0", "line 2: invalid UTF-16"),
             (b"\xff\xfeA\0\n\0B", "line 2: invalid UTF-16"),
+            (b"\xff\xfe\x3e\xd8\x80", "line 1: invalid UTF-16"),
         ] {
             let error = decode(bytes).unwrap_err().to_string();
             assert!(error.starts_with(want) && error.ends_with("; save the file as UTF-8"), "{error}");
