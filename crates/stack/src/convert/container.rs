@@ -168,7 +168,7 @@ fn full_name(capability: &str) -> String {
 fn ulimits(field: &Field<'_>) -> Vec<Ulimit> {
     let one = |(name, field): (&str, Field<'_>)| {
         let (soft, hard) = match field.scalar() {
-            Some(_) => (field.number(), field.number()),
+            Some(_) => field.number().map(|limit| (limit, limit)).unzip(),
             None => {
                 let mut both = field.section();
                 let limits = ["soft", "hard"].map(|key| both.take(key).and_then(|limit| limit.number()));
