@@ -1,4 +1,4 @@
-//! Tests of image pull requests against a mock engine. `docker.rs` uses a real one.
+//! Tests of image pulls, using a mock engine. `docker.rs` uses a real one.
 
 #![allow(clippy::disallowed_methods)] // the test runs its own server
 

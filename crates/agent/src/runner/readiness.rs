@@ -1,6 +1,6 @@
 //! Readiness and connection draining for tasks that receive connections. The runner waits for the container to listen
-//! on a port before it reports the task as running. It waits for new connections to cease before it stops the
-//! container. Both waits have a time limit.
+//! on a port before it reports the task as running. Before it stops the container, it waits until no new connections
+//! arrive. Both waits have a time limit.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -21,8 +21,8 @@ const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// routes to the container. A shorter period could mistake a gap between connections for the end of the traffic. Such
 /// gaps occur under light load, for example at 50 connections per second across four containers.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Upper limit on the wait for new connections to cease. Docker always waits this long before it stops a task's
-/// container. After this time, the swarm no longer directs clients to the container, so waiting longer would not help.
+/// Upper limit on draining. Docker always waits this long before it stops a task's container. After this time, the
+/// swarm no longer directs clients to the container, so waiting longer would not help.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The state of a container's readiness wait and draining.

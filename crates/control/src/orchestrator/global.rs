@@ -6,9 +6,9 @@ use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
 use model::{NodeId, SlotId, SlotKey, StopReason, TaskState};
 
-/// Creates slots for newly eligible nodes and stops the tasks on ineligible ones. Returns true if more slots are
-/// missing than one pass may create. The restart supervisor handles ended tasks on eligible nodes, and the updater
-/// handles outdated tasks.
+/// Creates slots for newly eligible nodes and stops the tasks on ineligible ones. Returns true if another pass is
+/// needed, because this pass reached its limit on new slots. The restart supervisor handles ended tasks on eligible
+/// nodes, and the updater handles outdated tasks.
 pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     for slot in slots.values_mut() {
         stop_if_ineligible(context, slot);
