@@ -249,8 +249,7 @@ impl Drop for SessionGuard<'_> {
 }
 
 fn with_prefix(desired: &DesiredNetworks, network: &NetworkId, address: IpAddr) -> Option<IpNet> {
-    let subnet = desired.networks.get(network)?.subnets.iter().find(|s| s.subnet.contains(&address))?;
-    IpNet::new(address, subnet.subnet.prefix_len()).ok()
+    desired.networks.get(network)?.subnets.iter().find_map(|subnet| subnet.static_address(address))
 }
 
 fn addresses_in_use(driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {

@@ -82,6 +82,16 @@ pub struct Subnet {
     pub reserved: Vec<IpAddr>,
 }
 
+impl Subnet {
+    /// Returns `address` with the subnet's prefix length, if a container may request it as a static address. This
+    /// excludes the gateway, the network address and the IPv4 broadcast address.
+    pub fn static_address(&self, address: IpAddr) -> Option<IpNet> {
+        let is_broadcast = address.is_ipv4() && address == self.subnet.broadcast();
+        let is_excluded = is_broadcast || address == self.gateway || address == self.subnet.network();
+        IpNet::new(address, self.subnet.prefix_len()).ok().filter(|_| self.subnet.contains(&address) && !is_excluded)
+    }
+}
+
 /// A VXLAN network identifier: 24 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Vni(pub u32);

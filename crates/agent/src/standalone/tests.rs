@@ -182,7 +182,14 @@ async fn address_request_times_out_while_the_session_stays_open() {
     let containers = StandaloneContainers::default();
     let session = ManagerSession { client: DispatcherClient::new(channel), session_id: "s".into() };
     containers.session.send_replace(Some(session));
-    let request = AddressRequest { network: id(1), address: None, is_ipv6: false };
-    let result = timeout(ALLOCATION_TIMEOUT + RPC_TIMEOUT, containers.allocate(request)).await;
+    let result = timeout(ALLOCATION_TIMEOUT + RPC_TIMEOUT, containers.allocate(request(None))).await;
     assert!(result.expect("the request must end at its deadline").unwrap_err().starts_with(NO_MANAGER));
+}
+
+#[tokio::test(start_paused = true)]
+async fn static_address_is_validated_without_managers() {
+    let standalone = standalone_containers(&desired_networks(), driver(&[]));
+    for (address, is_valid) in [("10.0.1.0", false), ("10.0.1.1", false), ("10.0.1.255", false), ("10.0.1.254", true)] {
+        assert_eq!(standalone.allocate(request(Some(address))).await.is_ok(), is_valid, "{address}");
+    }
 }

@@ -84,11 +84,6 @@ fn assignable(subnet: &Subnet) -> Option<(u128, u128)> {
     (both.0 <= both.1).then_some(both)
 }
 
-/// Returns true if `address` is the subnet's network address or its IPv4 broadcast address.
-pub(crate) fn is_reserved(address: &IpNet) -> bool {
-    address.addr() == address.network() || address.addr().is_ipv4() && address.addr() == address.broadcast()
-}
-
 /// Returns true if the two subnets share an address.
 pub(crate) fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())

@@ -63,7 +63,7 @@ pub fn allocate(
     let address = match request.address {
         Some(address) if state.is_held(&network.id, address) => return Err(taken(address)),
         Some(address) => {
-            with_prefix(network, address).filter(|a| !address::is_reserved(a)).ok_or_else(|| taken(address))?
+            network.subnets.iter().find_map(|s| s.static_address(address)).ok_or_else(|| taken(address))?
         }
         None => {
             let full = || AttachError::Exhausted(endpoint::exhausted_error(network).to_string());
