@@ -1,5 +1,5 @@
-//! Tests of secrets and configs in real containers. The main test needs root and a running Docker Engine, which
-//! `common/docker.rs` locates.
+//! Tests of secrets and configs in real containers. Like the agent, the main test needs root. It also needs a running
+//! Docker Engine, which `common/docker.rs` locates, and fails if there is none.
 //!
 //! A test named `attack_NN_*` covers attack number NN in `docs/internals/security.md`.
 #![allow(clippy::disallowed_methods)] // inspects the host directly

@@ -1,5 +1,5 @@
-//! Injects faults into a simulated cluster. The seed selects a subset of the fault kinds for each run. It also
-//! determines the time, target and duration of each fault.
+//! Injects faults into a simulated cluster. The seed selects a subset of the fault kinds for each run, so that runs
+//! exercise different combinations of faults. It also determines the time, target and duration of each fault.
 
 use super::host::{DaemonSignal, SimHost};
 use super::net::UdpFaults;

@@ -286,8 +286,9 @@ pub fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
 }
 
 /// Returns the order with one more failure recorded. Unless `is_final` is set, the order stays open and is resumed
-/// later. The retry delay grows with each failure, and the server's `Retry-After` can lengthen it. The delay is shorter
-/// near the expiry of the current certificate, because some certificates are valid for only a day.
+/// later. The retry delay grows with each failure, up to the last of `RETRY_DELAYS`. The server's `Retry-After` can
+/// lengthen it. The delay is shorter near the expiry of the current certificate, because some certificates are valid
+/// for only a day.
 pub fn record_failure(
     order: &CertificateOrder,
     error: String,
