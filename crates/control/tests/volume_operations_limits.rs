@@ -112,7 +112,7 @@ async fn failed_backup_is_cleaned_up_only_if_the_repository_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_repository_keeps_the_last_matching_backups_of_linked_volumes() {
+async fn full_repository_keeps_the_last_complete_backup_set_of_a_service() {
     let swarm = Swarm::start().await;
     swarm.create("db", &["rows", "wal"], &[("swarmlite.backup.keep", "last=1")]).await;
     for _ in 0..2 {

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 /// stable tasks keep the earlier spec. Each canary shares its slot with a stable task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryDeployment {
-    /// The spec of the stable tasks. During the deployment, the service's new spec sets the replica count. The count
-    /// stored here is used only if the service is rolled back.
+    /// The spec of the stable tasks. The replica count in this spec is ignored during the deployment, which uses the
+    /// count in the new spec. A rollback restores the old count.
     pub stable: ServiceSpec,
     /// The spec version of `stable`. All tasks with a later version are canaries.
     pub stable_version: u64,

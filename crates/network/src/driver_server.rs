@@ -30,8 +30,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// retry each request for 30 seconds.
 pub type DriverBackend = Result<Arc<DataPath>, String>;
 
-/// Serves the engine until the future is dropped. Requests in flight are allowed to finish when `tasks` stop. An
-/// interrupted request would fail, because the engine omits the body when it retries.
+/// Serves the engine until the future is dropped. Requests in flight are allowed to finish when `tasks` stop. Otherwise
+/// the engine would retry them without their bodies, and the retries would fail.
 pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {

@@ -21,8 +21,8 @@ use tempfile::TempDir;
 use crate::sender::send_with;
 use crate::{Pass, Progress, Result, Summary, receive};
 
-/// How old a file's change time must be before the sender trusts it. This exceeds one tick of the clock that the kernel
-/// uses for file times.
+/// How old a file's change time must be before the sender relies on it to detect later changes. Two writes within one
+/// tick of the kernel's clock get the same change time, so this exceeds one tick.
 const SETTLE_TIME: Duration = Duration::from_millis(20);
 
 /// Waits until all files are older than `SETTLE_TIME`. If a file is copied sooner, its change time is not trusted, and

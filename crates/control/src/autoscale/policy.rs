@@ -170,7 +170,7 @@ impl FromStr for AutoscalePolicy {
                 return Err(format!("{key}= is specified twice; remove one"));
             }
         }
-        let max = max.ok_or("max= is missing; specify all options, such as min=2,max=10,cpu=70")?;
+        let max = max.ok_or("max= is missing; give the whole policy, such as min=2,max=10,cpu=70")?;
         if min > max {
             return Err(format!("min={min} is greater than max={max}; lower min or raise max"));
         }
