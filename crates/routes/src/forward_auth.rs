@@ -62,7 +62,7 @@ impl ForwardAuth {
             // The proxy forwards no request body and has its own limit for the response.
             "maxbodysize" | "maxresponsebodysize" if value.parse::<i64>().is_ok() => {}
             "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
-            _ => return Err(format!("this option or its value `{value}` is not supported")),
+            _ => return Err(format!("`{value}` cannot be used: unsupported option or value")),
         }
         Ok(())
     }

@@ -470,7 +470,7 @@ impl Middleware {
 }
 
 fn unsupported_value(value: &str) -> String {
-    format!("this option or its value `{value}` is not supported")
+    format!("`{value}` cannot be used: unsupported option or value")
 }
 
 /// Normalizes a path and adds the leading slash if it is missing.

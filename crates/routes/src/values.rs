@@ -8,6 +8,8 @@ pub(crate) type LabelProblem = (String, String);
 /// Removes the quoted value from the start of an error message. Values in Traefik's dynamic configuration can be
 /// credentials, which only administrators may read. Error messages must not contain them, because users with the viewer
 /// role can read those messages.
+///
+/// An error that quotes a value must therefore begin with it. A value elsewhere in the message is not removed.
 pub(crate) fn without_value(message: &str) -> String {
     match message.rsplit_once('`') {
         Some((_, reason)) if message.starts_with('`') => format!("the value{reason}"),
