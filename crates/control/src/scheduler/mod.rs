@@ -111,7 +111,8 @@ impl ClusterView {
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
-    /// Like [`ClusterView::place_on`], but for a drained node that is still up and has the task's volumes.
+    /// Places a task on a drained node that is still up and has the task's volumes. The other checks of
+    /// [`ClusterView::place_on`] still apply.
     pub(crate) fn place_on_drained(
         &mut self,
         node: &NodeId,

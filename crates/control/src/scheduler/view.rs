@@ -67,7 +67,8 @@ impl ClusterView {
         first_obstacle(&self.nodes[i], request, spread, None)
     }
 
-    /// Like `first_obstacle`, but for a task that replaces stopping tasks. It can reuse their resources (`old`).
+    /// Returns the first filter that rejects a replacement task on node `i`. The task can reuse the resources (`old`)
+    /// of the stopping tasks that it replaces.
     pub(super) fn obstacle_for_successor(
         &self,
         i: usize,
@@ -127,8 +128,8 @@ impl ClusterView {
         NodeAssignment { node: view.node.id.clone(), generic }
     }
 
-    /// Like `take`, but for a task that replaces stopping tasks. If they are on the same node, the new task shares
-    /// their resources (`old`).
+    /// Assigns a replacement task to node `i`. If the stopping tasks that it replaces are on that node, it shares their
+    /// resources (`old`).
     pub(super) fn take_shared(
         &mut self,
         i: usize,
