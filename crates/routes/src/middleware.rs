@@ -309,7 +309,7 @@ impl Middleware {
             self.set_option(kind, option, value)
         };
         if let Err(text) = known {
-            let text = if label.contains("@file.") { without_value(&text) } else { text };
+            let text = if label.contains("@file.") { without_value(&text, value) } else { text };
             self.errors.push((label.to_owned(), text));
         }
     }

@@ -30,7 +30,7 @@ impl TcpMiddlewares {
         for (name, options) in all.into_iter().filter(|(name, _)| name.contains('@') == is_file) {
             let ranges = options.get("ipallowlist.sourcerange").or(options.get("ipwhitelist.sourcerange"));
             let networks = match ranges.filter(|_| options.len() == 1) {
-                Some((_, value)) if is_file => parse_networks(value).map_err(|text| without_value(&text)),
+                Some((_, value)) if is_file => parse_networks(value).map_err(|text| without_value(&text, value)),
                 Some((_, value)) => parse_networks(value),
                 None => Err(format!("TCP middleware `{name}` is not supported: use only `ipallowlist.sourcerange`")),
             };

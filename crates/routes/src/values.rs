@@ -5,14 +5,16 @@ use crate::{EntryPoints, Protocol};
 /// A label key and an error message.
 pub(crate) type LabelProblem = (String, String);
 
-/// Removes the quoted value from the start of an error message. Values in Traefik's dynamic configuration can be
-/// credentials, which only administrators may read. Error messages must not contain them, because users with the viewer
-/// role can read those messages.
+/// Removes `value` from an error message about it. Values in Traefik's dynamic configuration can be credentials, which
+/// only administrators may read, while users with the viewer role can read the errors.
 ///
-/// An error that quotes a value must therefore begin with it. A value elsewhere in the message is not removed.
-pub(crate) fn without_value(message: &str) -> String {
+/// A message that begins with the quoted value keeps its reason. If any part of the value is quoted elsewhere, a
+/// generic message replaces the whole text.
+pub(crate) fn without_value(message: &str, value: &str) -> String {
+    let quotes_value = message.split('`').skip(1).step_by(2).any(|quoted| value.contains(quoted));
     match message.rsplit_once('`') {
         Some((_, reason)) if message.starts_with('`') => format!("the value{reason}"),
+        _ if quotes_value => "the value is invalid or not supported".to_owned(),
         _ => message.to_owned(),
     }
 }
@@ -75,4 +77,23 @@ pub(crate) fn is_forwardable_header(name: &str) -> bool {
     !name.is_empty()
         && !HOP_BY_HOP_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known))
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-^_`|~".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_value;
+
+    #[test]
+    fn quoted_value_is_removed_from_any_position() {
+        let generic = "the value is invalid or not supported";
+        for (message, value, expected) in [
+            ("`hunter2` is not a number", "hunter2", "the value is not a number"),
+            ("invalid number `hunter2`", "hunter2", generic),
+            ("use `1s` instead of `hunter2`", "1m, hunter2", generic),
+            ("invalid number `hun`ter2`", "hun`ter2", generic),
+            ("use `1s`", "hunter2", "use `1s`"),
+        ] {
+            assert_eq!(without_value(message, value), expected, "{message}");
+        }
+    }
 }
