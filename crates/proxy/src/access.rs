@@ -4,7 +4,7 @@ use crate::basic_auth::{AuthResult, credentials};
 use crate::compress::negotiate;
 use crate::forward::{Forwarder, RequestContext};
 use crate::headers::{Client, remove_with_aliases};
-use crate::middleware::{PassedSteps, RequestHead, add_cors_headers, change_headers, normal_target};
+use crate::middleware::{PassedSteps, RequestHead, add_cors_headers, change_request_headers, normal_target};
 use crate::response::{Body, payload_too_large, redirect, text_response, unauthorized};
 use crate::snapshot::{RouteMatch, RoutingSnapshot};
 use crate::target::{InvalidTarget, RequestTarget};
@@ -111,7 +111,7 @@ impl Forwarder {
                     changed.err().map(|error| text_response(StatusCode::BAD_REQUEST, error.as_str()))
                 }
                 MiddlewareStep::RequestHeaders(desired) => {
-                    change_headers(request.headers_mut(), desired);
+                    change_request_headers(request.headers_mut(), desired);
                     None
                 }
                 MiddlewareStep::UserHeader(name) => {

@@ -60,11 +60,10 @@ impl Forwarder {
             return Some(self.relay_response(response, None, &task, slot, &mut record));
         }
         let (head, body) = response.into_parts();
-        let names: Vec<HeaderName> = auth.response_headers.iter().filter_map(|name| name.parse().ok()).collect();
         // Remove the client's own values for these headers. Otherwise the backend would trust them as if they came from
         // the auth service.
-        remove_with_aliases(request.headers_mut(), &names.iter().map(HeaderName::as_str).collect::<Vec<_>>());
-        for name in names {
+        remove_with_aliases(request.headers_mut(), &auth.response_headers);
+        for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {
             // The route's list can contain a name twice. Copy its values only once.
             request.headers_mut().remove(&name);
             for value in head.headers.get_all(&name) {

@@ -193,15 +193,17 @@ pub(crate) fn set_forwarding_headers(headers: &mut HeaderMap, client: Client, ho
 }
 
 /// Removes these headers, and all spellings that an application may confuse with them.
-pub(crate) fn remove_with_aliases(headers: &mut HeaderMap, names: &[&str]) {
-    let is_one = |name: &&HeaderName| names.iter().any(|known| is_alias_of(name.as_str(), known));
+pub(crate) fn remove_with_aliases(headers: &mut HeaderMap, names: &[impl AsRef<str>]) {
+    let is_one = |name: &&HeaderName| names.iter().any(|known| is_alias_of(name.as_str(), known.as_ref()));
     let found: Vec<HeaderName> = headers.keys().filter(is_one).cloned().collect();
     found.into_iter().for_each(|name| drop(headers.remove(name)));
 }
 
 /// Returns true if an application may read `name` as `known`. Many treat an underscore as a hyphen (RFC 3875, 4.1.18).
 fn is_alias_of(name: &str, known: &str) -> bool {
-    let same = |(one, other): (u8, u8)| one == other || matches!((one, other), (b'_', b'-') | (b'-', b'_'));
+    let same = |(one, other): (u8, u8)| {
+        one.eq_ignore_ascii_case(&other) || matches!((one, other), (b'_', b'-') | (b'-', b'_'))
+    };
     name.len() == known.len() && name.bytes().zip(known.bytes()).all(same)
 }
 

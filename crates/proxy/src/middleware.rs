@@ -1,5 +1,6 @@
 //! State and helpers that the proxy's middlewares share: header changes, path normalization and CORS.
 
+use crate::headers::remove_with_aliases;
 use crate::target::RequestTarget;
 use http::header::{ORIGIN, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -38,6 +39,15 @@ pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String,
     }
 }
 
+/// Like [`change_headers`], but a rule for `X-Role` also removes `X_Role`, which many applications read as the same
+/// header. A rule for `X_Role` affects only that spelling, so that a route can remove it and keep `X-Role`.
+pub(crate) fn change_request_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
+    for name in desired.keys().filter(|name| !name.contains('_')) {
+        remove_with_aliases(headers, &[name]);
+    }
+    change_headers(headers, desired);
+}
+
 /// Returns the current path, normalized and followed by the query. As in Traefik, middlewares see the normalized path,
 /// so that `//admin` and `/%61dmin` cannot evade a rule for `/admin`.
 pub(crate) fn normal_target(request_target: &RequestTarget) -> Option<String> {
@@ -61,6 +71,25 @@ pub(crate) fn add_cors_headers(
         // The value comes from a label and may be invalid.
         if let Ok(value) = HeaderValue::from_str(&value) {
             headers.insert(HeaderName::from_static(name), value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn underscore_spelling_cannot_bypass_request_header_rule() {
+        for (name, value, expected) in
+            [("X-Role", "", None), ("X-Role", "guest", Some("guest")), ("X_Role", "", Some("admin"))]
+        {
+            let mut headers = HeaderMap::new();
+            headers.insert("x-role", HeaderValue::from_static("admin"));
+            headers.insert("x_role", HeaderValue::from_static("admin"));
+            change_request_headers(&mut headers, &[(name.to_owned(), value.to_owned())].into());
+            assert_eq!(headers.get("x-role").map(|value| value.to_str().unwrap()), expected, "{name}={value}");
+            assert!(!headers.contains_key("x_role"), "{name}={value}");
         }
     }
 }
