@@ -1,7 +1,7 @@
 //! A log wrapper that encrypts entries and metadata records before they reach the disk. The underlying store works
 //! unchanged and simply holds ciphertext.
 
-use crate::error::OpenLogError;
+use crate::error::{DamagedLog, OpenLogError, damaged};
 use crate::log::{LogStore, MetaKey, SyncCallback};
 use async_trait::async_trait;
 use bytes::{Buf as _, Bytes};
@@ -46,7 +46,7 @@ impl EncryptedLog {
         match log.verify().await {
             Ok(()) => Ok(log),
             Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-                let reason = e.to_string().trim_start_matches(DAMAGED_PREFIX).to_owned();
+                let reason = e.downcast::<DamagedLog>().map_or_else(|other| other.to_string(), |damage| damage.0);
                 Err(OpenLogError::Damaged { dir: dir.to_owned(), reason })
             }
             Err(source) => Err(OpenLogError::Io { dir: dir.to_owned(), source }),
@@ -129,12 +129,6 @@ impl EncryptedLog {
         }
         Ok(())
     }
-}
-
-const DAMAGED_PREFIX: &str = "the Raft log is damaged: ";
-
-fn damaged(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{DAMAGED_PREFIX}{what}"))
 }
 
 fn entry_context(index: u64) -> [u8; 18] {

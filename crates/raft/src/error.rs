@@ -1,6 +1,7 @@
 //! The error types of this crate, one for each operation on a Raft member. Each swarm manager runs one member.
 
 use crate::Member;
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +16,16 @@ pub struct ApplyError {
     pub index: u64,
     /// Why the entry cannot be applied.
     pub reason: String,
+}
+
+/// Damage that was found while reading the log.
+#[derive(Debug, thiserror::Error)]
+#[error("the Raft log is damaged: {0}")]
+pub(crate) struct DamagedLog(pub(crate) String);
+
+/// Returns an `InvalidData` error that wraps a [`DamagedLog`].
+pub(crate) fn damaged(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, DamagedLog(reason.to_string()))
 }
 
 /// An error from opening the log.
@@ -43,7 +54,7 @@ pub enum OpenLogError {
         /// The directory.
         dir: PathBuf,
         /// The cause.
-        source: std::io::Error,
+        source: io::Error,
     },
 }
 

@@ -2,6 +2,7 @@
 //! traits on top of it.
 
 use crate::entry_cache::EntryCache;
+use crate::error::damaged;
 use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -105,10 +106,9 @@ fn decode_entry<RT: AsyncRuntime>(index: u64, row: &[u8]) -> io::Result<Entry<RT
     let entry: Entry<RT> = decode(&format!("Raft log entry {index}"), row)?;
     match entry.log_id.index == index {
         true => Ok(entry),
-        false => Err(io::Error::other(format!(
-            "the Raft log is damaged: expected entry {index}, but found entry {} in its place",
-            entry.log_id.index
-        ))),
+        false => {
+            Err(damaged(format_args!("expected entry {index}, but found entry {} in its place", entry.log_id.index)))
+        }
     }
 }
 

@@ -56,7 +56,7 @@ mod rows;
 mod tests;
 mod writer;
 
-use crate::error::OpenLogError;
+use crate::error::{OpenLogError, damaged};
 use crate::log::{LogStore, MetaKey, SyncCallback};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -267,9 +267,7 @@ impl LogStore for SledLog {
         }
         match buffer.damage {
             None => Ok(buffer.entries),
-            Some(reason) => {
-                Err(io::Error::new(io::ErrorKind::InvalidData, format!("the Raft log is damaged: {reason}")))
-            }
+            Some(reason) => Err(damaged(reason)),
         }
     }
 
