@@ -218,12 +218,13 @@ pub(crate) fn build_update(
 ) -> Result<Transaction, ChangeError> {
     let (labels, data) = changes(old, sent)?;
     let current = state.payload(&old.payload_id()).map(|payload| &payload.data);
+    let changed_data = data.as_ref().filter(|data| current != Some(data));
     // Do not validate a stored certificate again. If it has expired, redeploying its stack must still succeed.
-    let is_stored_certificate = old.spec.is_certificate() && data.as_ref().is_none_or(|data| current == Some(data));
+    let is_stored_certificate = old.spec.is_certificate() && changed_data.is_none();
     if !is_stored_certificate {
         check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
     }
-    if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
+    if let Some(data) = changed_data {
         convert::check_alert_secret(state, old, data)?;
         convert::check_backup_secret(state, old, data)?;
         convert::check_acme_secret(state, old, data)?;
@@ -232,7 +233,7 @@ pub(crate) fn build_update(
     // is removed, because that is how a user deliberately stops serving a certificate.
     let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));
     let mut tx = secret::update(state, old, SecretUpdate { version, labels, data: data.clone() }, now)?;
-    if let Some(data) = data.as_ref().filter(|data| current != Some(data)) {
+    if let Some(data) = changed_data {
         control::route_settings::update_config(state, old, data, &mut tx).map_err(Failure::invalid)?;
     }
     match new {
