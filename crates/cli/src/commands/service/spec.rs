@@ -126,17 +126,8 @@ pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), 
 /// Adds the tag `latest` to an image without tag or digest, as Docker does. Invalid references are rejected here, so
 /// that they do not fail later on every node.
 pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
-    let bad = || CliError::text(format!("invalid reference format: {image:?} is not an image reference"));
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@[]".contains(c);
     let name = image.split('@').next().unwrap_or_default();
     let last = name.rsplit('/').next().unwrap_or_default();
-    if !image.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
-        || !image.chars().all(allowed)
-        || last.split(':').any(str::is_empty)
-        || image.ends_with(['@', ':'])
-    {
-        return Err(bad());
-    }
     let repository =
         if last.contains(':') { &name[..name.len() - last.len() + last.find(':').unwrap_or(last.len())] } else { name };
     let path = repository.split_once('/').filter(|(host, _)| host.contains(['.', ':']) || *host == "localhost");
@@ -144,6 +135,9 @@ pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
         return Err(CliError::text(format!(
             "invalid reference format: repository name ({repository}) must be lowercase"
         )));
+    }
+    if !docker_api::is_reference(image) {
+        return Err(CliError::text(format!("invalid reference format: {image:?} is not an image reference")));
     }
     Ok(if image.contains('@') || last.contains(':') { image.to_owned() } else { format!("{image}:latest") })
 }

@@ -225,7 +225,10 @@ fn untagged_images_default_to_latest() {
         ("nginx:1", "nginx:1"),
         ("localhost:5000/a/b", "localhost:5000/a/b:latest"),
         ("Registry.example:5000/a", "Registry.example:5000/a:latest"),
-        ("nginx@sha256:aa", "nginx@sha256:aa"),
+        (
+            "nginx@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
+            "nginx@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
+        ),
     ] {
         assert_eq!(spec::with_default_tag(image).unwrap(), want);
     }
