@@ -108,7 +108,7 @@ impl CaService {
         // Do not create a node if its certificate cannot be signed.
         Signer::for_cluster(cluster).map_err(internal)?;
         let tx = match existing {
-            Some(node) => tokens::readmission_transaction(node, availability, now),
+            Some(node) => tokens::readmission_transaction(cluster, node, availability, now),
             None => tokens::admission_transaction(&state, cluster, &grant, id.clone(), availability, now)?,
         };
         let index = match self.store.propose(tx).await {
@@ -128,8 +128,8 @@ impl CaService {
         let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
         // The certificate records the log index of the admission. Any manager that has applied this index knows the
-        // node. For a new node, `cluster` is still current at that index, because the transaction commits only if the
-        // cluster object is unchanged.
+        // node. `cluster` is still current at that index, because the transaction commits only if the cluster object is
+        // unchanged.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {

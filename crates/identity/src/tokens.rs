@@ -94,11 +94,18 @@ pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<N
 }
 
 /// Builds the transaction for a retried join. It changes the node's version. A rollback of the earlier attempt requires
-/// the old version, so it can no longer remove the node.
-pub(crate) fn readmission_transaction(node: &Node, availability: Availability, now: Timestamp) -> Transaction {
+/// the old version, so it can no longer remove the node. The transaction fails if the cluster object has changed,
+/// because the token may have been revoked.
+pub(crate) fn readmission_transaction(
+    cluster: &Cluster,
+    node: &Node,
+    availability: Availability,
+    now: Timestamp,
+) -> Transaction {
     let mut node = node.clone();
     node.spec.availability = availability;
     let mut tx = Transaction::new(now);
+    tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version });
     tx.update(node);
     tx
 }
@@ -387,6 +394,16 @@ mod tests {
             fixture.secret = secret;
             assert_eq!(rejection(fixture.join(1, &permanent).await).0, Code::InvalidArgument);
         }
+    }
+
+    #[tokio::test]
+    async fn retried_join_conflicts_with_token_revocation() {
+        let fixture = Fixture { secret: "j".repeat(25), ..Fixture::new().await };
+        let token = fixture.token("single", |t| t.uses_left = Some(1)).await;
+        let id = fixture.join(1, &token).await.expect("the node joins");
+        let retry = readmission_transaction(&fixture.cluster(), &fixture.node(&id), Availability::Active, Timestamp(2));
+        fixture.change(|cluster| cluster.security.tokens.clear()).await;
+        assert!(fixture.store.propose(retry).await.is_err());
     }
 
     // Promise: join-use
