@@ -153,6 +153,9 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/services/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::service(api, r, id))),
     read("GET", "/swarmlite/services/{id}/way", Viewer, |api, r, id| Box::pin(diagnosis::network_path(api, r, id))),
     read("GET", "/swarmlite/services/{id}/canary", Viewer, |api, r, id| Box::pin(canary::report(api, r, id))),
+    write("POST", "/swarmlite/services/{id}/registry-auth", Admin, |api, r, id| {
+        Box::pin(service_update::renew_registry_auth(api, r, id))
+    }),
     plannable("POST", "/swarmlite/services/{id}/promote", Admin, |api, r, id| Box::pin(canary::promote(api, r, id))),
     read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
     // Makes nodes send probes, but only to each other.

@@ -83,3 +83,23 @@ async fn registry_credentials_are_never_exposed() {
         assert!(!text.contains("aHVudGVyMg"), "{text}");
     }
 }
+
+#[tokio::test]
+async fn renewal_requires_current_version_and_ignores_empty_credentials() {
+    let world = manager().await;
+    let [old, new] = ["old", "new"]
+        .map(|s| base64::engine::general_purpose::URL_SAFE.encode(json!({"username": "u", "password": s}).to_string()));
+    send(&world, "/services/create", &minimal("web", 1), &old).await.ok(201);
+    let version = world.version_of("/services/web").await;
+    for (version, sent, status, stored) in [
+        (0, new.as_str(), 500, &old),
+        (version, "%%%", 400, &old),
+        (version, "e30=", 200, &old),
+        (version, &new, 200, &new),
+    ] {
+        let path = format!("/swarmlite/services/web/registry-auth?version={version}");
+        send(&world, &path, &json!({}), sent).await.ok(status);
+        let service = world.store.local().services().next().unwrap().clone();
+        assert_eq!(service.spec.task.registry_auth(), Some(&RegistryAuth(stored.clone())), "{sent}");
+    }
+}

@@ -485,3 +485,31 @@ async fn rm_does_not_wait_for_a_service_that_it_failed_to_remove() {
     let message = "failed to remove service shop_web: Error response from daemon: no leader\n";
     assert_eq!((run.stderr.as_str(), run.code), (message, Some(1)));
 }
+
+#[tokio::test]
+async fn unchanged_service_receives_registry_credentials() {
+    let id = "w".repeat(25);
+    let first = daemon()
+        .on(&format!("GET /services/{id}"), Reply::json(service(7, 1)))
+        .on(&format!("POST /services/{id}/update"), Reply::json(json!({})));
+    deploy(&first).await;
+    let mut web = service(8, 3);
+    web["Spec"] = first.body_of(&format!("POST /v1.52/services/{id}/update"));
+    let config = tempfile::tempdir().unwrap();
+    for (reply, code, message) in [
+        (Reply::json(json!({})), 0, ""),
+        (Reply::error(404, "page not found"), 0, "service shop_web keeps its old registry credentials"),
+        (Reply::error(500, "no leader"), 1, "failed to update service shop_web"),
+    ] {
+        let daemon = daemon_of(web.clone())
+            .on(&format!("GET /services/{id}"), Reply::json(web.clone()))
+            .on(&format!("POST /swarmlite/services/{id}/registry-auth"), reply);
+        let mut command =
+            daemon.command(&["stack", "deploy", "--resolve-image=never", "--with-registry-auth", "-c", "-", "shop"]);
+        command.env("DOCKER_CONFIG", config.path());
+        let run = finish_with_input(command, FILE).await;
+        assert_eq!((run.code, run.stderr.split(':').next()), (Some(code), Some(message)), "{}", run.stderr);
+        let count = |path: &str| daemon.requests().iter().filter(|(line, _)| line.contains(path)).count();
+        assert_eq!((count("/registry-auth?version=8"), count("/update?")), (1, 0));
+    }
+}

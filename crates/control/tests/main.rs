@@ -29,6 +29,7 @@ mod preferences;
 mod promises;
 mod quota;
 mod rebalance;
+mod registry_auth;
 mod replicated;
 mod scenarios;
 mod script;

@@ -1,12 +1,14 @@
-//! `POST /services/{id}/update`: applies a new spec, or rolls back to the previous one.
+//! Changes to an existing service: a new spec, a rollback, or new registry credentials.
 
 use crate::handlers::services::{add_warnings, local_state_with, registry_auth};
-use crate::transport::reply::{Reply, json};
+use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, handlers::digests, state::lookup};
 use control::change::image;
+use control::change::registry_auth::renew;
 use control::change::service::{self, AuthFrom, ServiceUpdate};
 use docker_api::{Failure, ServiceUpdateResponse};
+use store::Transaction;
 
 /// `POST /services/{id}/update`
 pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
@@ -64,6 +66,22 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         }
     }
     Ok(json(&ServiceUpdateResponse { warnings }))
+}
+
+/// `POST /swarmlite/services/{id}/registry-auth?version=N`
+pub(crate) async fn renew_registry_auth(api: &Api, request: Request, id: &str) -> Result<Reply, Failure> {
+    let version = request.query.version("service")?;
+    let auth = registry_auth(&request)?;
+    api.change(|state, now| {
+        let service = lookup::service(state, id)?;
+        // The client chose the credentials for the image that the service had at this version.
+        if !service.meta.is_current_at(version) {
+            return Err(Failure::out_of_sequence().into());
+        }
+        Ok(auth.as_ref().map_or_else(|| Transaction::new(now), |auth| renew(service, auth, now)))
+    })
+    .await?;
+    Ok(empty())
 }
 
 fn auth_from(request: &Request) -> Result<AuthFrom, Failure> {

@@ -15,6 +15,7 @@ pub mod login;
 pub mod network;
 pub mod node;
 pub(crate) mod quota;
+pub mod registry_auth;
 pub mod secret;
 pub mod service;
 pub mod token;

@@ -614,8 +614,8 @@ impl<'a> Deployment<'a> {
         Ok(created.id)
     }
 
-    /// Updates a service if it differs from `spec`, and returns whether it differed. Unchanged services are skipped,
-    /// because even an identical update reruns a job.
+    /// Updates a service if it differs from `spec`, and returns whether it differed. An unchanged service only receives
+    /// the registry credentials, because even an identical update reruns a job.
     async fn update_service(
         &self,
         id: &str,
@@ -629,18 +629,18 @@ impl<'a> Deployment<'a> {
             let mut spec = spec.clone();
             spec.task_template.force_update =
                 spec.task_template.force_update.max(existing.spec.task_template.force_update);
-            if is_equivalent(&existing.spec, &spec) {
-                return Ok(false);
-            }
-            if conflicts == 0 {
-                self.ctx.line(format!("Updating service {} (id: {id})", spec.name))?;
-            }
-            let query = self.query(&existing, &spec, auth);
-            match (service::ServiceUpdate { service: &existing, spec: &spec, extra_query: &query, auth })
-                .send(self.ctx)
-                .await
-            {
-                Ok(()) => return Ok(true),
+            let is_changed = !is_equivalent(&existing.spec, &spec);
+            let result = if is_changed {
+                if conflicts == 0 {
+                    self.ctx.line(format!("Updating service {} (id: {id})", spec.name))?;
+                }
+                let extra_query = &self.query(&existing, &spec, auth);
+                service::ServiceUpdate { service: &existing, spec: &spec, extra_query, auth }.send(self.ctx).await
+            } else {
+                self.renew_registry_auth(&existing, auth).await
+            };
+            match result {
+                Ok(()) => return Ok(is_changed),
                 Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
                 Err(error) => return Err(CliError::text(format!("failed to update service {}: {error}", spec.name))),
             }

@@ -1,7 +1,9 @@
-//! Image resolution for `stack deploy`: pins image tags to digests, and detects images that were rebuilt locally.
+//! Images in `stack deploy`: pins tags to digests, renews registry credentials, and detects local rebuilds.
 
 use super::{Deployment, ResolveImage};
+use crate::client::ClientError;
 use crate::commands::service::resolve;
+use crate::error::CliError;
 use crate::opts;
 use docker_api::{Service, ServiceSpec};
 use serde_json::Value;
@@ -43,6 +45,31 @@ impl Deployment<'_> {
             ),
             false => unpinned.to_string(),
         })
+    }
+
+    /// Sends the credentials of `--with-registry-auth` to a service that needs no update.
+    pub(super) async fn renew_registry_auth(
+        &self,
+        service: &Service,
+        auth: &[(&'static str, String)],
+    ) -> Result<(), CliError> {
+        if auth.is_empty() {
+            return Ok(());
+        }
+        let path = format!("/swarmlite/services/{}/registry-auth", service.id);
+        let version = [("version", service.version.index.to_string())];
+        match self.ctx.client.post_with(&path, &version, &serde_json::json!({}), auth).await {
+            // Earlier releases do not have this endpoint.
+            Err(ClientError::Daemon { status: 404, .. }) => {
+                let name = &service.spec.name;
+                self.ctx.note(format!(
+                    "service {name} keeps its old registry credentials: upgrade the manager, or run `swarmlite service \
+                     update --with-registry-auth {name}`"
+                ));
+                Ok(())
+            }
+            result => Ok(result.map(drop)?),
+        }
     }
 
     /// Returns whether the service's image was rebuilt under the same tag, and a container of the service still runs

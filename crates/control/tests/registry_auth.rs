@@ -1,0 +1,60 @@
+//! Tests of renewing a service's registry credentials.
+use crate::common::*;
+use model::*;
+use swarmlite_control::change::registry_auth;
+
+fn auth() -> RegistryAuth {
+    RegistryAuth("new".into())
+}
+
+fn renew(world: &mut World, id: &ServiceId) {
+    let tx = registry_auth::renew(&world.service(id), &auth(), world.now);
+    world.apply(&tx).unwrap();
+    world.settle();
+}
+
+#[test]
+fn renewal_keeps_running_tasks_and_applies_to_replacements() {
+    let mut world = World::with_nodes(2);
+    let id = world.create_service("web", 1, image("web:1"));
+    world.settle();
+    world.scale(&id, 2);
+    world.settle();
+    let before = world.running(&id);
+    renew(&mut world, &id);
+    assert_eq!(world.running(&id), before);
+    assert!(registry_auth::renew(&world.service(&id), &auth(), world.now).is_empty());
+    for task in &before {
+        world.set_status(&task.id, TaskState::Failed);
+    }
+    world.settle();
+    let renewed = world.running(&id).iter().filter(|task| task.spec.registry_auth() == Some(&auth())).count();
+    assert_eq!((renewed, world.update_state(&id)), (2, None));
+    assert_eq!(world.service(&id).previous_spec.unwrap().task.registry_auth(), Some(&auth()));
+}
+
+#[test]
+fn renewal_keeps_rollback_target_with_another_image() {
+    let mut world = World::with_nodes(1);
+    let id = world.create_service("web", 1, image("one.example/web:1"));
+    world.settle();
+    world.set_image(&id, "two.example/web:1");
+    world.settle();
+    let before = world.service(&id);
+    renew(&mut world, &id);
+    let after = world.service(&id);
+    assert_eq!((after.previous_spec, after.update_status), (before.previous_spec, before.update_status));
+}
+
+#[test]
+fn renewal_does_not_rerun_completed_job() {
+    let mut world = World::with_nodes(1);
+    let id = world.create_service_with("migrate", 1, image("web:1"), |spec| spec.mode = Mode::GlobalJob);
+    world.settle();
+    let task = world.running(&id)[0].id.clone();
+    world.set_status(&task, TaskState::Complete);
+    world.settle();
+    let before = world.tasks(&id);
+    renew(&mut world, &id);
+    assert_eq!(world.tasks(&id), before);
+}
