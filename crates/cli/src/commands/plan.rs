@@ -61,14 +61,12 @@ pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) 
 }
 
 /// Merges the plan of another change into `merged`. The daemon computes each plan independently, so no plan shows the
-/// task placement after all changes. The result therefore omits the placement. It keeps a note only if every plan
-/// contains it.
+/// task placement after all changes. The result therefore omits the placement.
 pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
-    // `ends` is the predicted outcome. It is empty until the first plan has been merged.
-    if merged.ends.is_empty() {
-        merged.notes = other.notes;
-    } else {
-        merged.notes.retain(|note| other.notes.contains(note));
+    for note in other.notes {
+        if !merged.notes.contains(&note) {
+            merged.notes.push(note);
+        }
     }
     merged.warnings.extend(other.warnings);
     merged.volume_moves.extend(other.volume_moves);
@@ -324,7 +322,8 @@ Note: health checks are taken to pass
         }
         let services: Vec<(&str, u64)> = merged.services.iter().map(|s| (s.service.as_str(), s.dip_ms)).collect();
         assert_eq!((services, merged.steps.len(), merged.changes), (vec![("web", 5), ("db", 0)], 2, true));
-        assert_eq!((merged.notes, merged.ends.as_str()), (vec!["all".to_owned()], "settled"));
+        assert_eq!(merged.notes, ["all", "a", "b"]);
+        assert_eq!(merged.ends, "settled");
     }
 
     #[test]
