@@ -178,7 +178,7 @@ fn shutdown_delay(labels: &Labels<'_>) -> Result<Option<Duration>, Failure> {
 }
 
 fn depends_on(labels: &Labels<'_>) -> Result<BTreeMap<ServiceName, DependencyCondition>, Failure> {
-    let expected = "a list of at most 64 services, such as db,migration:complete";
+    let expected = "up to 64 comma-separated entries, each SERVICE (running and healthy) or SERVICE:complete";
     let after = labels.parsed(DEPENDS_ON, expected, |text| {
         let after: Option<BTreeMap<ServiceName, DependencyCondition>> = list(text).map(dependency).collect();
         after.filter(|after| after.len() <= limits::DEPENDS_ON_MAX)
@@ -348,8 +348,12 @@ impl<'a> Labels<'a> {
 
     /// Parses a label that must have one of the given values.
     pub(super) fn one_of<T: Clone>(&self, label: &str, choices: &[(&str, T)]) -> Result<Option<T>, Failure> {
-        let expected: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
-        self.parsed(label, &expected.join(" or "), |text| {
+        let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+        let expected = match words.split_last() {
+            Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),
+            _ => words.concat(),
+        };
+        self.parsed(label, &expected, |text| {
             choices.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
         })
     }
@@ -525,7 +529,7 @@ mod tests {
                 &[(SCHEDULE, "@hourly"), (TIMEZONE, "Mars")],
                 "invalid service label swarmlite.cron.timezone: unknown time zone",
             ),
-            (&JOB, &[(SCHEDULE, "@hourly"), (CONCURRENCY, "queue")], "expected forbid or allow or replace"),
+            (&JOB, &[(SCHEDULE, "@hourly"), (CONCURRENCY, "queue")], "expected forbid, allow or replace"),
             (&JOB, &[(SCHEDULE, "@hourly"), (HISTORY, "101")], "at most 100"),
             (&JOB, &[(SCHEDULE, "@hourly"), (MISSED_RUN_WINDOW, "-1m")], "expected a duration"),
         ] {

@@ -34,7 +34,7 @@ pub(super) fn plugin_in(p: docker_api::PluginSpec, auth: Option<RegistryAuth>) -
     }
     if let Some(bad) = p.env.iter().position(|e| e.split_once('=').is_none_or(|(key, _)| key.is_empty())) {
         // Report only the entry's index. Its text may be a password for which the user forgot the `KEY=` prefix.
-        return Err(Failure::invalid(format_args!("PluginSpec: entry {bad} of Env is not KEY=value")));
+        return Err(Failure::invalid(format_args!("PluginSpec: Env[{bad}] is not KEY=value")));
     }
     let privileges =
         p.privileges.into_iter().map(|p| PluginPrivilege { name: p.name, description: p.description, value: p.value });

@@ -35,6 +35,10 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
     }
     let Some((node, container)) = find_remote_container(api, target).await? else { return local };
     if request.query.is_on("size") {
+        let node = match api.store() {
+            Ok(store) => crate::convert::node_with_hostname(&store.local(), &node, "").hostname,
+            Err(_) => node.to_string(),
+        };
         return Err(Failure::bad_request(format_args!(
             "the size of container {target} is not available, because it runs on node {node}: remove --size, or inspect it on that node"
         )));
@@ -253,7 +257,7 @@ fn with_swarm_exec_id(mut e: ExecError, id: &ExecId) -> ExecError {
 }
 
 pub(super) fn unexpected_response() -> Failure {
-    Failure::new(500, "unexpected response from the node: check whether it runs a different Swarmlite release")
+    Failure::new(500, "unexpected response from the container's node: check that it runs the same Swarmlite release")
 }
 
 // === impl Api ===

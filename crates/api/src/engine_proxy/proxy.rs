@@ -96,7 +96,7 @@ impl Api {
         };
         let prefix = version.map(|v| format!("/v{v}")).unwrap_or_default();
         let uri = format!("{prefix}{}{query}", request.path.rest);
-        uri.parse().map_err(|_| Failure::bad_request("cannot forward the request to the container engine: invalid URL"))
+        uri.parse().map_err(|_| Failure::bad_request("cannot forward to the container engine: invalid request URL"))
     }
 
     pub(crate) async fn nearest_engine_version(&self, requested: ApiVersion) -> ApiVersion {
@@ -152,7 +152,10 @@ impl Api {
             }
             serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))
         };
-        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| Err(bad("the request timed out".into())))
+        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| {
+            let message = format!("the container engine did not respond to {path} within {JSON_TIMEOUT:?}");
+            Err(Failure::new(502, message))
+        })
     }
 }
 

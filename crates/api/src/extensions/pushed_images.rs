@@ -109,6 +109,7 @@ pub(crate) async fn check_demotion(api: &Api, node: &str) -> Result<(), Failure>
     let manager = lookup::node(&state, node).ok().filter(|node| node.manager.is_some() && state.images().len() > 0);
     let Some(manager) = manager else { return Ok(()) };
     let Some(id) = repository(api)?.only_copy_on(&manager.id).await else { return Ok(()) };
+    let node = convert::node_with_hostname(&state, &manager.id, "").hostname;
     let advice = "wait until `swarmlite image ls` shows more copies";
     Err(Failure::new(409, format_args!("cannot demote node {node}: it has the only copy of image {id}; {advice}")))
 }

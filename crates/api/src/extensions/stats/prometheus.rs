@@ -37,7 +37,8 @@ pub(super) fn render(load: &Load, snapshot: &Snapshot, now: Timestamp) -> String
             out.value("replicas", "Desired replicas.", replicas);
         }
         if service.traffic.is_some() {
-            out.value("requests_in_flight", "Average number of requests in flight.", service.in_flight);
+            let help = "HTTP requests in flight to all tasks, averaged over the last few seconds.";
+            out.value("requests_in_flight", help, service.in_flight);
             out.value("requests_waiting", "HTTP requests queued until a task is ready.", service.waiting);
         }
         for (route, meter) in counters.into_iter().flat_map(|counters| &counters.routes) {

@@ -66,7 +66,7 @@ pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<
         Ok(VolumeResponse::Backups(backups)) => {
             return Ok(json(&backups.iter().map(convert::volume_backup).collect::<Vec<_>>()));
         }
-        Ok(_) => "the node sent an unexpected response".to_owned(),
+        Ok(_) => "unexpected response; check that the node runs the same Swarmlite release".to_owned(),
         Err(reason) => reason,
     };
     Err(failure(502, &format!("node {}: {reason}", node_queries::hostname(&state, &node))))

@@ -152,7 +152,7 @@ impl LineReader {
             }
             scanned = self.partial.len();
             if scanned > limits::API_BODY_BYTES_MAX {
-                tracing::warn!("closing the engine's event stream: an event exceeds the size limit");
+                tracing::warn!("an engine event is too large; a client's event stream is cut short at that event");
                 return None;
             }
             let frame = self.body.frame().await?.ok()?;
