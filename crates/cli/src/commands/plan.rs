@@ -132,7 +132,7 @@ pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
     parts.extend(unplaced_table(&dry_run.unplaced));
     parts.extend(placement_table(&dry_run.landing));
     if dry_run.changes {
-        parts.push(format_outcome(&dry_run.ends));
+        parts.push(format_outcome(dry_run));
     }
     if !dry_run.notes.is_empty() {
         parts.push(dry_run.notes.iter().map(|n| format!("Note: {n}\n")).collect());
@@ -243,14 +243,23 @@ fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
     align_table(["NODE\tTASKS IN THE END\n".to_owned()].into_iter().chain(rows).collect())
 }
 
-fn format_outcome(ends: &str) -> String {
-    match ends {
+fn format_outcome(dry_run: &DryRunReport) -> String {
+    match dry_run.ends.as_str() {
         "" => "This is a plan; nothing was changed.\n".to_owned(),
         "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
+        "waiting" if !dry_run.unplaced.is_empty() => {
+            "Some tasks would still be waiting for a suitable node. This is a plan; nothing was changed.\n".to_owned()
+        }
         "waiting" => "Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
              This is a plan; nothing was changed.\n"
             .to_owned(),
-        other => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
+        other => match other.strip_prefix("failed to settle within ") {
+            Some(limit) => format!(
+                "The simulation stopped at its limit of {limit}, before the swarm converged. This is a plan; nothing \
+                 was changed.\n"
+            ),
+            None => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
+        },
     }
 }
 
@@ -299,7 +308,7 @@ NODE      TASKS IN THE END
 host1     -
 host2     1 agent, 3 web
 
-Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
+Some tasks would still be waiting for a suitable node. \
 This is a plan; nothing was changed.
 
 Note: health checks are taken to pass
@@ -331,7 +340,7 @@ Note: health checks are taken to pass
         assert_eq!(render(json!({"Changes": false, "Ends": "settled"})), "Nothing would change.\n");
         assert!(
             render(json!({"Changes": true, "Ends": "failed to settle within 10m"}))
-                .contains("failed to settle within 10m.")
+                .contains("stopped at its limit of 10m,")
         );
     }
 }

@@ -80,7 +80,8 @@ impl Machine {
         let (address, port) = (manager.ip().to_string(), manager.port().to_string());
         let arguments = if is_running { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
         let output = self.run("reach the swarm", ROUTE, &arguments, b"").await?;
-        output.trim().parse().map_err(|_| self.error("cannot determine its address: specify --advertise-addr"))
+        let output = output.trim();
+        output.parse().map_err(|_| self.error(format!("cannot determine its IP address: unexpected output {output:?}")))
     }
 
     /// Installs Docker Engine and nftables if they are missing, and starts the engine.
@@ -124,7 +125,8 @@ impl Machine {
     /// `swarmlite join`.
     pub(crate) async fn join(&self, ctx: &Context, role: &str, flags: &[String]) -> Result<(), CliError> {
         let manager = Target::Selected(ctx.client.get("/nodes", &[]).await?).manager_address();
-        let manager = manager.ok_or_else(|| self.error("no manager is reachable: see `swarmlite node ls`"))?;
+        let manager =
+            manager.ok_or_else(|| self.error("the swarm lists no reachable manager: see `swarmlite node ls`"))?;
         let request = TokenCreateRequest { role: role.into(), ttl: TOKEN_TTL, uses: 1, labels: BTreeMap::new() };
         let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
         let token: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
@@ -158,7 +160,9 @@ impl Machine {
                 "the user is not root and cannot use sudo without a password ({reason}): log in as root, or give the \
                  user a NOPASSWD rule in /etc/sudoers.d"
             ))),
-            code if reason.is_empty() => Err(self.error(format!("failed to {purpose}: exit code {code}"))),
+            code if reason.is_empty() => {
+                Err(self.error(format!("failed to {purpose}: exit code {code}, no error output")))
+            }
             _ => Err(self.error(format!("failed to {purpose}: {reason}"))),
         }
     }

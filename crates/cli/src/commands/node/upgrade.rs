@@ -168,7 +168,8 @@ async fn upgrade(ctx: &Context, node: &Node, job: &Job<'_>) -> Result<(), CliErr
     let heartbeat = swarm.spec.dispatcher.heartbeat_period.to_std().filter(|period| !period.is_zero());
     let stable_for = heartbeat.unwrap_or(DEFAULT_HEARTBEAT).saturating_mul(STABLE_HEARTBEATS);
     let waited = wait_until_stable(ctx, &node.id, stable_for).await;
-    waited.map_err(|reason| unhealthy(&format!("the node is not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
+    let name = &node.description.hostname;
+    waited.map_err(|reason| unhealthy(&format!("node {name} is not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
     let now = machine.inspect(ctx).await?;
     if now.daemon_pid != restarted.daemon_pid || now.membership().is_none() {
         return Err(unhealthy("after the upgrade, the node's daemon stopped, restarted again or left the swarm"));

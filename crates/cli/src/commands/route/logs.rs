@@ -67,11 +67,11 @@ pub(super) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
         }
         buffer.drain(..complete);
         if buffer.len() > MAX_LINE_BYTES {
-            return Err(CliError::text(format!("the daemon sent a log entry of more than {MAX_LINE_BYTES} bytes")));
+            return Err(CliError::text(format!("cannot read the access log: an entry exceeds {MAX_LINE_BYTES} bytes")));
         }
     }
     // With `--follow`, the end of the stream is an error, so that a log collector running this command notices it.
-    if args.follow { Err(CliError::text("the daemon ended the access log stream")) } else { Ok(()) }
+    if args.follow { Err(CliError::text("the daemon closed the access log stream unexpectedly")) } else { Ok(()) }
 }
 
 fn escaped(entry: AccessLogRecord) -> AccessLogRecord {

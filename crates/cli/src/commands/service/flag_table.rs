@@ -129,7 +129,10 @@ fn common_flags() -> Vec<Flag> {
         Flag::new("route", "host", opts::route)
             .list()
             .on_apply(extensions::routes)
-            .help("HTTP route to the service, as HOST[/PATH][=PORT], served by the nodes set with swarm update --route-nodes"),
+            .help(
+                "HTTP route to the service, as HOST[/PATH][=CONTAINER_PORT], served by the nodes set with \
+                 swarmlite swarm update --route-nodes",
+            ),
         label("route-timeout", "duration", or_empty(opts::duration), routes::TIMEOUT_LABEL)
             .help("Response timeout for HTTP requests to --route (ns|us|ms|s|m|h) (default: no limit)"),
         label("route-body-max", "bytes", or_empty(opts::bytes), routes::BODY_LABEL)
@@ -221,8 +224,11 @@ fn common_flags() -> Vec<Flag> {
             .help("Increase the restart delay for a task that keeps failing (\"on\", \"off\") (default \"on\")"),
         label("restart-backoff-max", "duration", or_empty(opts::duration), "swarmlite.restart.backoff-max")
             .help("Maximum delay for --restart-backoff (ns|us|ms|s|m|h) (default 5m)"),
-        label("autoscale", "options", extensions::autoscale_options, docker_api::AUTOSCALE_LABEL)
-            .help("Scale with the load, such as min=2,max=10,cpu=70 (also memory=, requests=, down-after=, idle=), or \"off\""),
+        label("autoscale", "options", extensions::autoscale_options, docker_api::AUTOSCALE_LABEL).help(
+            "Scale with the load, such as min=2,max=10,cpu=70, or \"off\". Targets per task: cpu= and memory= (percent \
+             of the reservation, or else the limit), requests= (in flight). Delays: down-after= (before scaling down), \
+             idle= (before scaling to zero)",
+        ),
         label("shutdown-delay", "duration", or_empty(opts::duration), "swarmlite.shutdown-delay")
             .help("Time between removing a task from load balancing and stopping it (ns|us|ms|s|m|h) (default 500ms)"),
         label("update-canary", "uint", or_empty(opts::uint), "swarmlite.update.canary")
@@ -237,7 +243,7 @@ fn common_flags() -> Vec<Flag> {
         label("shm-size", "bytes", or_empty(opts::bytes), "swarmlite.shm-size")
             .help("Size of /dev/shm (if the swarm's policy allows it)"),
         label("gpus", "gpu-request", or_empty(opts::gpus), "swarmlite.gpus")
-            .help("GPUs: \"all\", a number, or \"device=ID,ID\" (if the swarm's policy allows it)"),
+            .help("GPUs (requires the swarm policy gpus=allow): \"all\", a number, or \"device=ID,ID\""),
         Flag::new("device", "list", opts::device)
             .list()
             .on_apply(extensions::devices)

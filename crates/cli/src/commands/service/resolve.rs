@@ -164,9 +164,10 @@ impl UnpinnedImage {
             true => format!(
                 "the registry rejected the credentials for image {image}: service {name} keeps its current digest; run `docker login` and try again"
             ),
-            false => {
-                format!("image {image} could not be accessed on a registry: service {name} keeps its current digest")
-            }
+            false => format!(
+                "image {image} could not be accessed on a registry to check for a newer version: service {name} keeps \
+                 its current digest"
+            ),
         })
     }
 }

@@ -172,7 +172,8 @@ impl ProgressWatcher {
         self.now = now;
         if let Some(schedule) = service.spec.labels.get(SCHEDULE).filter(|_| !self.runs_now) {
             let zone = service.spec.labels.get(TIMEZONE).map_or("UTC", String::as_str);
-            self.lines.set("schedule", format!("{schedule:?} ({zone}); not waiting for the next run"), None);
+            let text = format!("{schedule:?} ({zone}); the job will run at the next scheduled time");
+            self.lines.set("schedule", text, None);
             return Outcome::Converged;
         }
         let monitor = service.spec.update_config.as_ref().and_then(|c| c.monitor.to_std()).filter(|m| !m.is_zero());
