@@ -39,11 +39,16 @@ impl RecordCleanup {
                         .unwrap_or_else(|_| Err("the request timed out".into())),
                     Err(error) => Err(error.to_string()),
                 };
+                let is_last_attempt = now.since(record.created_at) > RECORD_AGE_MAX;
                 if let Err(reason) = &result {
-                    tracing::warn!(record = record.name, "failed to remove an ACME challenge's TXT record: {reason}");
+                    let next = if is_last_attempt { "remove it manually" } else { "will retry" };
+                    tracing::warn!(
+                        record = record.name,
+                        "failed to remove an ACME challenge's TXT record ({next}): {reason}"
+                    );
                 }
                 self.retry_at.insert(record.value.clone(), began + RETRY_DELAY);
-                if result.is_ok() || now.since(record.created_at) > RECORD_AGE_MAX {
+                if result.is_ok() || is_last_attempt {
                     done.insert((record.name, record.value));
                 }
             }

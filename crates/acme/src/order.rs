@@ -74,7 +74,7 @@ pub(crate) enum OrderError {
     #[error("{0}")]
     Other(String),
     /// This manager is no longer the leader or cannot write. The next leader resumes the order.
-    #[error("failed to store the certificate order: {0}")]
+    #[error("failed to store the ACME account or order: {0}")]
     StoreWrite(#[from] ProposeError),
 }
 
@@ -164,7 +164,7 @@ impl OrderDriver<'_> {
     /// Records a failed attempt and schedules the retry. The message starts with `context`.
     async fn record_failure(&self, host: &str, context: &str, failure: &OrderError, retry_after: &RetryAfter) {
         let reason = format!("{context}{failure}");
-        tracing::warn!(host, "failed to obtain a certificate: {reason}");
+        tracing::warn!(host, "failed to obtain a certificate, will retry: {reason}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
         // Let's Encrypt also returns `RATE_LIMITED` when it is overloaded, but then with status 503. The long
         // `RATE_LIMIT_BACKOFF` does not apply in that case.
@@ -271,8 +271,9 @@ impl OrderDriver<'_> {
         }
         let chain = order.poll_certificate(&POLL_POLICY).await?;
         let pem = format!("{}\n{}", chain.trim_end(), open.key_pem);
-        ca::WebCertificate::parse(pem.as_bytes())
-            .map_err(|error| OrderError::Other(format!("the ACME server sent an invalid certificate: {error}")))?;
+        ca::WebCertificate::parse(pem.as_bytes()).map_err(|error| {
+            OrderError::Other(format!("the ACME server sent an invalid certificate: {}", error.reason()))
+        })?;
         Ok(pem)
     }
 
@@ -300,7 +301,7 @@ impl OrderDriver<'_> {
         if let Some(known) = known.filter(|known| known.directory == policy.directory) {
             let credentials = serde_json::from_str(&known.credentials);
             let credentials = credentials
-                .map_err(|error| OrderError::Other(format!("the stored ACME account cannot be read: {error}")))?;
+                .map_err(|error| OrderError::Other(format!("internal error: invalid stored ACME account: {error}")))?;
             return Ok(Account::builder_with_http(https).from_credentials(credentials).await?);
         }
         let contact = policy.email.as_ref().map(|email| format!("mailto:{email}"));
@@ -413,13 +414,15 @@ impl OrderDriver<'_> {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let none =
-                || OrderError::Other("the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge".into());
+            let missing = match open.dns_record {
+                Some(_) => "the ACME server offers no DNS-01 challenge",
+                None => "the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge",
+            };
             let challenge = match open.dns_record {
                 Some(_) => authorization.challenge(ChallengeType::Dns01),
                 None => select_challenge(&mut authorization, prefer_tls),
             };
-            let mut challenge = challenge.ok_or_else(none)?;
+            let mut challenge = challenge.ok_or_else(|| OrderError::Other(missing.into()))?;
             // A previous leader may have started the validation already.
             if challenge.status == ChallengeStatus::Pending {
                 challenge.set_ready().await?;
@@ -446,7 +449,7 @@ impl OrderDriver<'_> {
     ) -> Result<(), OrderError> {
         let updated = |state: &Snapshot, now| {
             let mut tx = Transaction::new(now);
-            tx.update(change(state.cluster().ok_or("the swarm is not initialized")?, now));
+            tx.update(change(state.cluster().ok_or("internal error: the swarm's settings are missing")?, now));
             Ok(tx)
         };
         self.write(updated).await

@@ -27,7 +27,7 @@ impl OrderDriver<'_> {
                 tracing::debug!(
                     certificate = renewal.id,
                     why = reason,
-                    "the ACME server returned no renewal information"
+                    "failed to get ACME renewal information; keeping the current renewal window"
                 );
             }
             renewal.with_response(response.ok(), Timestamp::from_unix(self.seams.clock.unix_now()))
@@ -45,7 +45,7 @@ async fn suggestion(account: &Account, id: &str) -> Result<RenewalSuggestion, Er
         tracing::info!(
             certificate = %id,
             why = reason,
-            "the ACME server suggested when to renew the certificate; see the URL for its reason"
+            "the ACME server suggested a time for the certificate's automatic renewal; see the URL for its reason"
         );
     }
     Ok(RenewalSuggestion { window: window.into(), retry_after: ask_after })

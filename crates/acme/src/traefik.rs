@@ -53,7 +53,7 @@ fn read_entry(entry: &Value) -> Result<StoredCertificate, String> {
         chain => (field(entry, "Domain"), chain, field(entry, "Key")),
     };
     let domain = field(domain, "Main").as_str().unwrap_or_default();
-    let invalid = |reason: &str| format!("invalid entry for {domain:?}: {reason}");
+    let invalid = |reason: &str| format!("invalid entry for {domain:?} skipped: {reason}");
     let decode = |value: &Value| BASE64_STANDARD.decode(value.as_str()?).ok();
     let parts = decode(chain).zip(decode(key));
     let (chain, key) = parts.ok_or_else(|| invalid("its certificate or key is missing or is not base64"))?;
@@ -94,7 +94,7 @@ mod tests {
         }
         let damaged = json!({"le": {"Certificates": [{"domain": {"main": "a.org"}, "certificate": "", "key": key}]}});
         let error = read(damaged.to_string().as_bytes()).unwrap().remove(0).map(drop).unwrap_err();
-        assert!(error.starts_with("invalid entry for \"a.org\": it holds no certificate"), "{error}");
+        assert!(error.starts_with("invalid entry for \"a.org\" skipped: it holds no certificate"), "{error}");
         assert!(["", "[]", "{}"].iter().all(|file| read(file.as_bytes()).is_err()));
     }
 }

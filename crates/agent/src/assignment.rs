@@ -43,14 +43,17 @@ pub(crate) enum InvalidUpdate {
     NoPosition,
     #[error("internal error: the manager sent an incremental update of task assignments without a base version")]
     NoPredecessor,
-    #[error("the manager sent a task that this node cannot decode: {0}")]
+    #[error("the manager sent a task that this node cannot decode: {0}; check that both run the same release")]
     BadTask(String),
     // The decoder's error is omitted, because it could quote the secret.
-    #[error("the manager sent a secret or config that this node cannot decode")]
+    #[error("the manager sent a secret or config that this node cannot decode; check that both run the same release")]
     BadData,
     #[error("the manager assigned {0} tasks to this node; the limit per node is {MAX_TASKS}")]
     TooManyTasks(usize),
-    #[error("the secrets and configs of this node total {0} bytes; the limit is {MAX_PAYLOAD_BYTES}")]
+    #[error(
+        "the secrets and configs of this node total {0} bytes; the limit is {MAX_PAYLOAD_BYTES}: shrink them or move \
+         tasks to other nodes"
+    )]
     TooLarge(usize),
     #[error("the manager sent invalid network data: {0}")]
     BadNetwork(String),

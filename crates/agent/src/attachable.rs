@@ -22,7 +22,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
             let is_synced = !std::mem::take(&mut is_first);
             let result = sync_networks(&context, &worker, &attachable, is_synced).await;
             if let Err(error) = &result {
-                tracing::warn!("failed to create some attachable networks on the engine: {error}");
+                tracing::warn!("failed to sync attachable networks to the engine, will retry: {error}");
                 delay = RETRY_DELAY;
             }
             created = result.is_ok().then_some(ids);

@@ -211,8 +211,9 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
 
 /// Reads one page of the proxy's access log.
 async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>, CallError> {
-    let query = persisted::decode(query)
-        .map_err(|error| call_error(400, &format!("the node failed to decode the access log query: {error}")))?;
+    let query = persisted::decode(query).map_err(|error| {
+        call_error(400, &format!("the node cannot decode the query: {error}; check that it runs the managers' release"))
+    })?;
     let reader =
         node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "the node has no HTTP proxy"))?;
     let page = reader

@@ -182,11 +182,17 @@ pub(crate) async fn clean_up(
         }
         let request = CheckImagesRequest { session_id: session_id.to_owned(), keys: keys.iter().cloned().collect() };
         (checked_keys, checked_at, grace) = (keys, Instant::now(), None);
-        let Ok(Ok(response)) = timeout(CHECK_TIMEOUT, client.check_images(request)).await else {
-            tracing::debug!("skipping image cleanup: no manager confirmed which images are still needed");
-            continue;
+        let response = match timeout(CHECK_TIMEOUT, client.check_images(request)).await {
+            Ok(Ok(response)) => response.into_inner(),
+            Ok(Err(status)) => {
+                tracing::debug!("skipping image cleanup: failed to ask the manager which images are needed: {status}");
+                continue;
+            }
+            Err(_) => {
+                tracing::debug!("skipping image cleanup: the manager did not respond within {CHECK_TIMEOUT:?}");
+                continue;
+            }
         };
-        let response = response.into_inner();
         let needed = BTreeSet::from_iter(response.needed);
         grace = Some(Duration::from_millis(response.grace_period_ms)).filter(|grace| !grace.is_zero());
         let unused = if grace.is_some() { &checked_keys - &needed } else { BTreeSet::new() };

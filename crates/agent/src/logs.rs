@@ -65,7 +65,7 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
     let _ = batches.try_send(proto::LogBatch::default());
     let read = async {
         let error = if over_limit {
-            Some(format!("the node is already serving {MAX_SUBSCRIPTIONS} `service logs` requests; try again later"))
+            Some(format!("its node is already serving {MAX_SUBSCRIPTIONS} `service logs` requests; try again later"))
         } else {
             read_logs(&node, &subscription, &batches).await.err()
         };
@@ -149,10 +149,10 @@ async fn wait_for_container(
 ) -> Result<Option<String>, String> {
     let id: TaskId = subscription.task_id.parse().map_err(|e: model::InvalidId| e.to_string())?;
     loop {
-        let task = worker.task(&id).ok_or_else(|| format!("task {id} is not on this node"))?;
+        let task = worker.task(&id).ok_or("the task was not found on its node")?;
         match task.status.container {
             Some(container) => return Ok(Some(container.id)),
-            None if !follow || task.status.state.is_terminal() => return Err(format!("task {id} has no container")),
+            None if !follow || task.status.state.is_terminal() => return Err("the task has no container".into()),
             None => tokio::select! {
                 biased;
                 () = batches.closed() => return Ok(None),

@@ -261,7 +261,7 @@ impl Runner {
                 () = tokio::time::sleep_until(started_at + next), if !reported => {
                     if permit.take().is_none() {
                         reported = true;
-                        let err = format!("the engine has been {activity} for more than {} s", SLOW_CALL_THRESHOLD.as_secs());
+                        let err = format!("the engine is still {activity} after {} s", SLOW_CALL_THRESHOLD.as_secs());
                         self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
                     }
                 }

@@ -149,7 +149,7 @@ impl Session {
         let connecting = async {
             let channel = timeout(RPC_TIMEOUT, self.context.connector.channel())
                 .await
-                .map_err(|_| SessionEnd::Timeout("connect"))??;
+                .map_err(|_| SessionEnd::Timeout("accept a connection"))??;
             let (requests, request_rx) = mpsc::channel(16);
             let mut description = self.description.lock().clone();
             // Reuse the last description, so that a hung engine does not delay later sessions.

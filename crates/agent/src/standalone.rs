@@ -269,7 +269,7 @@ pub(crate) async fn restart_failed_containers(context: Arc<AgentContext>) {
     // The context owns the sender, so this cannot fail.
     while session.wait_for(Option::is_some).await.is_ok() {
         if let Err(error) = start_failed_containers(&context).await {
-            tracing::warn!("failed to restart standalone containers on swarm networks: {error}");
+            tracing::warn!("failed to restart standalone containers on swarm networks, will retry: {error}");
             tokio::time::sleep(REPORT_INTERVAL).await;
             continue;
         }

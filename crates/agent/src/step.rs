@@ -244,7 +244,7 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
         // The engine stores the error of a failed start with the container.
         ContainerPhase::Created if running || !container.error.is_empty() => {
             let reason = match container.error.as_str() {
-                "" => "the container was never started".to_owned(),
+                "" => "the engine reports that the container was never started".to_owned(),
                 reason => start_failure_message(reason),
             };
             NextStep::SetStatus(failure_status(input, reason, now))

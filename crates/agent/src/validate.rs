@@ -46,7 +46,7 @@ fn check_mount(mount: &Mount) -> Result<(), String> {
                 format!("invalid volume mount source, must not be an absolute path: {source}")
             }
             MountKind::Tmpfs if !source.is_empty() => "invalid tmpfs source, source must be empty".to_owned(),
-            MountKind::Image if source.is_empty() => "invalid image source, source must not be empty".to_owned(),
+            MountKind::Image if source.is_empty() => "invalid image mount source, must not be empty".to_owned(),
             _ => return Ok(()),
         }
     };
@@ -108,7 +108,7 @@ mod tests {
             (MountKind::Volume, "/v", "/v", "invalid volume mount source, must not be an absolute path: /v"),
             (MountKind::Bind, "v", "/v", "invalid bind mount source, must be an absolute path: v"),
             (MountKind::Tmpfs, "v", "/v", "invalid tmpfs source, source must be empty"),
-            (MountKind::Image, "", "/v", "invalid image source, source must not be empty"),
+            (MountKind::Image, "", "/v", "invalid image mount source, must not be empty"),
         ] {
             assert_eq!(mount(kind, source, target), Err(expected.to_owned()));
         }

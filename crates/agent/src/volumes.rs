@@ -60,7 +60,7 @@ impl VolumeCalls {
 
 /// Returns the error for a call that exceeds a concurrency limit.
 pub(crate) fn too_many_calls() -> VolumeFailure {
-    VolumeFailure::transient("the node is handling too many volume requests; try again later")
+    VolumeFailure::transient("the node is handling too many volume requests at the moment")
 }
 
 /// Runs an encoded [`VolumeCall`], and passes its progress to `report` every second. Dropping the future cancels it.
@@ -219,7 +219,7 @@ async fn pull(context: &crate::AgentContext, images: &[(String, Option<RegistryA
         }
         result.map_err(VolumeFailure::from)
     };
-    let too_slow = |_| VolumeFailure::permanent(format!("failed to pull the images within {PULL_TIMEOUT:?}"));
+    let too_slow = |_| VolumeFailure::permanent(format!("pulling service images took over {PULL_TIMEOUT:?}"));
     tokio::time::timeout(PULL_TIMEOUT, pull_all).await.map_err(too_slow)?
 }
 

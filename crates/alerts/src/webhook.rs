@@ -44,7 +44,8 @@ fn describe(status: StatusCode, format: WebhookFormat) -> String {
     let advice = match status.as_u16() {
         300..400 => ": redirects are not followed, so put the final URL into the alert secret",
         400 if format == WebhookFormat::Alertmanager => {
-            ": the format alertmanager is for receivers of Alertmanager's webhooks, not for Alertmanager itself"
+            ": check that --alert-format matches the receiver; the format alertmanager is for receivers of \
+             Alertmanager's webhooks, not for Alertmanager itself"
         }
         400 | 415 | 422 => ": check that --alert-format matches the receiver",
         401 | 403 | 404 | 405 | 410 => ": check the URL in the alert secret",

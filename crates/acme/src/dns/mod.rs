@@ -35,7 +35,7 @@ const SETTLE_DELAY: Duration = Duration::from_secs(5);
 const MESSAGE_CHARS_MAX: usize = 300;
 /// Advice that is appended to the error when the provider does not know the zone. The zone is found through DNS
 /// resolvers, and a resolver that serves an internal view of the domain often reports the wrong zone.
-const ZONE_REMEDY: &str = "if that is not your public zone, set --acme-dns-resolvers to public resolvers";
+const ZONE_REMEDY: &str = "if the wrong zone was detected, set --acme-dns-resolvers to public resolvers";
 
 /// A change to one value of a TXT record.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,13 @@ impl DnsSolver {
         if let (Provider::Route53(config), Some(id)) = (&self.credentials.provider, change_id) {
             route53::wait_in_sync(self, config, &id).await.map_err(failed)?;
         }
-        self.resolver.wait_for(record, self.credentials.propagation_timeout).await?;
+        let timeout_variable = match &self.credentials.provider {
+            Provider::Rfc2136(_) => "RFC2136_PROPAGATION_TIMEOUT",
+            Provider::Cloudflare(_) => "CF_PROPAGATION_TIMEOUT",
+            Provider::HttpHook(_) => "HTTPREQ_PROPAGATION_TIMEOUT",
+            Provider::Route53(_) => "AWS_PROPAGATION_TIMEOUT",
+        };
+        self.resolver.wait_for(record, self.credentials.propagation_timeout, timeout_variable).await?;
         tokio::time::sleep(SETTLE_DELAY).await;
         Ok(())
     }

@@ -74,8 +74,13 @@ impl Resolver {
 
     /// Waits until all name servers of the zone have the record. If a server never responds, this waits for the whole
     /// `limit` and then ignores that server. The ACME server may still reach that name server, because a firewall may
-    /// be blocking only this host.
-    pub(super) async fn wait_for(&self, record: &ChallengeRecord, limit: Duration) -> Result<(), String> {
+    /// be blocking only this host. `timeout_variable` names the setting for `limit` in the error.
+    pub(super) async fn wait_for(
+        &self,
+        record: &ChallengeRecord,
+        limit: Duration,
+        timeout_variable: &str,
+    ) -> Result<(), String> {
         let deadline = Instant::now() + limit;
         let servers = self.lookup(&record.zone, TYPE::NS).await?;
         let mut pending: Vec<String> = servers.targets().take(NAME_SERVERS_MAX).map(str::to_owned).collect();
@@ -104,7 +109,7 @@ impl Resolver {
                     return Ok(());
                 };
                 return Err(format!(
-                    "the TXT record {} did not reach the name server {server} within {} s: raise *_PROPAGATION_TIMEOUT \
+                    "the TXT record {} did not reach the name server {server} within {} s: raise {timeout_variable} \
                      in the DNS provider's secret, or set --acme-dns-resolvers if that server is not the public one",
                     record.name,
                     limit.as_secs()

@@ -74,9 +74,7 @@ impl Sizes {
             measurements.retain(|_, measurement| measurement.borrow().is_none());
         }
         if measurements.len() >= MAX_ENTRIES {
-            return Err(VolumeFailure::transient(
-                "the node is measuring the size of too many volumes; try again later",
-            ));
+            return Err(VolumeFailure::transient("the node is measuring the size of too many volumes at the moment"));
         }
         let (result, measurement) = watch::channel(None);
         measurements.insert(name.clone(), measurement.clone());
@@ -95,6 +93,6 @@ impl Sizes {
 
 async fn measure(engine: &dyn Engine, name: &VolumeName, permits: Arc<Semaphore>) -> Result<VolumeSize, VolumeFailure> {
     let work = VolumeWork::new(Arc::default(), permits.acquire_owned().await);
-    let too_slow = |_| VolumeFailure::permanent(format!("failed to measure volume {name} within an hour"));
+    let too_slow = |_| VolumeFailure::permanent(format!("measuring the size of volume {name} took over an hour"));
     tokio::time::timeout(MEASURE_TIMEOUT, engine.volume_measure(name, &work)).await.map_err(too_slow)?
 }

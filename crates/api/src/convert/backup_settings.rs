@@ -59,7 +59,9 @@ fn check_state_key(settings: &SwarmBackup, credentials: Credentials) -> Result<(
         })?),
         None if settings.schedule.is_some() => {
             return Err(Failure::invalid(format_args!(
-                "the swarm label {STATE_SCHEDULE_LABEL} requires a key that encrypts the swarm's state: add SWARM_BACKUP_KEY to the backup secret {secret}, or remove the label"
+                "the policy {STATE_SCHEDULE_LABEL} requires a key that encrypts the swarm's state: add \
+                 SWARM_BACKUP_KEY (from `swarmlite backup generate-key`) to the secret \"{secret}\", or remove the \
+                 policy"
             )));
         }
         None => {}
