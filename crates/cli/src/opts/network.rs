@@ -24,7 +24,8 @@ pub(crate) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
                 network.driver_opts.insert(key.trim().to_owned(), value.trim().to_owned());
             }
             // Docker parses these, but only `docker run` uses them.
-            "ip" | "ip6" | "link-local-ip" | "mac-address" | "gw-priority" => {
+            "gw-priority" => return Err("gw-priority is not supported for services".to_owned()),
+            "ip" | "ip6" | "link-local-ip" | "mac-address" => {
                 return Err(format!("{} is not supported for services: tasks cannot share an address", key.trim()));
             }
             key => return Err(format!("invalid field key {key}")),

@@ -122,22 +122,21 @@ fn long(text: &str) -> Result<Ports, String> {
             "host_ip" | "host-ip" => host_ips.push(parse_host_ip(&value)?),
             "mode" if value == "ingress" || value == "host" => mode = value,
             "mode" => return Err(format!("invalid publish mode value ({value}): must be either 'ingress' or 'host'")),
-            "target" => {
-                target = Some(
-                    range(&value).map_err(|_| format!("invalid target port ({value}): value must be an integer"))?,
-                )
-            }
-            "published" => {
-                published = Some(
-                    range(&value).map_err(|_| format!("invalid published port ({value}): value must be an integer"))?,
-                );
-            }
+            "target" => target = Some(range(&value).map_err(|()| invalid_port(&key, &value))?),
+            "published" => published = Some(range(&value).map_err(|()| invalid_port(&key, &value))?),
             _ => return Err(format!("invalid field key: {key}")),
         }
     }
     let target = target.ok_or_else(|| format!("invalid port publish, target is required: {text}"))?;
     pair(published, target, &protocol, &mode, &host_ips)
         .ok_or_else(|| format!("invalid port range in {text}: published and target must be of equal length"))
+}
+
+/// Returns Docker's error for an invalid `target=` or `published=` value.
+fn invalid_port(key: &str, value: &str) -> String {
+    let is_numeric = value.splitn(2, '-').all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()));
+    let reason = if is_numeric { "value out of range" } else { "invalid syntax" };
+    format!("invalid {key} port ({value}): value must be an integer: {reason}")
 }
 
 fn short(text: &str) -> Result<Ports, String> {

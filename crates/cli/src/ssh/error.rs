@@ -7,18 +7,23 @@ pub(super) const EXIT_SSH: i32 = 255;
 
 /// The error of an SSH connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot reach {destination} over SSH: {reason}")]
+#[error("{context}: {reason}")]
 pub(crate) struct SshError {
-    destination: String,
+    context: String,
     reason: String,
 }
 
 // === impl SshError ===
 
 impl SshError {
-    /// Creates an error. `reason` states the cause and, if possible, what to do next.
+    /// Creates an error for a failed connection. `reason` states the cause and, if possible, what to do next.
     pub(super) fn new(destination: &Destination, reason: impl Into<String>) -> SshError {
-        SshError { destination: destination.to_string(), reason: reason.into() }
+        SshError { context: format!("cannot reach {destination} over SSH"), reason: reason.into() }
+    }
+
+    /// Creates an error for a failure that follows a successful login.
+    pub(super) fn after_login(destination: &Destination, reason: impl Into<String>) -> SshError {
+        SshError { context: destination.to_string(), reason: reason.into() }
     }
 
     /// Explains why `ssh` exited, given its exit code and standard error.

@@ -54,6 +54,8 @@ pub(super) struct EarlyExit {
     pub(super) stdout: String,
     /// The end of the standard error.
     pub(super) stderr: String,
+    /// Whether the CLI gave up on the login. If so, `stderr` holds the reason.
+    pub(super) is_aborted: bool,
 }
 
 // === impl EarlyExit ===
@@ -62,6 +64,11 @@ impl EarlyExit {
     /// Converts the exit to an error. Unless `ssh` itself failed, the error also quotes standard output. The `nologin`
     /// shell prints its reason for rejecting a login there, and so do cloud images that disable root logins.
     pub(super) fn to_error(&self, destination: &Destination) -> SshError {
+        if self.is_aborted {
+            let login = destination.login_command();
+            let reason = format!("{}; check that `{login} true` finishes promptly and prints nothing", self.stderr);
+            return SshError::new(destination, reason);
+        }
         if self.code == Some(EXIT_SSH) {
             return SshError::from_exit(destination, self.code, &self.stderr);
         }
@@ -123,12 +130,12 @@ impl SshProcess {
                 let status = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
                 let code = status.ok().and_then(Result::ok).and_then(|status| status.code());
                 let stderr = String::from_utf8_lossy(&tail).into_owned();
-                return Err(EarlyExit { code, stdout: last_output, stderr });
+                return Err(EarlyExit { code, stdout: last_output, stderr, is_aborted: false });
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("the login took longer than {LOGIN_TIMEOUT:?}"),
         };
-        Err(EarlyExit { code: None, stdout: String::new(), stderr })
+        Err(EarlyExit { code: None, stdout: String::new(), stderr, is_aborted: true })
     }
 }
 

@@ -61,7 +61,7 @@ impl Session {
     pub(crate) async fn run(&self, words: &[&str], stdin: &[u8], timeout: Duration) -> Result<Output, SshError> {
         tokio::time::timeout(timeout, self.run_to_end(words, stdin)).await.unwrap_or_else(|_| {
             let reason = format!("a remote command did not finish within {timeout:?}, and may still be running");
-            Err(SshError::new(&self.destination, reason))
+            Err(SshError::after_login(&self.destination, reason))
         })
     }
 
@@ -91,14 +91,14 @@ impl Session {
         };
         let (status, ()) = futures::future::try_join(read, others)
             .await
-            .map_err(|error| SshError::new(destination, format!("a remote command failed: {error}")))?;
+            .map_err(|error| SshError::after_login(destination, format!("a remote command failed: {error}")))?;
         let (output, errors) = (String::from_utf8_lossy(&output), String::from_utf8_lossy(&errors));
         let stderr = errors.split_once(READY_LINE).map_or(&*errors, |(_, rest)| rest);
         match (status.code(), output.split_once(READY_LINE)) {
             (Some(code), Some((_, stdout))) if code != EXIT_SSH => {
                 Ok(Output { code, stdout: stdout.to_owned(), stderr: stderr.to_owned() })
             }
-            (Some(EXIT_SSH), _) => Err(SshError::new(destination, "the connection was lost; run the command again")),
+            (Some(EXIT_SSH), _) => Err(SshError::after_login(destination, "the SSH connection was lost")),
             (code, _) => Err(SshError::from_exit(destination, code, stderr)),
         }
     }

@@ -171,9 +171,10 @@ fn is_degraded(exit: &EarlyExit) -> bool {
 fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
     let (login, socket) = (destination.login_command(), destination.socket());
     let reason = match exit.code {
-        Some(EXIT_NOT_FOUND) => {
-            format!("`swarmlite` is not in the SSH user's PATH; install it with `swarmlite node add {destination}`")
-        }
+        Some(EXIT_NOT_FOUND) => format!(
+            "`swarmlite` is not in the SSH user's PATH; to install it and make the machine a swarm node, run \
+             `swarmlite node add {destination}`"
+        ),
         Some(code) if code == i32::from(EXIT_DENIED) => format!(
             "the user has no permission to use {socket}; run `usermod -aG swarmlite USER` as root on that machine"
         ),
@@ -186,7 +187,7 @@ fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
         ),
         _ => return exit.to_error(destination),
     };
-    SshError::new(destination, reason)
+    SshError::after_login(destination, reason)
 }
 
 #[cfg(test)]
@@ -241,13 +242,14 @@ mod tests {
         for (code, stderr, expected) in [
             (127, "sh: swarmlite: not found", "node add ann@one"),
             (77, "permission denied", "usermod -aG swarmlite"),
-            (69, "Welcome\nit is not an active manager\n", "SSH: it is not an active manager;"),
+            (69, "Welcome\nit is not an active manager\n", "ann@one: it is not an active manager;"),
             (1, "swarmlite: unknown command: swarmlite dial-stdio", "`ssh ann@one swarmlite COMMAND`"),
-            (75, "it has no contact with a leader", "SSH: it has no contact with a leader;"),
+            (75, "it has no contact with a leader", "ann@one: it has no contact with a leader;"),
             (142, "", "ended early (Log in as bob)"),
             (1, "Banner\n", "ended early (Log in as bob; Banner)"),
         ] {
-            let exit = EarlyExit { code: Some(code), stdout: "Log in as bob.\n".into(), stderr: stderr.into() };
+            let stdout = "Log in as bob.\n".to_owned();
+            let exit = EarlyExit { code: Some(code), stdout, stderr: stderr.into(), is_aborted: false };
             assert_eq!(is_degraded(&exit), code == 75);
             let error = explain(&"ann@one".parse().unwrap(), &exit);
             assert!(error.to_string().contains(expected), "{error}");

@@ -151,7 +151,10 @@ impl FromStr for AutoscalePolicy {
                 let number = value.parse::<u64>().ok().filter(|number| range.contains(number));
                 number.ok_or_else(|| invalid(&format!("a whole number from {} to {}", range.start(), range.end())))
             };
-            let percentage = || number(value.strip_suffix('%').unwrap_or(value), PERCENTAGES);
+            let percentage = || {
+                let expected = format!("a whole percentage from {} to {}", PERCENTAGES.start(), PERCENTAGES.end());
+                number(value.strip_suffix('%').unwrap_or(value), PERCENTAGES).map_err(|_| invalid(&expected))
+            };
             let delay = || {
                 let delay = parse_duration(value).filter(|delay| DELAYS.contains(delay));
                 delay.ok_or_else(|| invalid("a duration from 10s to 24h"))

@@ -182,7 +182,7 @@ impl<'a> Observation<'a> {
         }
         let gap = match self.coverage.covers(service) {
             true => "the real number may be higher, because a node's built-in proxy is not reporting its requests",
-            false => "the real number may be higher, because only requests through the built-in proxy are counted",
+            false => "it cannot scale down, because the built-in proxy does not serve all of its routes",
         };
         Recommendation { replicas: replicas.max(current), reason: format!("at least {reason}; {gap}") }
     }

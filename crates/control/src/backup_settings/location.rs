@@ -5,6 +5,8 @@ const LOCATION_BYTES_MAX: usize = 1024;
 
 const PASSWORD_IN_LOCATION: &str = "the location must not contain credentials, because everyone who can inspect the \
                                     swarm can read it; put them in the backup secret";
+const SFTP_PASSWORD: &str = "the location must not contain credentials, and SFTP passwords are not supported; set \
+                             SSH_PRIVATE_KEY in the backup secret";
 
 /// Checks that the text is an S3, SFTP or directory location in restic's syntax. The error never repeats the text,
 /// which may contain a password.
@@ -38,7 +40,7 @@ fn check_sftp(rest: &str) -> Result<(), &'static str> {
     let (rest, separator) = rest.strip_prefix("//").map_or((rest, ':'), |url| (url, '/'));
     let (user, address) = rest.rsplit_once('@').map_or((None, rest), |(user, address)| (Some(user), address));
     if user.is_some_and(|user| user.contains(':')) {
-        return Err(PASSWORD_IN_LOCATION);
+        return Err(SFTP_PASSWORD);
     }
     match address.split_once(separator) {
         Some((host, path)) if is_plain(host) && user.is_none_or(is_plain) && !path.is_empty() => Ok(()),

@@ -67,7 +67,8 @@ pub fn analyze(policy: &AutoPromotion, traffic: &TrafficComparison, elapsed: Dur
         return AnalysisResult::Promote(traffic.to_string());
     }
     let too_few = format!(
-        "too few requests: the canaries served {} and the old tasks {}, but each must serve {}",
+        "too few requests: the canaries served {} and the old tasks {}, but each version must serve {} \
+         (requests= in --update-canary-auto-promote)",
         canary.requests, stable.requests, policy.min_requests
     );
     match policy.on_timeout {
