@@ -51,7 +51,7 @@ pub struct CertificateGrant {
 
 /// The error for a root CA that cannot sign.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster's root certificate or its key cannot be used: {0}")]
+#[error("cannot use the root CA: {0}")]
 pub struct InvalidRoot(pub(crate) String);
 
 /// An error from creating a certificate.
@@ -64,10 +64,10 @@ pub enum IssueError {
     #[error("a node certificate must be valid for at least 1h, not {} s", .0.as_secs())]
     Expiry(Duration),
     /// Signing failed.
-    #[error("cannot create a certificate")]
+    #[error("cannot create a certificate: {0}")]
     Signing(#[source] rcgen::Error),
     /// The generated key could not be loaded.
-    #[error("cannot create a certificate: the TLS library rejected the newly generated private key")]
+    #[error("cannot create a certificate: the TLS library rejected the newly generated private key: {0}")]
     Key(#[source] rustls::Error),
 }
 
@@ -106,8 +106,8 @@ pub(crate) fn issuer_chain_pem(cluster: &Cluster) -> &str {
 pub(crate) fn root_from_der(der: Vec<u8>) -> Result<CertificateDer<'static>, InvalidRoot> {
     match X509Certificate::from_der(&der) {
         Ok(([], cert)) if cert.is_ca() => {}
-        Ok(_) => return Err(InvalidRoot("it is not a certificate authority".into())),
-        Err(_) => return Err(InvalidRoot("it is not a certificate".into())),
+        Ok(_) => return Err(InvalidRoot("the certificate is not marked as a CA (CA:TRUE)".into())),
+        Err(_) => return Err(InvalidRoot("the certificate cannot be parsed".into())),
     }
     Ok(CertificateDer::from(der))
 }
@@ -142,12 +142,14 @@ impl LocalCa {
         let cert = root_certificate(&root.cert_pem)?;
         if !root.has_key() {
             return Err(InvalidRoot(
-                "its key is held by an external CA, so the managers cannot sign certificates themselves".into(),
+                "its key is held by an external CA, but none is configured for it; set one with \
+                 `swarm update --external-ca`"
+                    .into(),
             ));
         }
         let key = KeyPair::from_pem(&root.key_pem).map_err(|_| InvalidRoot("the key cannot be parsed".into()))?;
         let (_, parsed) =
-            X509Certificate::from_der(&cert).map_err(|_| InvalidRoot("it is not a certificate".into()))?;
+            X509Certificate::from_der(&cert).map_err(|_| InvalidRoot("the certificate cannot be parsed".into()))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
             return Err(InvalidRoot("the key does not match the certificate".into()));
         }

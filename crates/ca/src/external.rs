@@ -218,8 +218,8 @@ impl ExternalSigner {
             chain_pem: issuer_chain_pem(cluster).to_owned(),
             attestation_key: attestation_key.ok_or_else(|| {
                 InvalidRoot(
-                    "an external CA is configured, but the swarm's state lacks the internal key that managers need to \
-                     request certificates from it"
+                    "an external CA is configured, but the swarm's state lacks the attestation key, with which \
+                     managers approve certificate requests"
                         .into(),
                 )
             })?,
@@ -337,14 +337,14 @@ impl SigningRequest<'_> {
 fn validate_times((from, until): (Duration, Duration), now: Duration) -> Result<(), ExternalCaError> {
     if from > now + CLOCK_SKEW_MAX {
         return Err(unusable(format!(
-            "it is not valid before {}; this node's clock shows {}",
+            "it is not valid before {}; the manager's clock shows {}",
             format_utc(from),
             format_utc(now)
         )));
     }
     if until < now + NODE_CERT_EXPIRY_MIN {
         return Err(unusable(format!(
-            "it expires at {}, in less than an hour; this node's clock shows {}",
+            "it expires at {}, in less than an hour; the manager's clock shows {}",
             format_utc(until),
             format_utc(now)
         )));

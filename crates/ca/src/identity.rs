@@ -54,16 +54,16 @@ pub struct Identity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The certificate, key or root cannot be parsed, or they do not match.
-    #[error("the node's TLS certificate or key cannot be used: {0}")]
+    #[error("{0}")]
     Invalid(String),
     /// Only some of the files exist.
-    #[error("the node's TLS file {missing} is missing; restore it, or leave the swarm and join again")]
+    #[error("{missing} is missing")]
     Incomplete {
         /// The missing file.
         missing: PathBuf,
     },
     /// An I/O error.
-    #[error("cannot {operation} {path}")]
+    #[error("cannot {operation} {path}: {source}")]
     Disk {
         /// `read`, `write` or `remove`.
         operation: &'static str,
@@ -85,20 +85,31 @@ impl Identity {
     /// Fails if a part cannot be parsed, the key does not match the certificate, or the certificate does not chain to a
     /// root.
     pub fn new(cert_chain_pem: String, key_pem: String, root_pem: String) -> Result<Identity, IdentityError> {
+        let labels = ["invalid TLS certificate", "invalid TLS key", "invalid root CA certificate"].map(String::from);
+        Identity::from_parts(cert_chain_pem, key_pem, root_pem, &labels)
+    }
+
+    /// Like [`Identity::new`]. An error begins with the label of the part that caused it.
+    fn from_parts(
+        cert_chain_pem: String,
+        key_pem: String,
+        root_pem: String,
+        [cert_label, key_label, root_label]: &[String; 3],
+    ) -> Result<Identity, IdentityError> {
         let invalid = |part: &str, reason: &dyn fmt::Display| IdentityError::Invalid(format!("{part}: {reason}"));
-        let chain = certificates(&cert_chain_pem).map_err(|e| invalid("certificate", &e))?;
-        let roots = root_certificates(&root_pem).map_err(|e| invalid("root certificate", &e))?;
-        let peer = Peer::from_certificate(&chain[0]).map_err(|e| invalid("certificate", &e))?;
-        let leaf = parse(&chain[0]).map_err(|e| invalid("certificate", &e))?;
-        parse_single_block(&key_pem, "PRIVATE KEY").map_err(|e| invalid("key", &e))?;
-        let key = KeyPair::from_pem(&key_pem).map_err(|_| invalid("key", &"it is not a PKCS#8 key"))?;
+        let chain = certificates(&cert_chain_pem).map_err(|e| invalid(cert_label, &e))?;
+        let roots = root_certificates(&root_pem).map_err(|e| invalid(root_label, &e.0))?;
+        let peer = Peer::from_certificate(&chain[0]).map_err(|e| invalid(cert_label, &e))?;
+        let leaf = parse(&chain[0]).map_err(|e| invalid(cert_label, &e))?;
+        parse_single_block(&key_pem, "PRIVATE KEY").map_err(|e| invalid(key_label, &e))?;
+        let key = KeyPair::from_pem(&key_pem).map_err(|_| invalid(key_label, &"it is not a PKCS#8 key"))?;
         if leaf.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
-            return Err(invalid("key", &"it does not match the certificate"));
+            return Err(invalid(key_label, &"it does not match the certificate"));
         }
         let issuer = issuer_of(&leaf, &chain[1..], &roots)
-            .ok_or_else(|| invalid("certificate", &"it was not signed by the root certificate"))?;
+            .ok_or_else(|| invalid(cert_label, &"it was not signed by the root certificate"))?;
         let (not_before, not_after) = validity(&leaf);
-        let issuance = IssuanceClaim::from_certificate(&chain[0]).map_err(|e| invalid("certificate", &e))?;
+        let issuance = IssuanceClaim::from_certificate(&chain[0]).map_err(|e| invalid(cert_label, &e))?;
         let Peer { node_id, role, cluster_id } = peer;
         Ok(Identity {
             node_id,
@@ -222,7 +233,8 @@ impl Identity {
             return if key.is_none() { Ok(None) } else { Err(missing(NODE_CERT_FILE)) };
         };
         let root = root.ok_or_else(|| missing(ROOT_CERT_FILE))?;
-        Identity::new(cert, key.ok_or_else(|| missing(KEY_FILE))?, root).map(Some)
+        let paths = [NODE_CERT_FILE, KEY_FILE, ROOT_CERT_FILE].map(|file| data_dir.join(file).display().to_string());
+        Identity::from_parts(cert, key.ok_or_else(|| missing(KEY_FILE))?, root, &paths).map(Some)
     }
 }
 

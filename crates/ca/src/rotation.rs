@@ -63,7 +63,7 @@ pub enum RejectedRoot {
     )]
     Subject,
     /// A certificate that the root signed failed verification.
-    #[error("certificates that the CA signs would not be accepted: {0}")]
+    #[error("nodes would reject certificates from the new root CA: {0}")]
     Unusable(String),
     /// A certificate could not be created.
     #[error(transparent)]
@@ -104,7 +104,7 @@ pub fn validate_root_certificate(cert_pem: &str, now: Duration) -> Result<String
         return Err(RejectedRoot::MultipleCertificates);
     }
     let cert_pem = pem_text("CERTIFICATE", &found[0]);
-    let cert = parse(&found[0]).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
+    let cert = parse(&found[0]).map_err(|_| RejectedRoot::Certificate("it is not an X.509 certificate".into()))?;
     let (from, until) = validity(&cert);
     if until < now.saturating_add(VALIDITY_MIN) {
         return Err(RejectedRoot::ExpiresTooSoon);
@@ -134,7 +134,8 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     (params.not_before, params.not_after) = (at(valid.not_before.timestamp())?, at(valid.not_after.timestamp())?);
 
     let old_der = root_certificate(&old.cert_pem)?;
-    let old_key = KeyPair::from_pem(&old.key_pem).map_err(|_| InvalidRoot("the key cannot be parsed".into()))?;
+    let old_key = KeyPair::from_pem(&old.key_pem)
+        .map_err(|_| InvalidRoot("the swarm's current CA key cannot be parsed".into()))?;
     let issuer = Issuer::from_ca_cert_der(&old_der, old_key).map_err(|e| InvalidRoot(e.to_string()))?;
     let key = SubjectPublicKeyInfo::from_der(new_cert.public_key().raw).map_err(IssueError::Signing)?;
     let crossed = params.signed_by(&key, &issuer).map_err(IssueError::Signing)?;

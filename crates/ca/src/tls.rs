@@ -45,7 +45,7 @@ pub enum TlsError {
     #[error("cannot set up TLS: {0}")]
     Material(String),
     /// rustls rejected the certificate or key.
-    #[error("cannot set up TLS")]
+    #[error("cannot load a local TLS certificate or key: {0}")]
     Rustls(#[from] rustls::Error),
 }
 

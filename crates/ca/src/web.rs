@@ -122,7 +122,7 @@ pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<
     let roots_pem = normalize_markers(&String::from_utf8_lossy(roots_pem));
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(roots_pem.as_bytes()).flatten());
     if roots.is_empty() {
-        return Err(rustls::Error::General("no trusted CA certificate was found".into()));
+        return Err(rustls::Error::General("the manager's trust store has no usable CA certificate".into()));
     }
     let config = ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(clock)))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?;
@@ -200,7 +200,7 @@ impl WebCertificate {
         });
         let names: Vec<String> = names.collect();
         if names.is_empty() {
-            return Err(invalid("its first certificate has no DNS name".into()));
+            return Err(invalid("the certificate has no DNS subject alternative name".into()));
         }
         // Let's Encrypt puts this in the issuer names of its staging environment.
         let is_staging = leaf.issuer().to_string().contains("(STAGING)");

@@ -32,6 +32,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest response that the client buffers in memory.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
+/// The advice for a TLS handshake that either side rejected.
+const MUTUAL_TLS_HINT: &str = "Mutual TLS is required: --tlscacert must be the CA that signed the daemon's \
+    certificate, and --tlscert (with --tlskey) must be signed by the CA in the daemon's --api-tls-ca";
 
 /// The address of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +62,8 @@ pub(crate) enum InvalidHost {
     Ssh(#[from] InvalidDestination),
     /// Any other malformed address.
     #[error(
-        "invalid host `{0}`: expected unix:///path/to/socket, ssh://USER@HOST or tcp://HOST:PORT (a remote host requires --tlsverify)"
+        "invalid host `{0}`: expected unix:///path/to/socket, ssh://USER@HOST or tcp://HOST:PORT \
+         (remote tcp:// requires --tlsverify)"
     )]
     Syntax(String),
     /// Plain TCP to a remote host would be neither encrypted nor authenticated.
@@ -85,9 +89,7 @@ pub(crate) enum ClientError {
     #[error(transparent)]
     Ssh(#[from] SshError),
     /// The connection was accepted, but the TLS handshake failed.
-    #[error(
-        "cannot connect to the Swarmlite daemon at {host}: {reason}. Mutual TLS is required: --tlscacert must be the CA that signed the daemon's certificate, and --tlscert (with --tlskey) must be signed by the CA in the daemon's --api-tls-ca"
-    )]
+    #[error("cannot connect to the Swarmlite daemon at {host}: {reason}")]
     Tls {
         /// The daemon's address.
         host: Host,
@@ -96,7 +98,8 @@ pub(crate) enum ClientError {
     },
     /// The daemon did not respond in time.
     #[error(
-        "the Swarmlite daemon at {host} did not respond to {operation} within {after:?}; the request may or may not have taken effect"
+        "the Swarmlite daemon at {host} did not respond to {operation} within {after:?}{}",
+        timeout_note(.operation)
     )]
     Timeout {
         /// The daemon's address.
@@ -197,6 +200,11 @@ impl fmt::Display for Host {
             Host::Tls { name, port } => write!(f, "tcp://{name}:{port}"),
         }
     }
+}
+
+/// Returns the end of a timeout message. Only a write has an unknown outcome.
+fn timeout_note(operation: &str) -> &'static str {
+    if operation.starts_with("GET ") { "" } else { "; the request may or may not have taken effect" }
 }
 
 /// Returns the TLS alert with which the server rejected this client, or `None` for any other error.
@@ -421,7 +429,7 @@ impl Client {
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port requires TLS, use --tlsverify")),
             // The server verifies the client certificate only after the client has finished its side of the handshake.
             // A rejection therefore appears here and not in `connect`.
-            (_, Some(reason)) => ClientError::Tls { host: self.host(), reason },
+            (_, Some(alert)) => ClientError::Tls { host: self.host(), reason: format!("{alert}. {MUTUAL_TLS_HINT}") },
             _ => broken(e.to_string()),
         })?;
         if response.status().is_success() {
@@ -456,7 +464,7 @@ impl Client {
         let (Host::Tls { name, .. }, Some(tls)) = (&self.host, &self.tls) else { return Ok(stream) };
         let no_tls = |reason: String| ClientError::Tls { host: self.host(), reason };
         match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect(name, stream)).await {
-            Ok(done) => done.map_err(|e| no_tls(e.to_string())),
+            Ok(done) => done.map_err(|e| no_tls(format!("{e}. {MUTUAL_TLS_HINT}"))),
             Err(_) => Err(no_tls(format!("TLS handshake timed out after {CONNECT_TIMEOUT:?}"))),
         }
     }
@@ -483,7 +491,7 @@ impl Client {
             };
             if let Ok(data) = frame.map_err(broken)?.into_data() {
                 if bytes.len() + data.len() > MAX_RESPONSE_BYTES {
-                    let reason = format!("the body exceeds {} MiB", MAX_RESPONSE_BYTES >> 20);
+                    let reason = format!("the body exceeds the CLI's limit of {} MiB", MAX_RESPONSE_BYTES >> 20);
                     return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
                 }
                 bytes.extend_from_slice(&data);

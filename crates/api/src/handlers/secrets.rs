@@ -188,7 +188,7 @@ fn check_certificate(
             }
         }
         (DependencyId::Config(_), ..) => Err(Failure::invalid(format_args!(
-            "a config must not hold a private key: create a secret with the label {label} instead"
+            "the label {label} is not allowed on a config: store the certificate and key in a secret with this label"
         ))),
     }
 }

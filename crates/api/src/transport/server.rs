@@ -208,7 +208,8 @@ impl Api {
             }
         };
         if let Err(e) = ended {
-            tracing::debug!(error = %e, "API connection failed");
+            let cause = std::error::Error::source(&e).map(tracing::field::display);
+            tracing::debug!(error = %e, cause, "API connection failed");
         }
     }
 }

@@ -121,7 +121,7 @@ pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), Cli
         BackupCommand::Upload(flags) => volume::upload_state(ctx, flags).await,
         BackupCommand::Verify(args) => {
             let backup = open(ctx, &args.file, &args.key).await?;
-            ctx.line(describe(&backup))
+            ctx.line(format_args!("{}\nThe backup is valid.", describe(&backup)))
         }
     }
 }
@@ -142,7 +142,9 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     while let Some(chunk) = response.next().await? {
         if file.len() + chunk.len() > BACKUP_BYTES_MAX {
             let max = BACKUP_BYTES_MAX >> 20;
-            return Err(CliError::text(format!("the backup exceeds the limit of {max} MiB: nothing was written")));
+            return Err(CliError::text(format!(
+                "the backup exceeds the fixed limit of {max} MiB: nothing was written"
+            )));
         }
         file.extend_from_slice(&chunk);
     }
@@ -205,7 +207,8 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         ctx.line("The swarm is locked: unlock the manager with `swarmlite swarm unlock` after it starts.")?;
     }
     ctx.line(
-        "Former managers are now workers. Reset each of them before its daemon starts again (see \"Starting over\" in the backup and disaster recovery guide), or keep its daemon stopped permanently.",
+        "Keep the former managers stopped until you reset them (see \"Starting over\" in the backup and disaster \
+         recovery guide). Otherwise they can run the old swarm alongside the restored one.",
     )
 }
 
