@@ -57,7 +57,9 @@ pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError>
         }
         buffer.drain(..used);
         if buffer.len() > MAX_EVENT_BYTES {
-            return Err(CliError::text(format!("the daemon sent an event of more than {MAX_EVENT_BYTES} bytes")));
+            return Err(CliError::text(format!(
+                "stopped reading events: the daemon sent an event of more than {MAX_EVENT_BYTES} bytes"
+            )));
         }
     }
     Ok(())

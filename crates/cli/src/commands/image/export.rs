@@ -216,5 +216,5 @@ fn strings(list: &Value) -> Vec<String> {
 }
 
 fn missing(part: &str) -> io::Error {
-    io::Error::other(format!("the image archive from Docker Engine does not contain {part}"))
+    io::Error::other(format!("the archive from `docker save` does not contain {part}"))
 }

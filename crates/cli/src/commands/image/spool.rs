@@ -102,7 +102,8 @@ impl SpooledBlob {
     /// Parses the file as JSON. It must fit in one chunk.
     pub(super) fn json<T: serde::de::DeserializeOwned>(&self) -> io::Result<T> {
         if self.blob.chunks.len() > 1 {
-            return Err(io::Error::other(format!("the image's metadata is larger than {} MiB", CHUNK_BYTES >> 20)));
+            let limit = CHUNK_BYTES >> 20;
+            return Err(io::Error::other(format!("the image's manifest or configuration is larger than {limit} MiB")));
         }
         Ok(serde_json::from_slice(&self.chunk(0)?)?)
     }

@@ -4,7 +4,7 @@
 //! a copy of a Docker node's task database (`tasks.db`), which `migrate --undo` needs.
 
 use super::host::{Host, MAX_FILE_BYTES};
-use super::{ask_key, ask_unlock_key, find_node, import, pair, prepare, report};
+use super::{ask_key, ask_unlock_key, find_docker_node, find_node, import, pair, prepare, report};
 use crate::commands::node::machine::with_advice;
 use crate::commands::node::upgrade::health_problem;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
@@ -43,7 +43,7 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Node of this swarm that replaces a node of the Docker swarm, if their hostnames differ
-    #[arg(long, value_name = "OLD=NEW", value_parser = pair)]
+    #[arg(long, value_name = "OLD=NEW", value_parser = node_mapping)]
     node: Vec<(String, String)>,
     #[command(flatten)]
     plan: PlanFlag,
@@ -59,6 +59,10 @@ pub(super) struct TaskDatabaseArgs {
     source: PathBuf,
     /// File to write
     target: PathBuf,
+}
+
+fn node_mapping(text: &str) -> Result<(String, String), &'static str> {
+    pair(text).ok_or("expected OLD=NEW: the hostnames or IDs of a Docker node and its replacement in this swarm")
 }
 
 /// Runs `migrate export`.
@@ -141,14 +145,16 @@ fn match_nodes(
 ) -> Result<NodeIds, CliError> {
     let mut ids = NodeIds::new();
     for (old, new) in &args.node {
-        ids.insert(find_node(&swarm.nodes, old)?.id.clone(), find_node(nodes, new)?.id.clone());
+        ids.insert(find_docker_node(swarm, old)?.id.clone(), find_node(nodes, new, "this swarm")?.id.clone());
     }
     for old in &swarm.nodes {
         let name = &old.description.hostname;
-        match find_node(nodes, ids.get(&old.id).unwrap_or(name)) {
+        let is_ambiguous = nodes.iter().filter(|node| node.description.hostname == *name).count() > 1;
+        match find_node(nodes, ids.get(&old.id).unwrap_or(name), "this swarm") {
             Ok(new) => {
                 ids.insert(old.id.clone(), new.id.clone());
-                findings.blockers.extend(health_problem(new).map(|problem| problem + ": bring the node back"));
+                let advise = |problem: String| format!("in the Swarmlite swarm, {problem}: bring the node back");
+                findings.blockers.extend(health_problem(new).map(advise));
                 if new.spec.role != old.spec.role {
                     findings.differences.push(format!(
                         "Docker node {name} is a {}, but its replacement in this swarm is a {}",
@@ -157,9 +163,19 @@ fn match_nodes(
                 }
             }
             Err(_) => match swarm.services.iter().find(|service| swarm.needs_node(service, &old.id)) {
+                Some(service) if is_ambiguous => findings.blockers.push(format!(
+                    "service {} needs node {name}, but several nodes of this swarm have that hostname: choose one \
+                     with --node {}=NEW-ID",
+                    service.spec.name, old.id
+                )),
                 Some(service) => findings.blockers.push(format!(
                     "service {} needs node {name}: add that node, or name its replacement with --node {name}=NEW",
                     service.spec.name
+                )),
+                None if is_ambiguous => findings.differences.push(format!(
+                    "Docker node {name} matches several nodes of this swarm, so its labels are not imported: choose \
+                     one with --node {}=NEW-ID",
+                    old.id
                 )),
                 None => findings
                     .differences
@@ -238,11 +254,11 @@ async fn open(ctx: &Context, path: &Path, key: &Key) -> Result<DockerSwarm, CliE
 
 async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
     let metadata = path.metadata().map_err(|error| cannot_read(path, error))?;
-    if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES as u64 {
-        return Err(cannot_read(
-            path,
-            format_args!("it is not a regular file, or it is larger than {} MiB", MAX_FILE_BYTES >> 20),
-        ));
+    if !metadata.is_file() {
+        return Err(cannot_read(path, "it is not a regular file"));
+    }
+    if metadata.len() > MAX_FILE_BYTES as u64 {
+        return Err(cannot_read(path, format_args!("it is larger than {} MiB", MAX_FILE_BYTES >> 20)));
     }
     Ok(ctx.disk.read(path).await.map_err(|error| cannot_read(path, error))?.unwrap_or_default())
 }

@@ -115,6 +115,7 @@ async fn wait_for_tasks(ctx: &Context, swarm: &DockerSwarm, ids: &NodeIds) -> Re
         let late: Vec<String> = current.iter().filter(is_late).map(|service| service.spec.name.clone()).collect();
         if late.is_empty() || Instant::now() >= deadline {
             let mut problems = moved_tasks(swarm, ids, &ctx.client.get::<Vec<Task>>("/tasks", &[]).await?, &current);
+            problems.iter_mut().for_each(|problem| problem.push_str("; the migration did not copy the data"));
             problems.extend(
                 late.iter().map(|name| format!("some tasks of service {name} did not start within {START_TIMEOUT:?}")),
             );

@@ -6,7 +6,7 @@
 //! encrypted with a key that is stored in the same directory.
 
 use super::host::Host;
-use super::{MigrateArgs, ask_unlock_key, destination, find_node};
+use super::{MigrateArgs, ask_unlock_key, destination, find_docker_node};
 use crate::commands::node::machine::{Machine, parallel_logins, run_all, with_advice};
 use crate::context::Context;
 use crate::error::CliError;
@@ -82,14 +82,13 @@ impl Migration {
     /// Reads the record from the manager, and connects to the other nodes.
     pub(super) async fn load(manager: Machine, args: &MigrateArgs) -> Result<Migration, CliError> {
         let host = Host::Remote(&manager);
-        let key = match host.read(&format!("{DIRECTORY}/key")).await?.try_into() {
-            Ok(bytes) => Key::from_bytes(bytes),
-            Err(_) => ask_unlock_key().await?,
+        let (key, source) = match host.read(&format!("{DIRECTORY}/key")).await?.try_into() {
+            Ok(bytes) => (Key::from_bytes(bytes), format!("the key in {DIRECTORY}/key")),
+            Err(_) => (ask_unlock_key().await?, "the Docker unlock key that you entered".to_owned()),
         };
         let path = format!("{DIRECTORY}/record");
-        let record = migrate::decrypt(&host.read(&path).await?, &key).map_err(|error| {
-            manager.error(format!("cannot read {path}: {error}; with autolock, enter the Docker swarm's unlock key"))
-        })?;
+        let record = migrate::decrypt(&host.read(&path).await?, &key)
+            .map_err(|error| manager.error(format!("cannot read {path} with {source}: {error}")))?;
         Migration::connect(manager, args, record, key).await
     }
 
@@ -101,11 +100,11 @@ impl Migration {
         key: Key,
     ) -> Result<Migration, CliError> {
         for (name, destination) in &args.ssh {
-            let id = &find_node(&record.swarm.nodes, name)?.id;
+            let id = &find_docker_node(&record.swarm, name)?.id;
             record.members.iter_mut().filter(|m| m.node.id == *id).for_each(|m| m.destination.clone_from(destination));
         }
         for name in &args.skip_node {
-            let id = &find_node(&record.swarm.nodes, name)?.id;
+            let id = &find_docker_node(&record.swarm, name)?.id;
             if record.members[0].node.id == *id {
                 return Err(manager.error("--skip-node cannot name this manager: it stores the migration's state"));
             }

@@ -44,7 +44,7 @@ pub(crate) struct MigrateArgs {
     #[command(flatten)]
     plan: PlanFlag,
     /// SSH destination of a node (default: the node's swarm address, with the same SSH user and port as the manager)
-    #[arg(long, value_name = "NODE=DESTINATION", value_parser = pair)]
+    #[arg(long, value_name = "NODE=DESTINATION", value_parser = ssh_mapping)]
     ssh: Vec<(String, String)>,
     /// Return to the Docker swarm as it was before the migration
     #[arg(long)]
@@ -68,9 +68,12 @@ enum MigrateCommand {
     RestoreTasks(file::TaskDatabaseArgs),
 }
 
-fn pair(text: &str) -> Result<(String, String), &'static str> {
-    let (node, value) = text.split_once('=').ok_or("expected NODE=VALUE, where NODE is a hostname or node ID")?;
-    Ok((node.to_owned(), value.to_owned()))
+fn pair(text: &str) -> Option<(String, String)> {
+    text.split_once('=').map(|(node, value)| (node.to_owned(), value.to_owned()))
+}
+
+fn ssh_mapping(text: &str) -> Result<(String, String), &'static str> {
+    pair(text).ok_or("expected NODE=[USER@]HOST[:PORT], where NODE is a hostname or node ID")
 }
 
 /// Runs the command.
@@ -155,12 +158,16 @@ async fn ask_unlock_key() -> Result<Key, CliError> {
     ask_key("the Docker swarm's unlock key", KeyFormat::Unlock).await
 }
 
-/// Returns the only node that has this ID or hostname.
-fn find_node<'a>(nodes: &'a [docker_api::Node], name: &str) -> Result<&'a docker_api::Node, CliError> {
+fn find_docker_node<'a>(swarm: &'a migrate::DockerSwarm, name: &str) -> Result<&'a docker_api::Node, CliError> {
+    find_node(&swarm.nodes, name, "the Docker swarm")
+}
+
+/// Returns the only node that has this ID or hostname. `swarm` names the nodes' swarm in errors.
+fn find_node<'a>(nodes: &'a [docker_api::Node], name: &str, swarm: &str) -> Result<&'a docker_api::Node, CliError> {
     let found: Vec<_> = nodes.iter().filter(|node| node.id == name || node.description.hostname == name).collect();
     match found[..] {
         [node] => Ok(node),
-        [] => Err(CliError::text(format!("node {name} not found: use a hostname or a full ID from `node ls`"))),
+        [] => Err(CliError::text(format!("node {name} not found in {swarm}: use a hostname or a full node ID"))),
         _ => {
             let ids = Vec::from_iter(found.iter().map(|node| format!("{} ({})", node.id, node.status.addr))).join(", ");
             Err(CliError::text(format!("several nodes have the hostname {name}: use one of the IDs {ids}")))

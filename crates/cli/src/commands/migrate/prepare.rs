@@ -166,7 +166,7 @@ async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
         nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()
     };
-    let changed = || CliError::text("the Docker swarm's nodes changed during the migration: run the command again");
+    let changed = || CliError::text("another client added, removed or updated a Docker node: run the command again");
     if specs(&Host::Remote(migration.manager()).get::<Vec<Node>>("/nodes").await?)
         != specs(&migration.record.swarm.nodes)
     {

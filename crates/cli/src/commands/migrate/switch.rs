@@ -46,7 +46,9 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
     // Only warn if the CLI context cannot be saved. Stopping here would leave the services down.
     match contexts::save(&args.new_swarm, &created.id, &managers).await {
         Ok(()) => ctx.line(format!("Saved the swarm as context {}", args.new_swarm))?,
-        Err(error) => ctx.note(format_args!("Warning: the migration continues without saving a context: {error}")),
+        Err(error) => ctx.note(format_args!(
+            "Warning: {error}\nThe migration continues. You can add a context later with `docker context create`."
+        )),
     }
     let problems = import::services(ctx, swarm, &ids).await?;
     migration.enter(Phase::Done).await?;

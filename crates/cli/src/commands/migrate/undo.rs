@@ -23,7 +23,7 @@ pub(super) async fn run(
         migration.require_paused().await?;
         migration.everywhere("pass the checks", "check_undo", "").await.map_err(with_advice("Nothing was changed."))?;
         if !args.force {
-            let advice = "Nothing was changed. To undo even if tasks may start with outdated data, add --force.";
+            let advice = "Nothing was changed. To undo anyway, add --force; tasks may then start with outdated data.";
             check_locations(ctx, migration).await.map_err(with_advice(advice))?;
         }
     }
@@ -32,10 +32,18 @@ pub(super) async fn run(
         return Err(CliError::Silent(EXIT_CHANGES));
     }
     let undone = match phase {
-        Phase::Preparing => prepare::cancel(migration).await,
+        Phase::Preparing => prepare::cancel(migration).await.map(|()| Vec::new()),
         _ => restore(ctx, args, migration, phase).await,
     };
-    undone.map_err(with_advice("Correct the problem, and run the same command again to continue."))?;
+    let problems = undone.map_err(with_advice("Correct the problem, and run the same command again to continue."))?;
+    if !problems.is_empty() {
+        return Err(CliError::text(format!(
+            "The nodes remain paused, because Docker could start these tasks without their data:\n  {}\nConstrain \
+             their services to the nodes with the data (a constraint affects every replica), or scale them to zero. \
+             Then run the same command with --force to activate the nodes.",
+            problems.join("\n  ")
+        )));
+    }
     ctx.line("The Docker swarm has been restored.")
 }
 
@@ -76,14 +84,22 @@ async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), Cli
     }
     for node in nodes.iter().filter(|node| node.status.state == "ready" && !ids.values().any(|id| *id == node.id)) {
         problems.push(format!(
-            "node {} joined after the migration: remove it from the Swarmlite swarm before you use --undo",
+            "node {} joined after the migration, so --undo would not stop its tasks: remove it from the Swarmlite \
+             swarm first",
             node.description.hostname
         ));
     }
     if problems.is_empty() { Ok(()) } else { Err(CliError::text(problems.join("\n"))) }
 }
 
-async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase: Phase) -> Result<(), CliError> {
+/// Restores the Docker swarm. If tasks could start without their data and `--force` is not set, leaves the nodes paused
+/// and returns a line for each such task.
+async fn restore(
+    ctx: &Context,
+    args: &MigrateArgs,
+    migration: &Migration,
+    phase: Phase,
+) -> Result<Vec<String>, CliError> {
     if phase <= Phase::Undoing {
         ctx.line("Stopping the Swarmlite swarm")?;
         migration.enter(Phase::Undoing).await?;
@@ -101,12 +117,17 @@ async fn restore(ctx: &Context, args: &MigrateArgs, migration: &Migration, phase
         migration.start_docker().await?;
         ctx.line("Starting the services")?;
         let tasks = wait_for_tasks(migration).await?;
-        keep_tasks_with_data(ctx, migration, &tasks, args.force).await?;
+        let problems = keep_tasks_with_data(ctx, migration, &tasks).await?;
+        if !problems.is_empty() && !args.force {
+            return Ok(problems);
+        }
         migration.set_availability("active").await?;
         migration.enter(Phase::Restored).await?;
     }
     migration.finish("finish_undo").await?;
-    ctx.line(format!("On every node, Swarmlite's state was moved to {DIRECTORY}.undone-<timestamp>."))
+    ctx.line(format!("On every node, Swarmlite's state was moved to {DIRECTORY}.undone-*."))?;
+    ctx.line("It contains secrets, so delete it once the Docker swarm works.")?;
+    Ok(Vec::new())
 }
 
 /// Returns whether a task has a new container yet, or `None` if the task has ended.
@@ -134,13 +155,8 @@ async fn wait_for_tasks(migration: &Migration) -> Result<Vec<Task>, CliError> {
 /// Docker may use any of them to replace a task that did not restart.
 ///
 /// If such a task has local data and is its service's only replica, this function constrains the service to the task's
-/// node. If the service has more replicas, the function fails unless `force` is set.
-async fn keep_tasks_with_data(
-    ctx: &Context,
-    migration: &Migration,
-    tasks: &[Task],
-    force: bool,
-) -> Result<(), CliError> {
+/// node. If the service has more replicas, the function returns a line for the task instead.
+async fn keep_tasks_with_data(ctx: &Context, migration: &Migration, tasks: &[Task]) -> Result<Vec<String>, CliError> {
     let (swarm, mut problems) = (&migration.record.swarm, Vec::new());
     for service in &swarm.services {
         let (name, replicas) = (&service.spec.name, service.spec.mode.replicated.as_ref().and_then(|m| m.replicas));
@@ -168,13 +184,5 @@ async fn keep_tasks_with_data(
             }
         }
     }
-    if problems.is_empty() || force {
-        return Ok(());
-    }
-    Err(CliError::text(format!(
-        "The nodes remain paused, because Docker could start these tasks without their data:\n  {}\nConstrain their \
-         services to the nodes with the data or scale them to zero, and then run the same command with --force to \
-         activate the nodes.",
-        problems.join("\n  ")
-    )))
+    Ok(problems)
 }

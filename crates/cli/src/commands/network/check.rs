@@ -3,7 +3,7 @@
 use crate::client::decode;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::{json, table};
+use crate::format::{count, json, table};
 use clap::Args;
 use docker_api::{CheckedNode, NetworkCheck, NetworkCheckRequest, PathCounts};
 
@@ -50,10 +50,12 @@ fn format_report(check: &NetworkCheck) -> String {
     let mut out = table::align(&table, 0, table::PADDING);
     match check.nodes.len() - shown {
         0 => {}
-        more if shown >= at_fault => out.push_str(&format!("and {more} more nodes without problems\n")),
-        more => out.push_str(&format!("and {more} more nodes (use --format json to see all)\n")),
+        more if shown >= at_fault => out.push_str(&format!("and {} without problems\n", count(more, "more node"))),
+        more => out.push_str(&format!("and {} (use --format json to see all)\n", count(more, "more node"))),
     }
-    if check.left_out > 0 {
+    if check.left_out == 1 {
+        out.push_str("1 other node was not tested; pass its name as an argument to test it\n");
+    } else if check.left_out > 1 {
         out.push_str(&format!(
             "{} other nodes were not tested; pass their names as arguments to test them\n",
             check.left_out
@@ -67,7 +69,7 @@ fn format_report(check: &NetworkCheck) -> String {
     check.faults.iter().take(MAX_FAULTS).for_each(|fault| out.push_str(&format!("- {fault}\n")));
     match check.faults.len().saturating_sub(MAX_FAULTS) {
         0 => {}
-        more => out.push_str(&format!("and {more} more problems (use --format json to see all)\n")),
+        more => out.push_str(&format!("and {} (use --format json to see all)\n", count(more, "more problem"))),
     }
     out
 }

@@ -88,10 +88,13 @@ impl<'a> Setup<'a> {
         let mut problems = facts.problems();
         let member = facts.membership();
         if member.is_some_and(|member| !target.includes(member)) {
-            problems.push(
-                "it is a member of another swarm: select that swarm with --context or -H, or run `swarmlite leave` on the machine"
-                    .into(),
-            );
+            let problem = if facts.is_migrating {
+                "it is already a member of a Swarmlite swarm: run `swarmlite swarm leave` on it"
+            } else {
+                "it is a member of another swarm: select that swarm with --context or -H, or run \
+                 `swarmlite swarm leave` on the machine"
+            };
+            problems.push(problem.into());
         }
         let has_usable_package = facts.has("package") && facts.has("token-stdin") && facts.swarm.is_some();
         // Only `node upgrade` replaces the software of a swarm member, because nodes must be upgraded in a specific

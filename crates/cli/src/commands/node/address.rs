@@ -31,7 +31,7 @@ pub(super) fn of_first_node(facts: &Facts) -> Result<IpAddr, String> {
     let best_rank = candidates.iter().map(|(_, address)| rank(address)).min();
     let best: Vec<_> = candidates.into_iter().filter(|(_, address)| Some(rank(address)) == best_rank).collect();
     match best[..] {
-        [] => Err("it has no usable IP address: specify one with --advertise-addr".into()),
+        [] => Err("cannot detect an IP address to advertise: specify one with --advertise-addr".into()),
         [(_, address)] => Ok(*address),
         _ => {
             let list: Vec<_> = best.iter().map(|(interface, address)| format!("{address} on {interface}")).collect();

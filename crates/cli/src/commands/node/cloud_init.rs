@@ -5,9 +5,9 @@ use super::add_plan::manager_addresses;
 use super::machine::{COMMON, INSTALL, PREREQUISITES, ROUTE};
 use super::software::Software;
 use crate::client::decode;
-use crate::commands::join_token;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::opts;
 use clap::Args;
 use docker_api::{GoDuration, Node, TokenCreateRequest, TokenCreateResponse};
 use std::collections::BTreeMap;
@@ -26,8 +26,15 @@ pub(super) struct CloudInitFlags {
     #[arg(long, value_name = "URL", conflicts_with = "machines")]
     package_url: Option<String>,
     /// With --print-cloud-init, how long the script's join token is valid (ns|us|ms|s|m|h) (default 720h)
-    #[arg(long, value_name = "duration", value_parser = join_token::ttl, conflicts_with = "machines")]
+    #[arg(long, value_name = "duration", value_parser = positive_duration, conflicts_with = "machines")]
     token_ttl: Option<GoDuration>,
+}
+
+fn positive_duration(text: &str) -> Result<GoDuration, String> {
+    match opts::duration(text)? {
+        GoDuration(0) => Err("must be greater than 0".to_owned()),
+        duration => Ok(duration),
+    }
 }
 
 /// Creates a join token, and prints the script that contains it.
@@ -39,7 +46,7 @@ pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, software: &[Sof
     let [software] = software else { return Err(CliError::text("--print-cloud-init takes only one --package")) };
     let managers = manager_addresses(&ctx.client.get::<Vec<Node>>("/nodes", &[]).await?);
     if managers.is_empty() {
-        return Err(CliError::text("no manager is reachable: see `swarmlite node ls`"));
+        return Err(CliError::text("the swarm lists no manager as reachable: see `swarmlite node ls`"));
     }
     let ttl = flags.token_ttl.unwrap_or(DEFAULT_TTL);
     let request = TokenCreateRequest { role: "worker".into(), ttl, uses: 0, labels: BTreeMap::new() };

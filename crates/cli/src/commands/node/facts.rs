@@ -47,6 +47,8 @@ pub(crate) struct Facts {
     running: Vec<String>,
     /// The difference between the machine's clock and the local one.
     clock_skew: Duration,
+    /// Whether the checks are for `migrate`, whose errors need different advice.
+    pub(super) is_migrating: bool,
 }
 
 impl Facts {
@@ -84,6 +86,7 @@ impl Facts {
 
     /// Returns the facts as they will be once the engine has left its Docker swarm.
     pub(crate) fn without_docker_swarm(mut self) -> Facts {
+        self.is_migrating = true;
         self.engine.iter_mut().for_each(|(_, swarm_mode)| swarm_mode.clear());
         self.ports.retain(|port| !matches!(port.as_str(), "2377/tcp" | "7946/udp" | "4789/udp"));
         self
@@ -113,7 +116,9 @@ impl Facts {
     pub(super) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if !self.system.split(' ').any(|id| id == "debian" || id == "ubuntu") || !self.has("systemd") {
-            return vec!["the system is not Debian or Ubuntu with systemd: install Swarmlite manually".into()];
+            let advice =
+                if self.is_migrating { "use `swarmlite migrate export` instead" } else { "install Swarmlite manually" };
+            return vec![format!("the system is not Debian or Ubuntu with systemd: {advice}")];
         }
         if !self.has("ip") {
             problems.push("the `ip` command is missing: install the package iproute2".into());
@@ -125,7 +130,7 @@ impl Facts {
             Some("active") => {}
             Some("locked") => problems.push("it is a locked manager: run `swarmlite swarm unlock` on it".into()),
             Some(state) => problems.push(format!(
-                "its swarm state is {state:?}: see `swarmlite info` on it, or reset it with `swarmlite leave`"
+                "its swarm state is {state:?}: see `swarmlite info` on it, or reset it with `swarmlite swarm leave`"
             )),
         }
         problems
@@ -151,7 +156,8 @@ impl Facts {
             }
             let release = version.split(['+', '-']).next().unwrap_or_default();
             if major_minor(release).is_some_and(|v| v < (20, 10)) || matches!(release, "29.0.0" | "29.0.1" | "29.0.2") {
-                problems.push(format!("Docker Engine {version} is not supported: upgrade it"));
+                let minimum = if release.starts_with("29.") { "29.0.3" } else { "20.10" };
+                problems.push(format!("Docker Engine {version} is not supported: upgrade it to {minimum} or later"));
             }
         }
         let in_use: Vec<&str> = PORTS.into_iter().filter(|port| self.ports.contains(*port)).collect();
