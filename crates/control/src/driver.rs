@@ -148,6 +148,7 @@ impl Driver {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::NotManager | ProposeError::Deposed { .. }) => return Err(Stopped),
                 Err(error) => {
+                    let error = cause_of(&error);
                     tracing::debug!(%error, "cannot yet confirm whether a Raft write was committed; retrying");
                     self.back_off().await;
                 }
@@ -283,10 +284,15 @@ impl Driver {
                 self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {
-                tracing::warn!(%error, "a batch of task changes was too large for the Raft log; retrying with fewer");
+                tracing::warn!(
+                    changes = error.changes,
+                    bytes = error.bytes,
+                    "a batch of task changes was too large for the Raft log; retrying with fewer"
+                );
                 self.budget = self.budget.halved();
             }
             ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } => {
+                let error = cause_of(&error);
                 tracing::warn!(%error, "cannot confirm that an automatic change to the swarm's state was committed; checking the state again");
                 self.back_off().await;
                 return self.barrier().await;
@@ -303,5 +309,13 @@ impl Driver {
 
     fn now(&self) -> Timestamp {
         Timestamp::from_unix(self.clock.unix_now())
+    }
+}
+
+/// Describes a failed proposal for the log. Omits the advice to check before retrying, because the driver does both.
+fn cause_of(error: &ProposeError) -> String {
+    match error {
+        ProposeError::Unknown { reason } => reason.clone(),
+        other => other.to_string(),
     }
 }

@@ -25,7 +25,7 @@ pub enum ImageRejection {
     NotFound(String),
     /// The swarm still needs the image. The second field describes what uses it.
     #[error(
-        "cannot remove image {0}: {1} needs it; update or remove the service first, or use --force to remove only the tag"
+        "cannot remove image {0}: {1} needs it; try again when nothing uses it, or use --force to remove only the tag"
     )]
     InUse(String, String),
     /// The named node runs an earlier release, which cannot store or download pushed images.
@@ -103,7 +103,7 @@ pub fn push(state: &Snapshot, mut image: Image, now: Timestamp) -> Result<Transa
         Some(existing) => {
             image.tags.extend(existing.tags.iter().cloned());
             if image.tags.len() > MAX_TAGS {
-                return Err(ImageRejection::Limit(MAX_TAGS, "tags for one image"));
+                return Err(ImageRejection::Limit(MAX_TAGS, "tags for one image ID"));
             }
             tx.update(Image { meta: existing.meta.clone(), ..image })
         }

@@ -247,7 +247,7 @@ impl std::fmt::Display for InUse {
             write!(
                 f,
                 "; it holds the only certificate for a routed host: add another certificate or remove the route first, or stop \
-                 serving it with `secret update --label-rm {} {}`",
+                 serving it with `swarmlite secret update --label-rm {} {}`",
                 DependencySpec::CERTIFICATE,
                 self.name
             )?;

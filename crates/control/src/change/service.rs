@@ -250,7 +250,8 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
     let warnings = needed.into_iter().filter(|(port, _)| is_new(*port)).map(|((_, number), traffic)| {
         let name = &spec.name;
         format!(
-            "port {number} of every node now goes to service {name}, including {traffic}; to avoid this, publish another port or use mode=host"
+            "port {number} of every node now goes to service {name}, including {traffic}; to avoid this, publish \
+             another port, or use mode=host on nodes where the port is free"
         )
     });
     let warnings: Vec<String> = warnings.collect();

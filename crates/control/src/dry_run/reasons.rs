@@ -34,7 +34,7 @@ pub(super) fn placed(
         Some(s) if is_outdated(s, before) => (StepAction::Restart, updated(s, before)),
         Some(s) if rebalance::is_requested(&s.progress) && moves => (StepAction::Move, REBALANCED.into()),
         _ if moves => (StepAction::Move, unsuited(before, names)),
-        _ => (StepAction::Restart, "the task is replaced".into()),
+        _ => (StepAction::Restart, "a new task replaces the previous one on the same node".into()),
     }
 }
 

@@ -204,8 +204,8 @@ impl Notes {
     fn limits(&mut self, run_result: &RunResult, steps: &[DryRunStep], unplaced: usize) {
         match run_result.records.omitted {
             0 => {}
-            1 => self.0.push("1 more step is not shown".into()),
-            n => self.0.push(format!("{n} more steps are not shown")),
+            1 => self.0.push("1 more step is over the plan's size limit and not shown".into()),
+            n => self.0.push(format!("{n} more steps are over the plan's size limit and not shown")),
         }
         match unplaced {
             _ if steps.is_empty() => {}
@@ -225,7 +225,7 @@ impl Notes {
             let state = service.current_update().map(|u| u.state);
             if matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused)) {
                 self.0.push(format!(
-                    "the update of {name} is paused: its tasks are not replaced until the service is updated again"
+                    "the update of {name} is paused: the rollout does not continue until the service is updated again"
                 ));
             }
             if service.active_canary().is_some() && state == Some(UpdateState::Updating) {

@@ -52,7 +52,7 @@ pub fn what_if(
     for (id, node) in &mut nodes {
         if kill.contains(id) && node.status.state != NodeState::Down {
             (node.status.state, node.status.since) = (NodeState::Down, now);
-            node.status.message = "assumed to be down for this plan".into();
+            node.status.message = "simulated".into();
         }
         if drain.contains(id) {
             node.spec.availability = Availability::Drain;

@@ -154,7 +154,7 @@ fn problems(parsed: &ParsedLabels) -> impl Iterator<Item = (&str, String)> {
         let auth = route.middlewares.authenticators().find(|auth| auth.resolution == Resolution::Failed)?;
         Some((
             &route.name,
-            format!("forwardauth service {} is unknown or ambiguous: use the full name of a service", auth.host),
+            format!("authentication service {} is unknown or ambiguous: use the full name of a service", auth.host),
         ))
     }
     let errors =

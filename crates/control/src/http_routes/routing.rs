@@ -3,6 +3,7 @@
 
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
+use crate::plural::pluralize;
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
 use routes::{
     AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable,
@@ -121,7 +122,8 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
             (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
         Some(match (is_redirect, by.1.is_active) {
             (true, _) => format!(
-                "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both routes the same middlewares to serve these requests on port 80"
+                "some requests for {loser} are redirected to HTTPS, because they also match {winner}, which \
+                 restricts access: give both routes the same middlewares to serve these requests on port 80"
             ),
             (false, true) => format!(
                 "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: \
@@ -138,7 +140,7 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
     let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
     all.into_iter()
         .take(OVERRIDES_MAX)
-        .chain(more.map(|more| format!("{more} more routes are overridden by other routes")))
+        .chain(more.map(|more| format!("{} not shown", pluralize(more, "more route conflict", "more route conflicts"))))
         .collect()
 }
 

@@ -76,7 +76,7 @@ pub fn advise(snapshot: &Snapshot, group: &RaftGroup, now: Timestamp) -> Autopil
     if advice.lines.is_empty() && advice.step.is_none() && policy.on {
         let spares = spares(snapshot).map(|n| name(n)).collect::<Vec<_>>();
         let spares = if spares.is_empty() { "none".to_owned() } else { spares.join(", ") };
-        advice.lines.push(format!("no manager is lost; spare managers: {spares}"));
+        advice.lines.push(format!("no manager is lost; spares that can be promoted: {spares}"));
     }
     if !policy.on && !advice.lines.is_empty() {
         advice.lines.insert(0, "autopilot is off: these actions are not taken automatically".into());
@@ -207,12 +207,13 @@ fn continue_replacement(
     let Some(lost) = lost else { return Some(AutopilotAction::Finish { spare: id() }) };
     let (lost_name, spare_name) = (name(lost), name(spare));
     if lost.status.state == NodeState::Ready {
-        return revert_replacement(group, spare, format!("manager {lost_name} is back"), lines);
+        return revert_replacement(group, spare, policy, format!("manager {lost_name} is back"), lines);
     }
     if spare.status.state == NodeState::Down {
         return revert_replacement(
             group,
             spare,
+            policy,
             format!("{spare_name}, the replacement for manager {lost_name}, is also down"),
             lines,
         );
@@ -224,8 +225,10 @@ fn continue_replacement(
         return None;
     }
     if !group.can_lose(&lost.id) {
-        lines
-            .push(format!("{spare_name} is replacing manager {lost_name}; {lost_name} is not demoted, because too few reachable managers would remain"));
+        lines.push(format!(
+            "{spare_name} is replacing manager {lost_name}; {lost_name} cannot be demoted until more managers are \
+             reachable"
+        ));
         return None;
     }
     let verb = if policy.on { "demoting" } else { "would demote" };
@@ -239,15 +242,17 @@ fn continue_replacement(
 fn revert_replacement(
     group: &RaftGroup,
     spare: &Node,
+    policy: Autopilot,
     reason: String,
     lines: &mut Vec<String>,
 ) -> Option<AutopilotAction> {
     if !group.can_lose(&spare.id) {
-        lines
-            .push(format!("{reason}; {} is not demoted, because too few reachable managers would remain", name(spare)));
+        let spare = name(spare);
+        lines.push(format!("{reason}; the replacement {spare} cannot be demoted until more managers are reachable"));
         return None;
     }
-    lines.push(format!("{reason}; demoting {} back to worker", name(spare)));
+    let verb = if policy.on { "demoting" } else { "would demote" };
+    lines.push(format!("{reason}; {verb} {} back to worker", name(spare)));
     Some(AutopilotAction::Revert { spare: spare.id.clone() })
 }
 

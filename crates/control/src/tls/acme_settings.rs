@@ -71,7 +71,7 @@ impl AcmeSettings {
         })?;
         let wildcard = |text: &str| text.parse::<Host>().ok().filter(Host::is_wildcard);
         let wildcards = list(get(WILDCARDS_LABEL), WILDCARDS_MAX, wildcard).ok_or_else(|| {
-            invalid(WILDCARDS_LABEL, &format!("at most {WILDCARDS_MAX} names, such as *.example.org,*.example.com"))
+            invalid(WILDCARDS_LABEL, &format!("at most {WILDCARDS_MAX} wildcards, such as *.example.org,*.example.com"))
         })?;
         if dns.is_none() && !wildcards.is_empty() {
             return Err("wildcards require a DNS provider: set --acme-dns-provider, or clear --acme-wildcards".into());

@@ -23,7 +23,7 @@ pub fn warnings(snapshot: &Snapshot, now: Timestamp) -> Vec<String> {
         failing.iter().take(WARNINGS_MAX).map(|(host, order)| format!("WARNING: {}", describe(host, order, now)));
     let more = failing.len().checked_sub(WARNINGS_MAX).filter(|more| *more > 0).map(|more| {
         format!(
-            "WARNING: failed to obtain certificates for {}; for details, run `swarmlite service why SERVICE`",
+            "WARNING: failed to obtain certificates for {}; for details, run `swarmlite route ls`",
             pluralize(more, "more host", "more hosts")
         )
     });
@@ -78,7 +78,7 @@ mod tests {
             "WARNING: failed to renew the certificate for c.org, which has expired: refused; retrying in 1 min",
             "WARNING: failed to renew the certificate for b.org, which expires in 20 days: refused; retrying in 1 min",
             "WARNING: no certificate for a.org yet: refused; retrying in 1 min",
-            "WARNING: failed to obtain certificates for 1 more host; for details, run `swarmlite service why SERVICE`",
+            "WARNING: failed to obtain certificates for 1 more host; for details, run `swarmlite route ls`",
         ];
         assert_eq!(warnings(&store.snapshot(), day(10)), expected);
     }

@@ -44,7 +44,10 @@ pub(crate) fn describe_operation(snapshot: &Snapshot, volume: &VolumeName, opera
         OperationKind::Move => format!("volume {volume} is being moved to node {target}"),
         OperationKind::Restore { .. } => format!("volume {volume} is being restored on node {target}"),
         OperationKind::Backup(_) | OperationKind::StateBackup => format!("volume {volume} is being backed up"),
-        OperationKind::Remove { .. } => format!("copies of volume {volume} are being removed"),
+        OperationKind::Remove { includes_current: true, .. } => {
+            format!("copies of volume {volume} are being removed, including current data")
+        }
+        OperationKind::Remove { .. } => format!("stale copies of volume {volume} are being removed"),
     }
 }
 

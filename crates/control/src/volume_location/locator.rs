@@ -176,7 +176,10 @@ fn waiting_target(
     let mut waiting = vec![service.spec.name.clone()];
     if let Some(other) = locations.iter().find(|location| location.copy.node != first.copy.node) {
         return PlacementTarget::Blocked(format!(
-            "{first}, but {other}; a task cannot use volumes on two nodes, so remove one of the mounts{}",
+            "{first}, but {other}; a task cannot use volumes on two nodes, so run `swarmlite volume move {} {}`, \
+             remove one of the mounts{}",
+            other.volume,
+            host(&first.copy),
             start_empty_remedy(&waiting)
         ));
     }

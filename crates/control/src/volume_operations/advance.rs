@@ -98,15 +98,16 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
         if let Some((_, error)) = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX) {
             let error = error.trim_end_matches(CANCEL_HINT);
             let reason = format!(
-                "canceled while replacing volume data, so some volumes may be restored and others not; run \
-                 `swarmlite volume restore` again to restore all of them. The last error was: {error}"
+                "canceled while replacing volume data, so the restore of {} may be incomplete; run \
+                 `swarmlite volume restore` again. The last error was: {error}",
+                operation.volumes.keys().map(VolumeName::as_str).collect::<Vec<_>>().join(", ")
             );
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
         }
         "the restore is already replacing the volume's data; wait until it has finished (it can be canceled only \
          after it has failed repeatedly)"
     } else if operation.phase == Removing {
-        "it is already deleting data; wait until it has finished"
+        "the removal is already deleting the selected copies of the volume; wait until it has finished"
     } else {
         return Ok(abort(snapshot, operation, OperationOutcome::Canceled, now));
     };
@@ -178,7 +179,8 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
     for id in operation.source.iter().filter(|_| !is_restore).chain(&operation.target) {
         if snapshot.node(id).is_none() {
-            return failed(format!("node {id} was removed from the swarm"));
+            let role = if operation.target.as_ref() == Some(id) { "target" } else { "source" };
+            return failed(format!("the {role} node {id} was removed from the swarm"));
         }
         if is_down(snapshot.node(id)) && !is_replacing_in_place(operation) {
             return failed(format!("node {} went down; try again when it is back", node_name(snapshot, id)));
@@ -335,7 +337,8 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
     if let Some(target) = operation.target.as_ref().filter(|_| operation.target != operation.source) {
         if let Some(added) = group.volumes.iter().find(|name| !operation.volumes.contains_key(*name)) {
             return Err(format!(
-                "a service began to mount volume {added} during the operation; try again to include it"
+                "a service began to mount volume {added} during the operation; try again to include it, because a \
+                 task's volumes must be on the same node"
             ));
         }
         let targets = Targets::new(snapshot, &group, operation.source.as_ref(), VolumeOperation::holds_tasks);
