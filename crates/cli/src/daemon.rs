@@ -164,7 +164,7 @@ enum SettingsError {
     Unreadable { path: PathBuf, reason: String },
     #[error("invalid configuration file {path}: {reason}")]
     InvalidFile { path: PathBuf, reason: String },
-    #[error("invalid log level {level:?}: {reason}; use error, warn, info, debug or trace")]
+    #[error("log-level {level:?}: {reason}; use error, warn, info, debug or trace")]
     LogLevel { level: String, reason: String },
     #[error("invalid hostname {0:?}: must not contain whitespace or control characters")]
     Hostname(String),
@@ -178,8 +178,8 @@ enum SettingsError {
     Address(&'static str, String, &'static str),
     #[error(
         "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because API access \
-         grants root access to this host. Set --api-tls-ca, --api-tls-cert and --api-tls-key (the same files as \
-         for dockerd's --tlsverify), or omit --api-addr and forward the socket with ssh"
+         grants root access to this host. Use the same files as for dockerd's --tlsverify, or omit --api-addr and \
+         forward the socket with ssh"
     )]
     ApiWithoutTls { missing: String },
     #[error(

@@ -39,7 +39,7 @@ pub(crate) struct PolicyFlags {
     /// Add or update a swarm label ("key=value")
     #[arg(long, value_parser = opts::label, value_name = "list")]
     label_add: Vec<(String, String)>,
-    /// Remove a swarm label if it exists
+    /// Remove a swarm label
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     /// Set a swarm policy; an empty value removes it. Extra container permissions: privileged=allow|deny,

@@ -140,8 +140,7 @@ async fn remove_networks(cluster: &Cluster) -> Result<(), DevError> {
 /// Creates a client for the Docker Engine at `host`, without contacting it.
 pub(super) fn engine_at(host: &str) -> Result<DockerEngine, DevError> {
     let options = DockerOptions { host: host.to_string(), ..DockerOptions::default() };
-    DockerEngine::new(&options)
-        .map_err(|error| DevError::NoEngine { host: host.to_string(), reason: error.to_string() })
+    DockerEngine::new(&options).map_err(|error| DevError::NoEngine { reason: error.to_string() })
 }
 
 #[cfg(test)]

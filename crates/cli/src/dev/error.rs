@@ -35,9 +35,10 @@ pub(crate) enum DevError {
     )]
     NoAddress,
     #[error(
-        "no Docker Engine at {host} ({reason}); start it, specify another with --docker-host, or use --engine embedded (which only simulates containers in memory)"
+        "cannot use Docker: {reason}\nYou can specify another Docker Engine with --docker-host, or use \
+         --engine embedded (which only simulates containers in memory)"
     )]
-    NoEngine { host: String, reason: String },
+    NoEngine { reason: String },
     #[error("cannot start {program}: {source}")]
     Spawn { program: PathBuf, source: io::Error },
     #[error("{name} exited during startup ({how}); its log, {log}, ends with:\n{tail}", log = log.display())]

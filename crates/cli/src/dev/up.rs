@@ -52,8 +52,7 @@ pub(super) async fn up(api: &DevClient, cluster_dir: &ClusterDir, args: &UpArgs)
 }
 
 async fn check_engine(host: &str) -> Result<(), DevError> {
-    let no_engine =
-        |error: engine::EngineError| DevError::NoEngine { host: host.to_string(), reason: error.to_string() };
+    let no_engine = |error: engine::EngineError| DevError::NoEngine { reason: error.to_string() };
     down::engine_at(host)?.describe().await.map(drop).map_err(no_engine)
 }
 
@@ -149,9 +148,10 @@ pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Resu
                     eprintln!("{name} is locked; run `swarmlite -H unix://{} swarm unlock`", socket.display());
                     return Ok(node.node_id.clone());
                 }
-                (state, _) => {
-                    format!("state: {} {}", state.unwrap_or("?"), info["Swarm"]["Error"].as_str().unwrap_or_default())
-                }
+                (state, _) => match (state.unwrap_or("?"), info["Swarm"]["Error"].as_str().unwrap_or_default()) {
+                    (state, "") => format!("state: {state}"),
+                    (state, error) => format!("state: {state}; {error}"),
+                },
             },
             Err(reason) => reason,
         };
@@ -164,26 +164,26 @@ pub(super) async fn wait_until_all_ready(api: &DevClient, cluster: &Cluster) -> 
     let Some(first) = cluster.nodes.iter().find(|node| node.manager && node.is_running()) else { return Ok(()) };
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
-        let reason = match api.get(first, "/nodes").await {
+        let (node, action, reason) = match api.get(first, "/nodes").await {
             Ok(nodes) => match not_ready(&nodes, cluster.nodes.iter().filter(|node| node.is_running())) {
                 None => return Ok(()),
-                Some(name) => format!("{name} is not ready"),
+                Some(node) => (node, "become ready", format!("according to {}", first.name)),
             },
-            Err(reason) => reason,
+            Err(reason) => (first, "report all nodes as ready", reason),
         };
-        sleep_or_time_out(first, deadline, "report all nodes as ready", JOIN_TIMEOUT, reason).await?;
+        sleep_or_time_out(node, deadline, action, JOIN_TIMEOUT, reason).await?;
     }
 }
 
 /// Returns the first of `candidates` that is not ready.
-fn not_ready<'a>(nodes: &Value, mut candidates: impl Iterator<Item = &'a DevNode>) -> Option<&'a str> {
+fn not_ready<'a>(nodes: &Value, mut candidates: impl Iterator<Item = &'a DevNode>) -> Option<&'a DevNode> {
     let ready = |node: &&DevNode| {
         nodes.as_array().into_iter().flatten().any(|listed| {
             let reachable = !node.manager || listed["ManagerStatus"]["Reachability"] == "reachable";
             listed["ID"] == node.node_id.as_str() && listed["Status"]["State"] == "ready" && reachable
         })
     };
-    candidates.find(|node| !ready(node)).map(|node| node.name.as_str())
+    candidates.find(|node| !ready(node))
 }
 
 async fn sleep_or_time_out(
@@ -247,7 +247,7 @@ mod tests {
             (json!([manager]), Some("worker1")),
             (json!(null), Some("manager1")),
         ] {
-            assert_eq!(not_ready(&listed, nodes.iter()), expected, "{listed}");
+            assert_eq!(not_ready(&listed, nodes.iter()).map(|node| node.name.as_str()), expected, "{listed}");
         }
     }
 

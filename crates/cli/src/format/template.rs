@@ -213,7 +213,7 @@ fn label(args: &[Value]) -> FuncResult {
     let name = text(args, 1, "label")?;
     let Value::Object(row) = argument(args, 0, "label")? else { return Ok(Value::from("")) };
     let Some(Value::Map(labels)) = row.get(LABELS) else {
-        return Err(FuncError::Generic(".Label is not available for this type of object".to_owned()));
+        return Err(FuncError::Generic(".Label is not available in this command's output".to_owned()));
     };
     Ok(labels.get(&name).cloned().unwrap_or_else(|| Value::from("")))
 }
@@ -222,7 +222,7 @@ fn label(args: &[Value]) -> FuncResult {
 fn data(args: &[Value]) -> FuncResult {
     let Value::Object(object) = argument(args, 0, "data")? else { return Ok(Value::from("")) };
     let Some(Value::Map(spec)) = object.get("Spec") else {
-        return Err(FuncError::Generic(".Spec.Data is not available for this type of object".to_owned()));
+        return Err(FuncError::Generic(".Spec.Data is not available in this command's output".to_owned()));
     };
     let Some(data) = spec.get("Data") else { return Ok(Value::from("")) };
     let data: Data = serde_json::from_value(to_json(data)).map_err(|e| FuncError::Generic(e.to_string()))?;

@@ -31,7 +31,8 @@ pub(super) async fn adapt(
     if !ctx.client.is_swarmlite().await? {
         for ServiceSpec { name, .. } in bound {
             ctx.note(format_args!(
-                "Note: service {name}: Docker Swarm ignores host IPs, so the ports are open at all addresses"
+                "Note: service {name}: the target swarm runs Docker Swarm, which ignores host IPs, so the ports are \
+                 open at all addresses"
             ));
         }
         return Ok(());

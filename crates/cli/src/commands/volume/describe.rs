@@ -104,9 +104,12 @@ fn stale_copies(volume: &SwarmVolume) -> Option<String> {
     };
     let verb = if places.len() == 1 { "stays" } else { "stay" };
     let has_down_node = volume.stale_copies.iter().any(|copy| !matches!(copy.node.state.as_str(), "ready" | "removed"));
-    let condition = if has_down_node { "first bring back or remove the node that is down, and then " } else { "" };
+    let condition = if has_down_node { "first bring back the node that is down, and then " } else { "" };
+    // The swarm cannot delete data on a removed node.
+    let are_all_removed = volume.stale_copies.iter().all(|copy| copy.node.state == "removed");
+    let goal = if are_all_removed { "stop tracking" } else { "delete" };
     Some(format!(
-        "{copies} of volume {0} {verb} on {1}. To delete {pronoun}, {condition}run `swarmlite volume rm --stale {0}`.",
+        "{copies} of volume {0} {verb} on {1}. To {goal} {pronoun}, {condition}run `swarmlite volume rm --stale {0}`.",
         volume.name,
         places.join(" and on ")
     ))

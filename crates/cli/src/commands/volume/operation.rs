@@ -124,7 +124,8 @@ async fn follow(
         }
         if !operation.outcome.is_empty() && decided_at.get_or_insert_with(Instant::now).elapsed() > CLEANUP_TIMEOUT {
             let name = describe::operation_name(operation);
-            ctx.note(format_args!("Cleanup after the {name} continues in the background."));
+            let data = if operation.target.is_some() { "temporary volumes" } else { "the repository" };
+            ctx.note(format_args!("Cleanup of {data} after the {name} continues in the background."));
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
