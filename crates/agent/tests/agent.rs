@@ -546,5 +546,5 @@ async fn logs_are_published_to_subscribers() {
 
     fixture.manager().subscribe(open("none", 9, true, -1));
     fixture.until("the unknown task is reported", |w| published(w, "none").1).await;
-    assert_eq!(published(&fixture, "none").2, format!("task {} is not on this node", task_id(9)));
+    assert_eq!(published(&fixture, "none").2, "the task was not found on its node");
 }

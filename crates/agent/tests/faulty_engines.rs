@@ -37,9 +37,9 @@ async fn slow_engine_call_is_awaited_and_reported() {
     let fixture = Fixture::started(1).await;
     let faults = fixture.engine.faults();
     for (n, (call, expected)) in (1..).zip([
-        (EngineCall::Pull, "the engine has been pulling the image for more than 60 s"),
-        (EngineCall::Create, "the engine has been creating the container for more than 60 s"),
-        (EngineCall::Start, "the engine has been starting the container for more than 60 s"),
+        (EngineCall::Pull, "the engine is still pulling the image after 60 s"),
+        (EngineCall::Create, "the engine is still creating the container after 60 s"),
+        (EngineCall::Start, "the engine is still starting the container after 60 s"),
     ]) {
         faults.slow(call, Duration::from_secs(600));
         fixture.manager().assign(1, vec![task(n, "web")]);

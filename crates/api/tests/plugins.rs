@@ -95,7 +95,7 @@ async fn invalid_plugin_specs_return_docker_errors() {
         ),
         (
             with("/TaskTemplate/PluginSpec/Env", json!(["A=1", "hunter2"])),
-            format!("{INVALID}PluginSpec: entry 1 of Env is not KEY=value"),
+            format!("{INVALID}PluginSpec: Env[1] is not KEY=value"),
         ),
         (
             with("/EndpointSpec", json!({"Ports": [{"TargetPort": 80, "PublishMode": "host"}]})),

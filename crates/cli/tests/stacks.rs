@@ -285,7 +285,8 @@ async fn unchanged_job_is_not_rerun() {
     task["ContainerSpec"]["Mounts"][1]["BindOptions"]["Propagation"] = json!("rprivate");
     task["Placement"]["Platforms"] = json!([{"Architecture": "amd64", "OS": "linux"}]);
     let job = json!({"ID": id, "Version": {"Index": 7}, "Spec": spec});
-    let kept = "image nginx:1 could not be accessed on a registry: service shop_setup keeps its current digest\n";
+    let kept = "image nginx:1 could not be accessed on a registry to check for a newer version: \
+                service shop_setup keeps its current digest\n";
     for (resolve, expected) in [("always", kept), ("changed", ""), ("never", "")] {
         let daemon = with(json!([job])).on(&format!("GET /services/{id}"), Reply::json(job.clone()));
         let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", resolve, "-c", "-", "shop"], JOB).await;

@@ -219,7 +219,7 @@ async fn restore_says_when_a_stale_copy_on_a_down_node_can_be_deleted() {
         .on("GET /services", Reply::json(json!([])))
         .on("POST /swarmlite/volumes/rows/restore", Reply::json(operation("restore", "finished", "succeeded")));
     let run = daemon.run(&["volume", "restore", "rows"]).await;
-    assert!(run.stdout.contains("h1 (down). To delete it, first bring back or remove the node"), "{run:?}");
+    assert!(run.stdout.contains("h1 (down). To delete it, first bring back the node"), "{run:?}");
 }
 
 #[tokio::test]

@@ -98,7 +98,7 @@ impl Swarm {
 fn spare_replaces_manager_after_timeout() {
     let mut swarm = Swarm::new(true);
     swarm.label_spare(4);
-    assert_eq!(swarm.advise().lines, ["no manager is lost; spare managers: w4"]);
+    assert_eq!(swarm.advise().lines, ["no manager is lost; spares that can be promoted: w4"]);
     swarm.set(1, NodeState::Down);
     let advice = swarm.advise();
     assert_eq!(advice.step, None);

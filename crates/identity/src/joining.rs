@@ -222,7 +222,7 @@ fn classify_status(manager: SocketAddr, status: &tonic::Status) -> JoinFailure {
     match status.code() {
         tonic::Code::InvalidArgument => JoinFailure::Rejected(token_rejected(status.message())),
         _ => JoinFailure::TryNextManager(CertificateError::Unavailable(format!(
-            "the manager at {manager} could not admit this node: {}",
+            "cannot join the swarm through {manager}: {}",
             rpc::describe(status)
         ))),
     }

@@ -264,7 +264,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
     let joiner = Host::start_with(new_net(), 1, &clock).await;
     let error = joiner.join(&hosts[0], &token).await.expect_err("no certificate");
     let error = error.to_string();
-    assert!(error.contains("could not admit this node") && error.contains("not on a Sunday"), "{error}");
+    assert!(error.contains("cannot join the swarm through") && error.contains("not on a Sunday"), "{error}");
     let second = Cfssl::start(&ip(new_net(), 1), ca.root.clone(), &[], &clock).await;
     change(&hosts[0], |cluster| cluster.spec.external_cas.push(second.spec())).await;
     until("the node to join", async || {

@@ -67,7 +67,7 @@ impl<'a> Targets<'a> {
         }
         let reasons = if reasons.is_empty() { "the swarm has no other node".into() } else { reasons.join("; ") };
         Err(OperationError::Conflict(format!(
-            "no other node can take {} ({reasons}); add a node, or make one of them suitable",
+            "no other node can take {} ({reasons}); add a node, or make an existing node suitable",
             self.subject()
         )))
     }

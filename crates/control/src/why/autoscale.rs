@@ -18,7 +18,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     if min == 0 {
         lines.push(match sleep_obstacle(ProxyCoverage::new(snapshot), service) {
-            Some(obstacle) => format!("it cannot sleep, because {obstacle}"),
+            Some(obstacle) => format!("it cannot scale to zero, because {obstacle}"),
             None => format!("it sleeps after {} without a request", format_duration(policy.idle)),
         });
     }

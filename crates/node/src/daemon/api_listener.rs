@@ -242,9 +242,9 @@ pub(crate) async fn load_server_cert(cert: &Path, key: &Path, env: &Env) -> Resu
         let path = if file.certificates().is_ok() { key } else { cert };
         tls_file_error(path, error)
     })?;
-    let doubt = server_cert.cert.first().and_then(|leaf| ca::server_certificate_problem(leaf, env.clock.unix_now()));
-    if let Some(doubt) = doubt {
-        tracing::warn!(file = %cert.display(), doubt, "clients will not accept this TLS server certificate");
+    let reason = server_cert.cert.first().and_then(|leaf| ca::server_certificate_problem(leaf, env.clock.unix_now()));
+    if let Some(reason) = reason {
+        tracing::warn!(file = %cert.display(), reason, "clients will not accept this TLS server certificate");
     }
     Ok(server_cert)
 }
@@ -253,8 +253,8 @@ pub(crate) async fn load_server_cert(cert: &Path, key: &Path, env: &Env) -> Resu
 pub(crate) async fn load_client_cas(path: &Path, env: &Env) -> Result<Vec<CertificateDer<'static>>, DaemonError> {
     let file = read_file(path, &*env.disk).await?;
     let found = file.certificates().map_err(|error| tls_file_error(path, error))?;
-    if let Some(doubt) = found.iter().find_map(ca::ca_certificate_problem) {
-        tracing::warn!(file = %path.display(), doubt, "this CA certificate cannot verify client certificates");
+    if let Some(reason) = found.iter().find_map(ca::ca_certificate_problem) {
+        tracing::warn!(file = %path.display(), reason, "a certificate in the client CA file is unusable");
     }
     Ok(found.to_vec())
 }

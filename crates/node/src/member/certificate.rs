@@ -96,10 +96,10 @@ impl Member {
         let (until, clock) = (ca::format_utc(until), ca::format_utc(now));
         match trigger {
             RenewalReason::Role | RenewalReason::Promotion => {
-                tracing::debug!(why = ?trigger, reason, "failed to get a certificate for the node's new role; retrying")
+                tracing::debug!(?trigger, reason, "failed to get a certificate for the node's new role; retrying")
             }
             _ => {
-                tracing::warn!(why = ?trigger, reason, until, clock, "failed to renew this node's certificate; retrying")
+                tracing::warn!(?trigger, reason, expires = until, clock, "failed to renew this node's certificate; retrying")
             }
         }
     }

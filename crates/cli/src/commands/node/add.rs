@@ -282,7 +282,8 @@ async fn add_to_context(client: &Client, name: &str, manager: &Destination) -> R
         managers.push(manager.clone());
     }
     let swarm: docker_api::ClusterInfo = client.get("/swarm", &[]).await?;
-    contexts::save(name, &swarm.id, &managers).await
+    let saved = contexts::save(name, &swarm.id, &managers).await;
+    saved.map_err(|error| CliError::text(format!("{error}\nThe swarm exists, with a manager at {}.", manager.url())))
 }
 
 // === impl Job ===

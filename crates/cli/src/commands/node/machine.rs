@@ -152,7 +152,7 @@ impl Machine {
         let script = format!("{COMMON}{script}");
         let words = [&["sh", "-c", AS_ROOT, "sh", "sh", "-c", script.as_str(), "sh"][..], arguments].concat();
         let output = self.session.run(&words, input, SCRIPT_TIMEOUT).await;
-        let output = output.map_err(|error| CliError::text(error.to_string()))?;
+        let output = output.map_err(|error| CliError::text(format!("failed to {purpose}: {error}")))?;
         let reason: String = output.stderr.trim().chars().filter(|c| *c == '\n' || !c.is_control()).collect();
         match output.code {
             0 => Ok(output.stdout),

@@ -191,7 +191,7 @@ fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<Str
                 && (p.host_ips.is_empty() || p.host_ips.iter().any(IpAddr::is_unspecified))
         };
         let name = &desired.services_on(ingress(desired)?).find(|record| record.ports.iter().any(is_match))?.name;
-        Some(format!("{PORT_PUBLISHED} by service {name}; set --http-port and --https-port to ports other than {port}"))
+        Some(format!("{PORT_PUBLISHED} by service {name}; change the daemon's --http-port or --https-port from {port}"))
     })
 }
 

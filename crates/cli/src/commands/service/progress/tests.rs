@@ -283,7 +283,7 @@ fn scheduled_job_is_awaited_only_when_forced() {
     job.spec.labels.insert(SCHEDULE.to_owned(), "0 3 * * *".to_owned());
     let mut forced = ProgressWatcher { runs_now: true, ..ProgressWatcher::default() };
     assert_eq!(forced.observe(&job, &[], &nodes(), Duration::ZERO), Outcome::InProgress);
-    let not_now = "schedule: \"0 3 * * *\" (UTC); not waiting for the next run\n";
+    let not_now = "schedule: \"0 3 * * *\" (UTC); the job will run at the next scheduled time\n";
     assert_eq!(replay(&[(job, vec![])]), (not_now.to_owned(), Outcome::Converged));
 }
 
