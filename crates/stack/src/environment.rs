@@ -5,7 +5,7 @@ use crate::budget::weight_of_text;
 use crate::env_file::{self, Assignment};
 use crate::include_scope;
 use crate::key_path::shortened;
-use crate::loader::Loader;
+use crate::loader::{Loader, cannot_read};
 use crate::tree::{Entry, Location, Node, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -175,11 +175,8 @@ fn read(
         Ok(bytes) => bytes,
         Err(_) if !file.required => return,
         Err(reason) => {
-            let text = format!(
-                "cannot read `{path}`: {reason}; create it, or use `- {{path: {}, required: false}}` if it is optional",
-                file.path
-            );
-            loader.fail(&file.item.location, key.to_string(), text);
+            let advice = format!("create it, or use `- {{path: {}, required: false}}` if it is optional", file.path);
+            loader.fail(&file.item.location, key.to_string(), cannot_read(&path, &reason, &advice));
             return;
         }
     };

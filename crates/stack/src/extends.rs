@@ -3,7 +3,7 @@
 use crate::budget::{weight, weight_of_relocation, weight_of_text};
 use crate::document;
 use crate::key_path::{KeyPath, shortened};
-use crate::loader::Loader;
+use crate::loader::{Loader, cannot_read};
 use crate::merge::{apply_resets, merge};
 use crate::paths::{clean, directory, join, relocate};
 use crate::tree::{Location, Node, Value};
@@ -137,7 +137,7 @@ impl ExtendsResolver<'_, '_> {
         let document = match content {
             Ok(bytes) => document::read(&Arc::from(path), &bytes, self.loader),
             Err(reason) => {
-                let text = format!("cannot read `{path}`: {reason}; paths are relative to the file that contains them");
+                let text = cannot_read(&path, &reason, "paths are relative to the file that contains them");
                 self.loader.fail(location, key.to_string(), text);
                 None
             }

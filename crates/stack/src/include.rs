@@ -3,7 +3,7 @@
 
 use crate::budget::weight_of_relocation;
 use crate::key_path::KeyPath;
-use crate::loader::Loader;
+use crate::loader::{Loader, cannot_read};
 use crate::merge::{apply_resets, merge, merge_cost};
 use crate::paths::{add_default_contexts, clean, directory, join, relocate_all};
 use crate::tree::{Location, Node, Value};
@@ -121,7 +121,7 @@ impl<'a, 'b> Includer<'a, 'b> {
             match content {
                 Ok(bytes) => environment::add_defaults(path, &bytes, &mut found, self.loader),
                 Err(reason) if is_named => {
-                    self.fail(location, format!("cannot read `{path}`: {reason}; create it, or remove `env_file`"));
+                    self.fail(location, cannot_read(&path, &reason, "create it, or remove `env_file`"));
                 }
                 Err(_) => {}
             }
@@ -150,7 +150,7 @@ impl<'a, 'b> Includer<'a, 'b> {
             Ok(bytes) => bytes,
             Err(reason) => {
                 let advice = "paths are relative to the file that contains them, and URLs are not supported";
-                self.fail(location, format!("cannot read `{path}`: {reason}; {advice}"));
+                self.fail(location, cannot_read(&path, &reason, advice));
                 return None;
             }
         };

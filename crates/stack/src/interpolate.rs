@@ -3,7 +3,7 @@
 /// The maximum nesting depth of expressions such as `${A:-${B}}`.
 const MAX_DEPTH: usize = 16;
 
-/// The size limit for an interpolated string. Larger data belongs in a config.
+/// The size limit for an interpolated string.
 const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// Replaces the variables in a string. `lookup` supplies their values and is notified of unset variables without a
@@ -83,9 +83,7 @@ impl<'a> Interpolator<'a> {
             return Ok(());
         }
         if self.result.len() + text.len() > MAX_VALUE_BYTES {
-            return Err(
-                "the value exceeds 1 MiB after interpolation; put it in a config and mount that instead".to_string()
-            );
+            return Err("the value exceeds 1 MiB after interpolation; move it into an image or a volume".to_string());
         }
         self.result.push_str(text);
         Ok(())

@@ -33,6 +33,14 @@ pub(crate) struct Loader<'a> {
     noted_variables: BTreeSet<String>,
 }
 
+/// Returns the error text for a file that cannot be read. `advice` is added only if the file does not exist.
+pub(crate) fn cannot_read(path: &str, reason: &str, advice: &str) -> String {
+    match reason.starts_with("no such file") {
+        true => format!("cannot read `{path}`: {reason}; {advice}"),
+        false => format!("cannot read `{path}`: {reason}"),
+    }
+}
+
 // === impl Loader ===
 
 impl<'a> Loader<'a> {

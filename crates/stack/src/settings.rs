@@ -4,7 +4,7 @@
 use crate::document::Source;
 use crate::environment;
 use crate::file_source::PROJECT_NAME;
-use crate::loader::Loader;
+use crate::loader::{Loader, cannot_read};
 use crate::tree::{Diagnostic, Location, Node};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ pub(crate) fn read_defaults(loader: &mut Loader<'_>) {
         match loader.read(path, &start_of(path), ENV_FILES) {
             Some(Ok(bytes)) => environment::add_defaults(path.to_owned(), &bytes, &mut defaults, loader),
             Some(Err(reason)) => {
-                fail(loader, ENV_FILES, format!("cannot read `{path}`: {reason}; create it, or unset the variable"))
+                fail(loader, ENV_FILES, cannot_read(path, &reason, "create it, or unset the variable"))
             }
             None => break,
         }

@@ -141,8 +141,8 @@ pub enum Conflict {
 /// A transaction that is too large for a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the update to the swarm's state is too large ({changes} changes, {bytes} bytes): the limit is {} changes and {} \
-     bytes; split it into smaller updates",
+    "the update to the swarm's state is too large (objects: {changes}, bytes: {bytes}): the limit is {} objects and \
+     {} bytes; use a smaller spec, or change fewer objects at once",
     limits::TRANSACTION_CHANGES_MAX,
     limits::TRANSACTION_BYTES_MAX
 )]

@@ -35,19 +35,19 @@ impl SyncError {
     }
 
     pub(crate) fn invalid(what: &str) -> Self {
-        Self::new(format!("the volume transfer contains invalid data ({what}); try again"), true)
+        Self::new(format!("the volume transfer contains invalid data ({what})"), true)
     }
 
     pub(crate) fn source_changed() -> Self {
         Self::new(
             "the volume changed during the final pass of its transfer to the target node; stop the processes that \
-             write to the volume and try again",
+             write to the volume",
             true,
         )
     }
 
     pub(crate) fn copy_differs() -> Self {
-        Self::new("the copy on the target node differs from the data that was sent; try again", true)
+        Self::new("the copy on the target node differs from the data that was sent", true)
     }
 
     /// Attaches the path of the affected file, unless the error already has a path.
@@ -83,7 +83,7 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
             let (advice, retryable) = match Errno::from_io_error(&error) {
                 Some(Errno::NOSPC | Errno::DQUOT) => ("; free disk space on the node and try again", false),
                 Some(Errno::NOTSUP) => ("; use a node whose file system supports this operation", false),
-                Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::INTR | Errno::AGAIN) => ("; try again", true),
+                Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::INTR | Errno::AGAIN) => ("", true),
                 _ => ("", false),
             };
             SyncError::new(format!("cannot {action}: {error}{advice}"), retryable)

@@ -44,7 +44,7 @@ fn encode_time(time: Timespec, out: &mut Vec<u8>) {
 fn decode_time(input: &mut Decoder<'_>) -> Result<Timespec> {
     match (input.u64()?, input.u32()?) {
         (seconds, nanos @ 0..1_000_000_000) => Ok(Timespec { tv_sec: seconds.cast_signed(), tv_nsec: nanos.into() }),
-        _ => Err(SyncError::invalid("a time that is out of range")),
+        _ => Err(SyncError::invalid("a malformed timestamp field")),
     }
 }
 
@@ -79,7 +79,7 @@ impl Metadata {
         let metadata = Self { mode, uid, gid, size, rdev, mtime: decode_time(input)?, atime: decode_time(input)? };
         let known_type = mode <= 0xffff && metadata.file_type() != FileType::Unknown;
         if !known_type || uid == u32::MAX || gid == u32::MAX || i64::try_from(size).is_err() {
-            return Err(SyncError::invalid("file metadata that is out of range"));
+            return Err(SyncError::invalid("a malformed file metadata field"));
         }
         Ok(metadata)
     }
@@ -245,7 +245,7 @@ impl Handle {
                 Some(path) => fs::removexattr(path, name),
                 None => fs::fremovexattr(&self.file, name),
             }
-            .cannot(&format!("remove the extended attribute {}", name.escape_ascii()))?;
+            .cannot(&format!("remove the extended attribute {} to match the source", name.escape_ascii()))?;
         }
         for (name, value) in wanted_values {
             match &self.proc_path {

@@ -88,12 +88,9 @@ impl State {
         let dir = open_root(path)?;
         match fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => {
-                return Err(SyncError::new(
-                    "another transfer is still writing to the copy on the target node; try again",
-                    true,
-                ));
+                return Err(SyncError::new("another transfer is still writing to the copy on the target node", true));
             }
-            result => result.cannot("lock the list of transferred files on the target node")?,
+            result => result.cannot(&format!("lock the directory {} on the target node", path.display()))?,
         }
         let blocks = open(&dir, BLOCKS, OFlags::CREATE | OFlags::APPEND).cannot(WRITE)?;
         let blocks_length = Stat::of(&blocks)?.metadata.size;

@@ -105,7 +105,7 @@ impl<'a> Decoder<'a> {
 /// Checks that `name` is a single path component other than `.` and `..`.
 pub(crate) fn valid_name(name: &[u8]) -> Result<&[u8]> {
     if matches!(name, b"" | b"." | b"..") || name.len() > 255 || name.iter().any(|byte| matches!(byte, b'/' | 0)) {
-        return Err(SyncError::invalid("a file name that is not allowed"));
+        return Err(SyncError::invalid("a malformed file name field"));
     }
     Ok(name)
 }

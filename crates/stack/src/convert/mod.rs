@@ -220,7 +220,8 @@ fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String
     let names: Vec<&str> = left.iter().flatten().take(MAX_LISTED).map(|service| service.spec.name.as_str()).collect();
     if !names.is_empty() {
         let more = if left.len() - ordered.len() > MAX_LISTED { ", …" } else { "" };
-        report_cycle(format!("circular `depends_on` among these services: {}{more}", names.join(", ")));
+        let names = names.join(", ");
+        report_cycle(format!("circular `depends_on`; these services are in a cycle or depend on one: {names}{more}"));
     }
     ordered
 }

@@ -42,7 +42,7 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
     ("post_start", "run the command from the image's entrypoint"),
     ("pre_start", "run the step as a job, and wait for it with `depends_on`"),
     ("pre_stop", "handle the stop signal in the application"),
-    ("pull_policy", "a node pulls the image if it does not have it"),
+    ("pull_policy", "a node pulls a tag when it starts tasks, and a digest only if it is missing"),
     ("pull_refresh_after", "each deployment looks up the image's tag in the registry; see `--resolve-image`"),
     ("runtime", "set `default-runtime` in Docker's `daemon.json` on each node"),
     ("storage_opt", "set `storage-opts` in Docker's `daemon.json` on each node"),
