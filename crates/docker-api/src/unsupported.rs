@@ -68,8 +68,8 @@ const NETWORK: &[Rule<NetworkCreate>] = &[
     ),
     (
         |n| n.options.keys().any(|name| name.starts_with("swarmlite.")),
-        "Options swarmlite.*",
-        "option names with this prefix are reserved for Swarmlite's network driver",
+        "a network option named swarmlite.*",
+        "this prefix is reserved for Swarmlite's network driver",
         "remove the option",
     ),
 ];
@@ -82,7 +82,7 @@ const ATTACHMENT: &[Rule<NetworkAttachmentConfig>] = &[
         },
         "Networks.Aliases or Networks.DriverOpts on the network host, bridge or none",
         "the swarm does not manage these networks",
-        "remove them, or use an overlay network",
+        "remove the option, or use an overlay network",
     ),
     (|a| a.driver_opts.contains_key(IFNAME), IFNAME_FIELD, IFNAME_REASON, IFNAME_ALTERNATIVE),
 ];

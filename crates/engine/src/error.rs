@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+/// The reason of an [`EngineError::Unreachable`] whose connection was closed because of an oversized progress line.
+pub(crate) const OVERSIZED_PROGRESS: &str = "it sent a progress message larger than 64 KiB";
+
 /// A failed engine call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// The connection to the engine failed.
-    #[error("cannot reach the container engine at {endpoint}: {reason}; {}", remedy(reason))]
+    #[error("{}", describe_unreachable(.endpoint, .reason))]
     Unreachable {
         /// The engine's address.
         endpoint: String,
@@ -45,6 +48,14 @@ impl EngineError {
     /// once the engine is back.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, EngineError::Unreachable { .. } | EngineError::Timeout { .. })
+    }
+}
+
+fn describe_unreachable(endpoint: &str, reason: &str) -> String {
+    if reason == OVERSIZED_PROGRESS {
+        format!("invalid response from the container engine at {endpoint}: {reason}")
+    } else {
+        format!("cannot reach the container engine at {endpoint}: {reason}; {}", remedy(reason))
     }
 }
 

@@ -133,7 +133,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|e| failed(e.to_string()))?;
+        .map_err(|e| LoginError(format!("cannot run {program} to get the login for {registry}: {e}")))?;
     if let Some(mut stdin) = child.stdin.take() {
         // Ignore write errors: a helper that exits early reports the reason in its output.
         let _ = stdin.write_all(registry.as_bytes()).await;

@@ -210,7 +210,7 @@ pub(crate) fn unsupported_reason(name: &str, driver: &str, has_options: bool) ->
     if !matches!(driver, "" | "local") {
         Some(format!("volume {name} uses the driver {driver}, but only volumes of the local driver are supported"))
     } else if has_options {
-        Some(format!("volume {name} has driver options, so it cannot be moved or restored; copy its data manually"))
+        Some(format!("volume {name} has driver options, which prevent moves and restores; copy its data manually"))
     } else {
         None
     }

@@ -428,8 +428,12 @@ async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option
                 .fold((0_usize, 0_usize), |(n, bytes), (key, value)| (n + 1, bytes + key.len() + value.value.len()))
         })
         .await;
-    (entries > entries_max || bytes > STATE_BYTES_MAX)
-        .then(|| format!("the nodes' gossip metadata is too large: it has {entries} entries and {bytes} bytes"))
+    (entries > entries_max || bytes > STATE_BYTES_MAX).then(|| {
+        format!(
+            "the nodes' gossip metadata is too large: {entries} entries (limit {entries_max}), {bytes} bytes \
+             (limit {STATE_BYTES_MAX})"
+        )
+    })
 }
 
 /// Updates chitchat's copy of this node's metadata from `before` to `now`.

@@ -113,7 +113,7 @@ impl Metrics {
             m.volumes.render(&mut text);
         }
         if let Some(latency) = self.engine_latency {
-            let help = "Latency of the last container engine request.";
+            let help = "Latency of the last periodic info request to the container engine.";
             text.single("swarmlite_engine_latency_seconds", "gauge", help, latency.as_secs_f64());
         }
         text.status_counter("swarmlite_api_requests_total", "API responses by status class.", self.api_requests);

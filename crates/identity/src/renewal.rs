@@ -240,7 +240,7 @@ impl RenewalClient<'_> {
                 Ok(Ok(response)) => {
                     return parse_response(current, response.into_inner(), &key).map_err(|e| format!("{addr}: {e}"));
                 }
-                Ok(Err(status)) => last = rpc::describe(&status),
+                Ok(Err(status)) => last = format!("manager {addr}: {}", rpc::describe(&status)),
                 Err(_) => last = format!("the manager at {addr} did not respond in time"),
             }
         }
@@ -255,9 +255,7 @@ impl RenewalClient<'_> {
     ) -> Option<Result<pb::RenewNodeCertificateResponse, Status>> {
         let (store, signers) = self.local_leader?;
         let renewed = service::renew(store, signers, &current.node_id, csr_pem);
-        let timed_out = || {
-            Err(Status::deadline_exceeded("this manager is the leader, but cannot reach a majority of the managers"))
-        };
+        let timed_out = || Err(Status::deadline_exceeded("signing the certificate timed out on this node, the leader"));
         Some(tokio::time::timeout(timeout, renewed).await.unwrap_or_else(|_elapsed| timed_out()))
     }
 }

@@ -220,7 +220,7 @@ impl AdmissionRollback {
             match self.store.propose(tx).await {
                 Err(ProposeError::Conflict(_)) => {}
                 Err(e) => {
-                    return tracing::debug!(node = %self.id, error = %e, "failed to remove a node whose join failed");
+                    return tracing::debug!(node = %self.id, error = %e, "failed to undo another node's failed join");
                 }
                 Ok(_) => return,
             }
@@ -282,8 +282,7 @@ pub(crate) async fn renew(
     node_id: &NodeId,
     csr_pem: &str,
 ) -> Result<pb::RenewNodeCertificateResponse, Status> {
-    let timed_out =
-        |_elapsed| Status::unavailable("this manager cannot reach a majority of the managers; try another manager");
+    let timed_out = |_elapsed| Status::unavailable("cannot reach a majority of the managers");
     let state = tokio::time::timeout(STATE_READ_TIMEOUT, store.current()).await.map_err(timed_out)?;
     let state = state.map_err(|e| Status::unavailable(e.to_string()))?;
     let node = state

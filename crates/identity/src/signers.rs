@@ -122,7 +122,7 @@ impl CertificateSigner {
         deadline: Instant,
     ) -> Result<(InFlightGuard, OwnedSemaphorePermit), SignError> {
         if !self.in_flight.lock().insert(node.clone()) {
-            return Err(SignError::External(format!("a request for node {node} is already in progress, try again")));
+            return Err(SignError::External(format!("a request for node {node} is already in progress")));
         }
         let guard = InFlightGuard { in_flight: self.in_flight.clone(), node: node.clone() };
         match tokio::time::timeout_at(deadline, self.permits.clone().acquire_owned()).await {

@@ -81,7 +81,7 @@ impl Execs for DockerEngine {
     async fn exec_inspect(&self, exec: &str) -> Result<Option<ExecState>, EngineError> {
         let client = self.client().await?;
         match self
-            .call_with_timeout("inspect an exec instance", READ_TIMEOUT, client.inspect_exec(path_segment(exec)?))
+            .call_with_timeout("report a command's status", READ_TIMEOUT, client.inspect_exec(path_segment(exec)?))
             .await
         {
             Ok(response) => Ok(Some(state(response))),
@@ -105,7 +105,7 @@ fn invalid_response() -> EngineError {
 /// Checks that an ID is safe to use as a URL path segment. Container and exec IDs are hexadecimal.
 pub(super) fn path_segment(id: &str) -> Result<&str, EngineError> {
     let is_valid = !id.is_empty() && id.bytes().all(|b| b.is_ascii_alphanumeric());
-    if is_valid { Ok(id) } else { Err(EngineError::NotFound("no such id: invalid container or exec ID".into())) }
+    if is_valid { Ok(id) } else { Err(EngineError::NotFound(format!("malformed container or exec ID `{id:.64}`"))) }
 }
 
 /// Streams the output of an upgraded connection, starting with the bytes that were read with the response.

@@ -48,7 +48,7 @@ impl DockerEngine {
             RawResponse::Complete(http::StatusCode::NOT_FOUND, _) => Ok(None),
             RawResponse::Complete(status, body) if status.is_success() => serde_json::from_slice(&body)
                 .map(Some)
-                .map_err(|error| EngineError::Failed(format!("failed to {call}: invalid response: {error}"))),
+                .map_err(|error| EngineError::Failed(format!("failed to {call}: invalid JSON from Docker: {error}"))),
             RawResponse::Complete(status, body) => Err(raw::response_error(status, &body)),
             RawResponse::Upgraded(..) => {
                 Err(EngineError::Failed(format!("failed to {call}: unexpected HTTP 101 from the Docker Engine")))
@@ -100,7 +100,7 @@ impl Images for DockerEngine {
         let containers =
             self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
         if containers.iter().any(|container| container.image_id.as_ref() == Some(&image.id)) {
-            return Err(EngineError::Conflict(format!("a container uses the image {}", image.id)));
+            return Err(EngineError::Conflict("a running or stopped container uses the image".into()));
         }
         // Remove tags before digests. In the containerd image store, removing `repository@digest` also removes all of
         // the image's tags in that repository.

@@ -183,7 +183,8 @@ impl DockerEngine {
         let version = client.client_version();
         if version < MIN_API_VERSION {
             return Err(EngineError::Rejected(format!(
-                "the Docker Engine at {} has API version {version}, but {MIN_API_VERSION} (Docker 20.10) or newer is required",
+                "the Docker Engine at {} has API version {version}; upgrade it to Docker 20.10 \
+                 (API {MIN_API_VERSION}) or newer",
                 self.endpoint
             )));
         }
@@ -262,7 +263,10 @@ impl DockerEngine {
             Err(EngineError::Conflict(message))
                 if is_name_taken(&message) && self.inspect(&container.name).await?.is_none() =>
             {
-                return Err(EngineError::Busy(format!("the engine is still creating the container: {message}")));
+                return Err(EngineError::Busy(format!(
+                    "the engine is still creating the container: the name {} is already in use by an earlier request",
+                    container.name
+                )));
             }
             created => created?,
         };

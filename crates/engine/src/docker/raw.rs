@@ -5,6 +5,7 @@
 
 use super::{DockerEngine, Endpoint};
 use crate::EngineError;
+use crate::error::OVERSIZED_PROGRESS;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::stream::{self, StreamExt as _};
@@ -124,7 +125,7 @@ impl Endpoint {
         let request = build_request("stream a response", request, Vec::new())?;
         let driver: ConnectionDriver = Box::pin(async move {
             if let Err(error) = connection.await {
-                tracing::debug!("connection to the engine failed: {error}");
+                tracing::debug!("connection to the engine failed: {}", super::root_cause(&error));
             }
         });
         let (response, driver) = match select(pin!(sender.send_request(request)), driver).await {
@@ -208,7 +209,10 @@ fn build_request(
         .header(header::HOST, "docker")
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
-        .map_err(|e| EngineError::Rejected(format!("failed to build the request to {call}: {e}")))
+        .map_err(|e| {
+            let what = if e.is::<http::uri::InvalidUri>() { "name or ID" } else { "request" };
+            EngineError::Rejected(format!("failed to {call}: invalid {what} ({e})"))
+        })
 }
 
 /// Converts an error response to an [`EngineError`].
@@ -298,7 +302,7 @@ async fn read_progress(
                 line.drain(..=end);
             }
             if line.len() > MAX_LINE_BYTES {
-                return ProgressOutcome::Disconnected("the engine sent a progress message larger than 64 KiB".into());
+                return ProgressOutcome::Disconnected(OVERSIZED_PROGRESS.into());
             }
         }
     });

@@ -79,7 +79,7 @@ impl TmpfsFiles {
     ) -> Result<T, EngineError> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&this)).await;
-        done.map_err(|e| EngineError::Failed(format!("internal error while accessing secret and config files: {e}")))?
+        done.map_err(|e| EngineError::Failed(format!("internal error in secret and config I/O: background {e}")))?
     }
 
     /// Ensures that the space's directory exists and is backed by memory.
@@ -87,8 +87,10 @@ impl TmpfsFiles {
         let dir = self.space(space);
         let _guard = MOUNT_LOCK.lock();
         ensure_dir(&self.base, 0o755).and_then(|()| ensure_dir(&dir, 0o700)).map_err(|error| {
+            let is_file = matches!(&error, EngineError::Rejected(reason) if reason.ends_with("is not a directory"));
+            let advice = if is_file { "move it away" } else { "run the daemon as root" };
             EngineError::Rejected(format!(
-                "cannot store secrets and configs: {error}; run the daemon as root, or set --run-dir to a directory on a tmpfs"
+                "cannot store secrets and configs: {error}; {advice}, or set --run-dir to a directory on a tmpfs"
             ))
         })?;
         let device = |path: &Path| fs::metadata(path).map(|m| m.dev()).map_err(io_error("stat", path));
@@ -179,7 +181,7 @@ fn write(path: &Path, file: &HostFile, location: &FileLocation<'_>, scratch: &Pa
     let Some(data) = &file.data else {
         let gone = || {
             EngineError::Failed(format!(
-                "{} is missing, and this node no longer has that secret or config",
+                "{} is missing, and this node has no copy of that secret or config to restore it from",
                 path.display()
             ))
         };

@@ -78,7 +78,7 @@ impl Containers {
             )));
         }
         if self.by_id.len() >= MAX_CONTAINERS {
-            return Err(EngineError::Failed(format!("the embedded engine holds at most {MAX_CONTAINERS} containers")));
+            return Err(EngineError::Failed(format!("--engine embedded allows at most {MAX_CONTAINERS} containers")));
         }
         let behavior = Behavior::for_image(&new.spec.image);
         if behavior.image_missing {

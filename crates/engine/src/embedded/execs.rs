@@ -179,7 +179,7 @@ impl Execs for EmbeddedEngine {
         if fits {
             Ok(Some(json))
         } else {
-            Err(EngineError::Failed(format!("failed to inspect container {id}: the response is too large")))
+            Err(EngineError::Failed(format!("failed to inspect container {id}: its details exceed {max_bytes} bytes")))
         }
     }
 

@@ -77,7 +77,7 @@ impl HostFiles for MemoryFiles {
         let exists = |path: &String| sets.get(set_id).is_some_and(|p| p.files.contains_key(path));
         if let Some(gone) = files.iter().find(|f| f.data.is_none() && !exists(&f.path)) {
             return Err(EngineError::Failed(format!(
-                "{} is missing, and this node no longer has that secret or config",
+                "{} is missing, and this node has no copy of that secret or config to restore it from",
                 gone.path
             )));
         }

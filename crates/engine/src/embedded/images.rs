@@ -85,7 +85,7 @@ impl Images for EmbeddedEngine {
     async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError> {
         let mut created = self.containers().into_iter().filter_map(|container| self.created(&container.id));
         if created.any(|container| id_of(&container.spec.image) == image.id) {
-            return Err(EngineError::Conflict(format!("a container uses the image {}", image.id)));
+            return Err(EngineError::Conflict("a running or stopped container uses the image".into()));
         }
         self.image_call(|s| {
             let Some(references) = s.images.by_id.get_mut(&image.id) else { return };

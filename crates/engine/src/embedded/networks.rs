@@ -136,7 +136,7 @@ impl Networks for EmbeddedEngine {
         }
         self.call(EngineCall::NetworkCreate, LATENCY, |s, _| {
             if s.networks.0.len() >= MAX_NETWORKS {
-                return Err(EngineError::Failed(format!("the embedded engine holds at most {MAX_NETWORKS} networks")));
+                return Err(EngineError::Failed(format!("--engine embedded allows at most {MAX_NETWORKS} networks")));
             }
             s.networks.0.insert(id, network.clone());
             Ok(())

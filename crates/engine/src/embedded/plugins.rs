@@ -52,7 +52,7 @@ impl PluginTable {
             return Err(EngineError::Conflict(format!("plugin {name} already exists")));
         }
         if self.0.len() >= MAX_PLUGINS {
-            return Err(EngineError::Failed(format!("the embedded engine holds at most {MAX_PLUGINS} plugins")));
+            return Err(EngineError::Failed(format!("--engine embedded allows at most {MAX_PLUGINS} plugins")));
         }
         let (name, remote) = (name.to_owned(), source.remote.clone());
         let state = PluginState { id, name: name.clone(), remote, ..PluginState::default() };

@@ -65,7 +65,8 @@ pub(super) async fn blocking<T: Send + 'static>(
             work.set_done_bytes(progress.0.bytes());
         }
         if let Ok(result) = ended {
-            return result.map_err(|e| VolumeFailure::permanent(format!("internal error in volume I/O: {e}")))?;
+            return result
+                .map_err(|e| VolumeFailure::permanent(format!("internal error in volume I/O: background {e}")))?;
         }
     }
 }
