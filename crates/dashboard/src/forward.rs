@@ -75,7 +75,7 @@ where
     let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| daemon_unreachable(&error))?;
     tasks.spawn_graceful("dashboard's connection to the API", async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "the dashboard's connection to the daemon's API failed");
+            tracing::debug!(?error, "the dashboard's connection to the daemon's API failed");
         }
     });
     Ok(sender)

@@ -33,7 +33,7 @@ impl AttachmentHandler<'_> {
         request: &GiveAddressRequest,
     ) -> Result<GiveAddressResponse, Status> {
         let address_request = parse_address_request(request).ok_or_else(|| {
-            Status::invalid_argument("cannot allocate an IP address for the container: invalid network ID or address")
+            Status::invalid_argument("protocol error: the node sent a malformed network ID or IP address")
         })?;
         for attempt in 0..MAX_ATTEMPTS {
             // The first attempt uses this manager's local state, which may be stale. If allocation fails, retry with
@@ -94,7 +94,7 @@ impl AttachmentHandler<'_> {
 }
 
 fn too_many_conflicts() -> Status {
-    Status::aborted("cannot save the container's network attachment: too many conflicting changes; try again")
+    Status::aborted("cannot save the container's network attachment: too many conflicting changes")
 }
 
 fn parse_address_request(request: &GiveAddressRequest) -> Option<AddressRequest> {

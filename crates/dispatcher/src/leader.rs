@@ -210,7 +210,11 @@ impl LeaderReports {
                     todo.push(early);
                 }
                 Err(ProposeError::TooLarge(error)) => {
-                    tracing::error!(task = %part[0].task, %error, "dropping a task status that is too large for the Raft log");
+                    tracing::error!(
+                        task = %part[0].task,
+                        bytes = error.bytes,
+                        "dropping a task status that is too large for the Raft log"
+                    );
                     rejected += 1;
                 }
                 Err(error) => return Err(ReportError::Unavailable { reason: error.to_string() }),

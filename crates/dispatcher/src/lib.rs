@@ -62,7 +62,10 @@ pub trait LeaderClient: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReportError {
     /// The receiving manager is not the leader.
-    #[error("this manager is not the leader (the leader is {})", if leader_addr.is_empty() { "unknown" } else { leader_addr })]
+    #[error(
+        "the leader has changed (the new leader is {})",
+        if leader_addr.is_empty() { "unknown" } else { leader_addr }
+    )]
     NotLeader {
         /// The leader's address, or empty if unknown.
         leader_addr: String,
@@ -74,7 +77,7 @@ pub enum ReportError {
         reason: String,
     },
     /// No leader was reachable, or it could not commit.
-    #[error("the leader cannot accept node heartbeats and task statuses now: {reason}")]
+    #[error("cannot record node heartbeats and task statuses: {reason}")]
     Unavailable {
         /// The cause of the failure.
         reason: String,

@@ -111,16 +111,19 @@ pub enum RelayError {
     #[error("node {0} is not available")]
     NodeUnavailable(NodeId),
     /// Too many log subscriptions.
-    #[error("this manager is already serving {} log streams; try again later", TaskLogs::MAX_IN_FLIGHT)]
+    #[error(
+        "the manager that the node is connected to is already serving {} log streams; try again later",
+        TaskLogs::MAX_IN_FLIGHT
+    )]
     TooManyReaders,
     /// Too many exec calls.
     #[error(
-        "this manager is already relaying {} container commands, such as exec; try again later, or use another manager",
+        "the manager that the node is connected to is already relaying {} commands, such as exec; try again later",
         ExecCalls::MAX_IN_FLIGHT
     )]
     TooManyCalls,
-    /// A task's log stream ended early.
-    #[error("log stream of task {task} ended early: {reason}")]
+    /// A task's log stream ended early. The message omits the task, because the API names it.
+    #[error("{reason}")]
     Incomplete {
         /// The task's ID.
         task: TaskId,
@@ -256,15 +259,13 @@ impl<P: RelayProtocol> Relay<P> {
         let deadline = Instant::now() + FIND_TIMEOUT;
         loop {
             let id = self.rand.id25();
-            let unavailable = match self.send_local(node, id.clone(), request(id)) {
-                Err(unavailable @ RelayError::NodeUnavailable(_)) => unavailable,
+            match self.send_local(node, id.clone(), request(id)) {
+                Err(RelayError::NodeUnavailable(_)) => {}
                 result => return result,
-            };
-            if let Some(relayed_request) = self.send_via_other_managers(node, &request).await {
-                return Ok(relayed_request);
             }
-            if Instant::now() >= deadline {
-                return Err(unavailable);
+            match self.send_via_other_managers(node, &request).await {
+                Err(_) if Instant::now() < deadline => {}
+                result => return result,
             }
             tokio::time::sleep(FIND_RETRY_DELAY).await;
         }
@@ -294,28 +295,37 @@ impl<P: RelayProtocol> Relay<P> {
         &self,
         node: &NodeId,
         request: &impl Fn(String) -> P::Request,
-    ) -> Option<RelayedRequest<P>> {
+    ) -> Result<RelayedRequest<P>, RelayError> {
         let addrs = self.others.addrs();
         let query = |addr| {
             let (input, for_agent) = mpsc::channel(MESSAGE_BUFFER);
             let (relayed, first) = P::relayed(node, request(self.rand.id25()), &input, for_agent);
             async move {
-                let output = timeout(RELAY_TIMEOUT, self.others.relay(addr, relayed)).await.ok()?.ok()?;
-                Some((RelayedRequest { input, output }, first))
+                let output = timeout(RELAY_TIMEOUT, self.others.relay(addr, relayed)).await.ok()?;
+                Some(output.map(|output| (RelayedRequest { input, output }, first)))
             }
         };
         let mut queries: FuturesUnordered<_> = addrs.iter().map(|addr| query(addr)).collect();
+        let mut error = RelayError::NodeUnavailable(node.clone());
         while let Some(response) = queries.next().await {
-            let Some((relayed_request, first)) = response else { continue };
+            let (relayed_request, first) = match response {
+                Some(Ok(accepted)) => accepted,
+                // The status code is not enough, because the transport also returns `ResourceExhausted`.
+                Some(Err(status)) if status.message() == P::TOO_MANY.to_string() => {
+                    error = P::TOO_MANY;
+                    continue;
+                }
+                _ => continue,
+            };
             let is_open = match first {
                 Some(first) => relayed_request.input.send(first).await.is_ok(),
                 None => true,
             };
             if is_open {
-                return Some(relayed_request);
+                return Ok(relayed_request);
             }
         }
-        None
+        Err(error)
     }
 
     /// Registers an agent's listen stream until its session ends or it disconnects.
@@ -350,8 +360,8 @@ impl<P: RelayProtocol> Relay<P> {
     fn claim(&self, id: &str, node: &NodeId) -> Result<PendingRequest<P>, Status> {
         match self.state.lock().pending.entry(id.to_owned()) {
             Entry::Occupied(pending) if pending.get().node == *node => Ok(pending.remove()),
-            Entry::Occupied(_) => Err(Status::permission_denied("this logs or exec request is for another node")),
-            Entry::Vacant(_) => Err(Status::not_found("the logs or exec request was canceled or already answered")),
+            Entry::Occupied(_) => Err(Status::permission_denied("the request is for another node")),
+            Entry::Vacant(_) => Err(Status::not_found("the request was canceled or already answered")),
         }
     }
 
@@ -387,6 +397,6 @@ impl<P: RelayProtocol> Relay<P> {
 async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await;
     first
-        .map_err(|_| Status::deadline_exceeded("timed out waiting for a logs or exec stream's first message"))??
-        .ok_or_else(|| Status::invalid_argument("the logs or exec stream ended before the manager got a message"))
+        .map_err(|_| Status::deadline_exceeded("the manager timed out waiting for the stream's first message"))??
+        .ok_or_else(|| Status::invalid_argument("the stream ended before the manager got a message"))
 }

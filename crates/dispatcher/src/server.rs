@@ -353,7 +353,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = ended.cancelled() => return Err(Status::aborted(
-                    "the manager closed the node's session: either the node reconnected, or the leader is unreachable",
+                    "either the node opened a newer session, or the manager lost contact with the leader",
                 )),
                 // Read before checking for a closed stream, because an unread `Goodbye` message would make a clean
                 // shutdown look like a crash.
@@ -506,7 +506,7 @@ impl Shared {
         }
         Err(Status::unavailable(format!(
             "this manager is behind: it has applied the Raft log up to index {}, but the connecting node has already \
-             seen index {}; try another manager",
+             seen index {}",
             *self.notifier.processed_index().borrow(),
             have.index
         )))
@@ -523,12 +523,13 @@ async fn sleep_until(at: Option<Instant>) {
 fn decode_description(bytes: &[u8]) -> Result<NodeDescription, Status> {
     if bytes.len() > MAX_DESCRIPTION_BYTES {
         return Err(Status::invalid_argument(format!(
-            "the node description of {} bytes is too large: the limit is {MAX_DESCRIPTION_BYTES}",
+            "the node description (engine labels, plugins, resources and other host details) is too large: {} bytes, \
+             and the limit is {MAX_DESCRIPTION_BYTES}",
             bytes.len()
         )));
     }
     let mut description: NodeDescription = model::persisted::decode(bytes)
-        .map_err(|e| Status::invalid_argument(format!("failed to decode the node description: {e}")))?;
+        .map_err(|e| Status::invalid_argument(format!("protocol error: cannot decode the node description: {e}")))?;
     // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));

@@ -57,7 +57,7 @@ pub(crate) enum OpenSessionError {
     #[error("node {0} exceeded rate limit count of registrations")]
     RateLimited(NodeId),
     /// This manager cannot reach the leader, so it could not forward the session's heartbeats.
-    #[error("this manager cannot reach the leader; try another manager")]
+    #[error("the manager cannot reach the leader")]
     CutOff,
 }
 

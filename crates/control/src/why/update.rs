@@ -56,9 +56,10 @@ fn describe_canary(explainer: &Explainer<'_>, canary: &CanaryStatus, message: &s
     match canary.phase {
         CanaryPhase::Starting => format!("{message} ({running})"),
         CanaryPhase::Analyzing => format!("{message} ({running}{share})"),
-        CanaryPhase::Waiting => {
-            format!("{message} ({running}{share}); run `service promote {name}` or `service rollback {name}`")
-        }
+        CanaryPhase::Waiting => format!(
+            "{message} ({running}{share}); run `swarmlite service promote {name}` or \
+             `swarmlite service rollback {name}`"
+        ),
         CanaryPhase::Paused => format!("{message}; only the old tasks run until you update or roll back the service"),
     }
 }

@@ -138,7 +138,7 @@ fn failed_expiry(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
 
 fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
     let id = &volume.id;
-    let remedy = format!("to delete it, run `swarmlite volume rm --stale {id}`");
+    let remedy = format!("to delete all stale copies, run `swarmlite volume rm --stale {id}`");
     let copies = volume.copies.iter().filter(|copy| copy.node != own.node).map(|copy| match copy.services.first() {
         None => format!("node {} has an older copy of volume {id}, which is no longer used; {remedy}", host(copy)),
         Some(other) => format!("node {} has a separate copy of volume {id}, used by service {other}", host(copy)),

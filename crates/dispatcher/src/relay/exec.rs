@@ -132,7 +132,7 @@ impl Exec for Relay<ExecCalls> {
         let mut messages = request.into_inner();
         let first = first_message(&mut messages).await?;
         let Some(agent_message::Body::CallId(id)) = &first.body else {
-            return Err(Status::invalid_argument("protocol error: the node's exec response has no call ID"));
+            return Err(Status::invalid_argument("protocol error: the node's response does not start with a call ID"));
         };
         let call = self.claim(id, &node)?;
         let relay = self.clone();

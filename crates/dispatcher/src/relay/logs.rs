@@ -106,7 +106,7 @@ impl Relay<TaskLogs> {
                 return if batch.error.is_empty() { Ok(()) } else { Err(incomplete(&batch.error)) };
             }
         }
-        Err(incomplete("the connection to the task's node was lost"))
+        Err(incomplete(&format!("the connection to node {node} was lost")))
     }
 }
 

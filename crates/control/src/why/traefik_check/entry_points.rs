@@ -174,7 +174,10 @@ fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_ser
     }
     comparison.options.take_section(&section);
     if let Some(role) = served_as(&comparison.settings, name) {
-        let message = format!("the proxy maps this entry point's name to its {role} port, exposing the routers there");
+        let message = format!(
+            "Traefik serves this entry point on a separate port, but the proxy would serve its routers on the main \
+             {role} port because it is named {name}"
+        );
         comparison.report(Exposed, &section, message, "rename the entry point, in Traefik and in its routers");
     } else {
         let port = entry.published.first().map_or("PORT".to_owned(), ToString::to_string);

@@ -40,7 +40,7 @@ const IRRELEVANT: [&str; 8] = [
 /// Traefik features that the swarm provides differently. Each entry is (Traefik option, message, suggested fix).
 const REPLACED: [(&str, &str, &str); 4] = [
     ("api", "Traefik's dashboard and API go away", "use `swarmlite dashboard` and `swarmlite route ls`"),
-    ("ping", "Traefik's /ping goes away", "point health checks at the nodes' /health"),
+    ("ping", "Traefik's /ping goes away", "point health checks at /health on the daemons' --health-addr"),
     ("metrics", "the traefik_* metrics go away", "use `swarmlite service stats`, or scrape the nodes' /metrics"),
     ("tracing", "the proxy forwards trace headers but creates no spans", "create spans in your services"),
 ];
@@ -122,7 +122,7 @@ pub fn check(
     parse: ParseCertificate,
     now: Timestamp,
 ) -> Result<CheckReport, String> {
-    let cluster = snapshot.cluster().ok_or("the swarm is not initialized yet")?;
+    let cluster = snapshot.cluster().ok_or("the swarm is still initializing; try again")?;
     let (options, caveat) = static_config::load(snapshot, traefik, file)?;
     let mut comparison = Comparison {
         snapshot,

@@ -75,10 +75,10 @@ fn compare_file(comparison: &mut Comparison<'_>, traefik: Option<&Service>, path
     if let Some(own) = &comparison.settings.config {
         let difference = match mounted.and_then(|(_, text)| routes::parse_dynamic_config(&text).ok()) {
             Some(file) if file == comparison.settings.file => return,
-            Some(_) => "differs from",
-            None => "could not be compared with",
+            Some(_) => format!("differs from Traefik's {path}"),
+            None => format!("was not compared with Traefik's {path}, which is not a single valid swarm config"),
         };
-        let message = format!("the proxy's config {own} {difference} {path}");
+        let message = format!("the proxy's config `{own}` {difference}");
         return comparison.report(Note, SUBJECT, message, "check that both files restrict access in the same way");
     }
     let Some((name, text)) = mounted else {

@@ -97,7 +97,8 @@ fn compare_service(
     }
     for route in &parsed.routes {
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
-            let message = format!("the auth service {} of route {} is unknown or ambiguous", auth.host, route.name);
+            let message =
+                format!("the authentication service {} of route {} is unknown or ambiguous", auth.host, route.name);
             comparison.report(Broken, &subject, message, "use the full name of a swarm service in forwardauth.address");
         }
         let is_plain = !route.entry_points.https && !route.is_blocked() && !route.middlewares.requires_https();
