@@ -18,9 +18,9 @@ pub enum ImageError {
     #[error("{0}")]
     Peer(String),
     /// No manager supplied the data. The text has each manager's error.
-    #[error("no manager could supply the image ({0}): start the managers that are down, or push the image again")]
+    #[error("no manager could supply the image ({0}): push the image again, or start any manager that is down")]
     Unavailable(String),
     /// Too few managers stored the image. The text has each manager's error.
-    #[error("the image could not be copied to a majority of the managers ({0}): fix those managers and push again")]
+    #[error("the image could not be copied to a majority of the managers ({0}): push again once that is resolved")]
     NotReplicated(String),
 }

@@ -106,7 +106,7 @@ impl Repository {
         // This manager must be a voter: its own copy counts toward the majority, and the other managers download only
         // from voters.
         if voters.remove(&self.own_id).is_none() {
-            return Err(ImageError::NotReplicated("this manager is being promoted or demoted".into()));
+            return Err(ImageError::NotReplicated("the receiving manager is being promoted or demoted".into()));
         }
         let mut copies: FuturesUnordered<_> = voters.values().map(|peer| peer.replicate(digest)).collect();
         while needed > 0 {
@@ -162,7 +162,7 @@ impl Repository {
                 }
             }
             if let Err(error) = self.collect_garbage().await {
-                failures.insert("failed to delete unused image data".to_owned(), error);
+                failures.insert("failed to clean up unused pushed images".to_owned(), error);
             }
             for (failure, error) in failures.iter().filter(|(failure, _)| !reported.contains(*failure)) {
                 tracing::warn!("{failure}: {error}");

@@ -52,7 +52,8 @@ impl Findings {
             findings.differences.push("published ports will also be open over IPv6: check your firewall first".into());
         }
         if swarm.uses_traefik() {
-            findings.differences.push("the built-in proxy ignores Traefik labels, so Traefik keeps its routes".into());
+            let text = "the built-in proxy will be set to ignore Traefik labels, so Traefik keeps its routes";
+            findings.differences.push(text.into());
         }
         for service in &swarm.services {
             findings.check_service(swarm, service);

@@ -209,7 +209,10 @@ impl TargetPath {
 impl std::str::FromStr for TargetPath {
     type Err = InvalidTarget;
     fn from_str(s: &str) -> Result<Self, InvalidTarget> {
-        let reject = |reason| Err(InvalidTarget { path: s.chars().take(64).collect(), reason });
+        let reject = |reason| {
+            let ellipsis = s.chars().nth(64).map(|_| '…');
+            Err(InvalidTarget { path: s.chars().take(64).chain(ellipsis).collect(), reason })
+        };
         if s.is_empty() {
             return reject("it is empty");
         }
@@ -385,7 +388,7 @@ fn reserved_reason(path: &str) -> Option<&'static str> {
     if under("/proc") || under("/sys") {
         return Some("files cannot be mounted under /proc or /sys");
     }
-    (path == SECRETS_DIR || path == "/run").then_some("this directory is reserved for secrets")
+    (path == SECRETS_DIR || path == "/run").then_some("a file there would replace the secrets directory")
 }
 
 fn is_below(path: &str, dir: &str) -> bool {

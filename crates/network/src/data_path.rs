@@ -502,7 +502,8 @@ impl DataPath {
         let mut outcome = Ok(());
         for steps in steps.chunk_by(|one, next| one.network == next.network) {
             let applied = tokio::time::timeout(APPLY_TIMEOUT, self.fabric.apply(steps)).await;
-            let timed_out = |_| Err(FabricError::new(format!("change network {}", steps[0].network), "timed out"));
+            let what = || format!("configure the network with VXLAN ID {}", steps[0].network);
+            let timed_out = |_| Err(FabricError::new(what(), "timed out"));
             match applied.unwrap_or_else(timed_out) {
                 Ok(()) => steps.iter().for_each(|step| apply_step(&mut known.overlays, step)),
                 Err(error) => outcome = outcome.and(Err(error)),

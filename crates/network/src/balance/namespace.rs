@@ -2,6 +2,7 @@
 
 use super::{Family, Flow, NftScript, conntrack, netlink};
 use crate::namespace::{enter, on_thread, open};
+use rustix::io::Errno;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -35,7 +36,7 @@ pub enum NamespaceError {
         source: io::Error,
     },
     /// `nft` is not installed.
-    #[error("`nft` is not installed on this node: install the `nftables` package, then restart the daemon")]
+    #[error("`nft` is not installed on this node: install the `nftables` package, then restart the Swarmlite daemon")]
     NftMissing,
     /// The kernel lacks nf_tables or cannot load the module.
     #[error("this node's kernel lacks nf_tables, which service VIPs require: {0}")]
@@ -117,13 +118,13 @@ impl Namespace {
     /// Returns the nftables generation, which increases with every change by any process.
     pub(super) async fn generation(&self) -> Result<u32, NamespaceError> {
         let found = self.inside(netlink::generation).await?;
-        found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
+        found.map_err(|error| self.query_failed(error))
     }
 
     /// Returns true if a table with this name exists.
     pub async fn has_table(&self, family: Family, name: &'static str) -> Result<bool, NamespaceError> {
         let found = self.inside(move || netlink::has_table(family, name)).await?;
-        found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
+        found.map_err(|error| self.query_failed(error))
     }
 
     /// Makes conntrack accept packets that are outside the TCP window. By default, NAT is not applied to such a packet.
@@ -157,6 +158,15 @@ impl Namespace {
             .map_err(|_| NamespaceError::TimedOut("a request to the kernel's firewall (nftables or conntrack)"))?;
         let done = done.map_err(|source| NamespaceError::Enter { path: self.0.clone(), source })?;
         done.ok_or_else(|| NamespaceError::NotFound(self.0.clone()))
+    }
+
+    /// Describes a failed nftables query. A kernel that has nfnetlink but not nf_tables responds with `EINVAL`.
+    fn query_failed(&self, error: io::Error) -> NamespaceError {
+        let unsupported = [Errno::PROTONOSUPPORT, Errno::OPNOTSUPP, Errno::INVAL];
+        if unsupported.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error())) {
+            return NamespaceError::NftablesUnsupported(error.to_string());
+        }
+        self.failed("query nftables", error)
     }
 
     fn failed(&self, what: &'static str, source: io::Error) -> NamespaceError {

@@ -85,7 +85,7 @@ impl ContainerDns {
                 Some(Some(redirect))
             }
             Err(error) => {
-                tracing::debug!(%error, "failed to start the DNS server in a container");
+                tracing::debug!(%error, "a container falls back to Docker Engine's DNS server");
                 Some(None)
             }
         }

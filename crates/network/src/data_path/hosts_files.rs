@@ -35,7 +35,7 @@ impl HostsFiles {
         if self.0.lock().contains_key(id) {
             return;
         }
-        let path = run(move || unmap(&containers, address)).await.flatten();
+        let path = run(address, move || unmap(&containers, address)).await.flatten();
         let mut repaired = self.0.lock();
         repaired.retain(|id, _| state.endpoints.contains_key(id));
         repaired.insert(id.to_owned(), path.map(|path| (path, address)));
@@ -45,14 +45,14 @@ impl HostsFiles {
     /// line no longer matches the one that the engine wrote.
     pub(super) async fn remove(&self, id: &str) {
         let Some((path, address)) = self.0.lock().remove(id).flatten() else { return };
-        run(move || edit(&path, &format!("{address}\t"), |_| String::new())).await;
+        run(address, move || edit(&path, &format!("{address}\t"), |_| String::new())).await;
     }
 }
 
 /// Runs blocking file operations. A failure does not keep the container from starting or stopping.
-async fn run<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Option<T> {
+async fn run<T: Send + 'static>(address: Ipv4Addr, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Option<T> {
     let done = timeout(EDIT_TIMEOUT, on_thread(work)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    done.inspect_err(|error| tracing::warn!(%error, "failed to correct the address in a container's /etc/hosts")).ok()
+    done.inspect_err(|error| tracing::warn!(%error, "failed to update /etc/hosts in the container at {address}")).ok()
 }
 
 /// Replaces `::ffff:ADDRESS` with the plain address in the newest hosts file that has it, and returns that file's path.

@@ -94,7 +94,7 @@ struct PortBody {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
     /// The method is not implemented. The engine treats unimplemented methods as optional.
-    #[error("Swarmlite's network driver has no method `{0}`")]
+    #[error("Swarmlite's network driver does not implement `{0}`")]
     UnknownMethod(String),
     /// The body is not valid for the method.
     #[error("invalid `{0}` request: {1}")]
@@ -309,8 +309,9 @@ impl EndpointBody {
             let known = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp]
                 .into_iter()
                 .find(|p| balance::protocol_number(*p) == number);
-            let protocol =
-                known.ok_or_else(|| malformed(&format_args!("cannot publish ports for IP protocol {number}")))?;
+            let protocol = known.ok_or_else(|| {
+                malformed(&format_args!("cannot publish ports for IP protocol {number}: use tcp, udp or sctp"))
+            })?;
             let host_ip = port.host_ip.filter(|ip| !ip.is_empty()).map(|ip| value(method, &ip)).transpose()?;
             Ok(HostPort { protocol, target: port.target, published: port.published, host_ip })
         };

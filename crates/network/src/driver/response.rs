@@ -44,8 +44,8 @@ pub enum DriverError {
     /// The driver does not know the engine's endpoint.
     #[error("the network driver does not know endpoint {0}: restart the container")]
     UnknownEndpoint(String),
-    /// The engine requested an arbitrary address, and no manager is available to allocate one.
-    #[error("cannot allocate an address because this node is not part of a swarm: specify one with `--ip`")]
+    /// The engine requested an arbitrary address on an unknown network, or a pool or endpoint has no usable address.
+    #[error("cannot allocate an address: the network is unknown to Swarmlite on this node, or has no usable subnet")]
     NoAddress,
     /// The address allocation failed.
     #[error("{0}")]

@@ -130,13 +130,14 @@ impl DataPathLauncher {
                 Err(_) => "the connection handshake timed out".to_owned(),
             };
             if since.elapsed() >= START_TIMEOUT {
-                return Err(format!("the data path process does not respond at {}: {reason}", self.socket.display()));
+                let socket = self.socket.display();
+                return Err(format!("cannot connect to the `swarmlite data-path` process at {socket}: {reason}"));
             }
             // An exiting data path closes its connections first, and removes its socket once its tunnels are down. If
             // the socket is gone and no service manager will restart the process, start it without delay.
             let is_gone = !is_supervised && !is_started && !self.socket.exists();
             if is_gone || Instant::now() >= start_at {
-                (self.start)().map_err(|error| format!("failed to start the network data path process: {error}"))?;
+                (self.start)().map_err(|error| format!("failed to run `swarmlite data-path`: {error}"))?;
                 (start_at, is_started) = (Instant::now() + RESTART_DELAY, true);
             }
             sleep(POLL_INTERVAL).await;

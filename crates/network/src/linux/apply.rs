@@ -73,20 +73,20 @@ pub(super) async fn apply(
 }
 
 fn describe(step: &OverlayStep) -> String {
-    let network = step.network;
+    let network = format!("the network with VXLAN ID {}", step.network);
     match &step.change {
-        OverlayChange::Remove => format!("remove network {network}"),
-        OverlayChange::ConfigureBridge(_) => format!("create the bridge of network {network}"),
+        OverlayChange::Remove => format!("remove {network}"),
+        OverlayChange::ConfigureBridge(_) => format!("create the bridge of {network}"),
         OverlayChange::CreateTunnel(tunnel) => {
-            format!("create the tunnel of network {network} on UDP port {}", tunnel.port)
+            format!("create the tunnel of {network} on UDP port {}", tunnel.port)
         }
-        OverlayChange::SetKeys(_) => format!("change the encryption keys of network {network}"),
-        OverlayChange::RemoveNeighbor(address) => format!("remove neighbor {address} from network {network}"),
-        OverlayChange::RemoveFdbEntry(mac) => format!("remove the FDB entry for {mac} from network {network}"),
-        OverlayChange::AddNeighbor(address, _) => format!("add neighbor {address} to network {network}"),
-        OverlayChange::AddFdbEntry(mac, node) => format!("add the FDB entry for {mac} via {node} to network {network}"),
-        OverlayChange::AddVeth(_) => format!("attach a container to network {network}"),
-        OverlayChange::RemoveVeth(_) => format!("detach a container from network {network}"),
+        OverlayChange::SetKeys(_) => format!("change the encryption keys of {network}"),
+        OverlayChange::RemoveNeighbor(address) => format!("remove neighbor {address} from {network}"),
+        OverlayChange::RemoveFdbEntry(mac) => format!("remove the FDB entry for {mac} from {network}"),
+        OverlayChange::AddNeighbor(address, _) => format!("add neighbor {address} to {network}"),
+        OverlayChange::AddFdbEntry(mac, node) => format!("add the FDB entry for {mac} via {node} to {network}"),
+        OverlayChange::AddVeth(_) => format!("attach a container to {network}"),
+        OverlayChange::RemoveVeth(_) => format!("detach a container from {network}"),
     }
 }
 
@@ -117,7 +117,8 @@ pub(super) async fn add_tunnel(host: &Netlink, message: impl Fn() -> LinkMessage
         }
         if attempts == MAX_TUNNEL_ATTEMPTS {
             return Err(io::Error::other(
-                "another VXLAN device on this host uses this VNI and port: check whether the host is also in a Docker swarm",
+                "another VXLAN device on this host uses this ID and port: check whether the host is also in a \
+                 Docker swarm",
             ));
         }
         attempts += 1;
