@@ -31,14 +31,14 @@ impl Forwarder {
             // The response gives no details. Operators get them from `swarmlite service why`.
             let text = match route.is_active {
                 true => "this route rejects all requests because its service has invalid or unsupported labels",
-                false => "this route is not active because the proxy cannot reach the tasks of its service",
+                false => "this route is not active because the tasks of its service are not attached to the proxy",
             };
             return Some(text_response(StatusCode::FORBIDDEN, text));
         }
         if client.with_tls {
             // Check the route's TLS options for each request. The connection's handshake may have been for another
             // host, or the options may have changed since.
-            let text = "this connection does not meet the TLS options of the route";
+            let text = "this connection lacks the TLS version or client certificate that the route requires";
             let has_version = !route.tls.options.requires_tls13 || tls_options.requires_tls13 || client.is_offloaded;
             let is_met = has_version && route.tls.options.is_met_by(tls_options);
             return (!is_met).then(|| text_response(StatusCode::MISDIRECTED_REQUEST, text));

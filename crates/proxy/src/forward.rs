@@ -114,7 +114,7 @@ impl ForwardError {
                 )
             }
             ForwardError::NoTask { service } => {
-                tracing::debug!(service, "no task is ready");
+                tracing::debug!(service, "failed to forward an HTTP request: no task is ready");
                 text_response(StatusCode::SERVICE_UNAVAILABLE, "no task of the service is ready")
             }
             ForwardError::BodyTooLarge => payload_too_large(),
@@ -126,6 +126,20 @@ impl ForwardError {
                 text_response(StatusCode::SERVICE_UNAVAILABLE, "the route changed during the request: try again")
             }
         }
+    }
+
+    /// Like [`ForwardError::into_response`], but the text names the authentication service as the one that failed.
+    pub(crate) fn into_auth_response(self) -> Response<Body> {
+        let text = match &self {
+            ForwardError::ConnectionLost { .. } => {
+                "the authentication service closed the connection without a response"
+            }
+            ForwardError::Refused { .. } => "no task of the authentication service accepts connections",
+            ForwardError::NoTask { .. } => "no task of the authentication service is ready",
+            ForwardError::TimedOut => "the authentication service did not respond in time",
+            ForwardError::BodyTooLarge | ForwardError::RouteChanged => return self.into_response(),
+        };
+        text_response(self.into_response().status(), text)
     }
 }
 

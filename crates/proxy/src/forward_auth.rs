@@ -54,7 +54,7 @@ impl Forwarder {
         record.count_response(!result.as_ref().is_ok_and(|(response, _)| !response.status().is_server_error()));
         let (response, task) = match result {
             Ok(result) => result,
-            Err(error) => return Some(error.into_response()),
+            Err(error) => return Some(error.into_auth_response()),
         };
         if !response.status().is_success() {
             return Some(self.relay_response(response, None, &task, slot, &mut record));

@@ -233,7 +233,9 @@ impl Proxy {
             let Some(slot) = self.slots.try_acquire(remote.ip()) else {
                 tracing::warn!(
                     %remote,
-                    "the HTTP proxy reached its total or per-client connection limit; closing the new connection"
+                    max_total = MAX_CONNECTIONS,
+                    max_per_client = MAX_CONNECTIONS_PER_SOURCE,
+                    "the HTTP proxy reached a built-in connection limit; closing the new connection"
                 );
                 continue;
             };
@@ -263,7 +265,7 @@ impl Proxy {
         let (clients, tunnels) = (clients.shutdown(limit), forwarder.tunnels.shutdown(limit));
         let (clients_ended, tunnels_ended) = tokio::join!(clients, tunnels);
         if !clients_ended || !tunnels_ended {
-            tracing::warn!("some client connections did not close before the shutdown timeout");
+            tracing::warn!("the HTTP proxy's shutdown timeout expired; aborted the remaining client connections");
         }
         forwarder.connections.shutdown(BACKEND_SHUTDOWN_TIMEOUT).await;
     }
@@ -335,10 +337,11 @@ impl ConnectionContext {
     /// Returns the configuration that enforces these TLS options.
     fn tls_config(&self, options: &TlsOptions, hello: &ClientHello<'_>) -> Result<Arc<ServerConfig>, ConnectionError> {
         let has_certificate = |name| self.forwarder.snapshot.borrow().certificates.find(name).is_some();
+        let host = hello.server_name().unwrap_or_default();
         if options.is_sni_strict && !hello.server_name().is_some_and(has_certificate) {
-            return Err("no certificate matches the server name".into());
+            return Err(format!("no certificate matches the server name {host:?}").into());
         }
-        self.tls.select(options, hello).ok_or_else(|| "the requested host's route has invalid TLS options".into())
+        self.tls.select(options, hello).ok_or_else(|| format!("the route for {host:?} has invalid TLS options").into())
     }
 
     /// Serves a connection of a TCP route. During shutdown, the connection stays open until the `limit` of
@@ -358,7 +361,12 @@ impl ConnectionContext {
         record.set_route(service, &route.name);
         record.set_status(StatusCode::FORBIDDEN.as_u16());
         if !route.admits(address.ip()) {
-            return Err("the TCP route has label errors, is inactive, or does not allow the client's address".into());
+            let reason = match (route.is_active, route.is_open) {
+                (false, _) => "is not active because the tasks are not attached to the proxy",
+                (true, false) => "has invalid or unsupported labels",
+                (true, true) => "does not allow the client's address",
+            };
+            return Err(format!("TCP route {} of service {service} {reason}", route.name).into());
         }
         let client = if route.is_passthrough {
             let PendingHandshake { stream, received, is_postgres, .. } = handshake;
@@ -369,7 +377,8 @@ impl ConnectionContext {
             let stream = Box::new(timeout(HANDSHAKE_TIMEOUT, handshake.accept(config)).await??);
             TcpClient { stream, address, server_name, replay: Vec::new(), is_postgres: false }
         };
-        Ok(forwarder.forward_tcp(route, client, &mut record).await?)
+        let forwarded = forwarder.forward_tcp(route, client, &mut record).await;
+        forwarded.map_err(|error| format!("TCP route {} of service {service}: {error}", route.name).into())
     }
 
     /// Serves HTTP/2 if the client sends its preface, with or without TLS (RFC 9113, 3.3), and HTTP/1 otherwise.

@@ -45,8 +45,7 @@ impl Forwarder {
         let connected = self.connect_tcp(route, &client.server_name, client.address, record).await;
         record.count_response(connected.is_none());
         record.set_status(if connected.is_some() { 0 } else { StatusCode::SERVICE_UNAVAILABLE.as_u16() });
-        let (mut task, _busy) =
-            connected.ok_or_else(|| io::Error::other("failed to connect to any task of the TCP route"))?;
+        let (mut task, _busy) = connected.ok_or_else(|| io::Error::other("failed to connect to any task"))?;
         let header =
             route.proxy_protocol.map(|version| proxy_protocol::header(version, client.address, self.https_port));
         let (header, replay) = (header.transpose()?.unwrap_or_default(), std::mem::take(&mut client.replay));

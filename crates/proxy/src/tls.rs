@@ -106,8 +106,10 @@ impl TlsConfigs {
         if custom.len() >= MAX_CONFIGS {
             custom.clear();
         }
-        let config = customize(&default, options)
-            .inspect_err(|error| tracing::warn!(%error, "a route has invalid TLS options; rejecting its clients"));
+        let host = hello.server_name().unwrap_or_default();
+        let config = customize(&default, options).inspect_err(
+            |error| tracing::warn!(host, %error, "a route has invalid TLS options; rejecting its clients"),
+        );
         custom.entry(options.clone()).or_insert(config.ok().map(Arc::new)).clone()
     }
 }

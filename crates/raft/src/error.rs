@@ -34,7 +34,10 @@ pub enum OpenLogError {
     /// Acknowledged entries or votes are missing or damaged. If this member started, it could vote in conflict with its
     /// earlier votes and acknowledgments.
     #[error(
-        "the Raft log in {dir} is damaged: {reason}. This manager cannot safely vote with it. On another manager, remove this node from the swarm (node demote, node rm), then reset this host and join again as a new node (see \"Starting over\" in the manual). If it is the only manager, restore the directory from a backup"
+        "the Raft log in {dir} is damaged: {reason}. This manager cannot safely vote with it. On another manager, \
+         remove this node from the swarm (node demote, node rm), then reset this host and join again as a new node \
+         (see \"Starting over\" in the manual). If it is the only manager, reset it and restore a backup with \
+         `swarmlite restore`"
     )]
     Damaged {
         /// The directory.
@@ -185,7 +188,8 @@ pub enum MembershipError {
     LastVoter,
     /// The learner has not caught up with the log.
     #[error(
-        "manager {id} has not caught up with the Raft log: {behind} entries behind after {waited:?}; check its network connection and try again"
+        "manager {id} has not caught up with the Raft log: {behind} entries behind after {waited:?}; \
+         check its network connection"
     )]
     NotCaughtUp {
         /// The learner's Raft ID.

@@ -131,7 +131,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
         let machine = StateMachineAdapter::new(parts.machine, files, addresses);
         let clock = ClockHandle::start::<RT>(&parts.config);
         let inner = clock.scope(openraft::Raft::new(parts.raft_id, config, network, log, machine));
-        let inner = inner.await.map_err(|e| StartError::Storage(e.to_string()))?;
+        let inner = inner.await.map_err(|e| StartError::Storage(describe_fatal::<RT>(&e)))?;
         let (config, handles) = (Arc::new(parts.config), Arc::new(()));
         drop(RT::spawn(run_maintenance::<RT>(
             inner.clone(),
@@ -416,7 +416,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             }
         }
         if RT::timeout(limit, self.inner.shutdown()).await.is_err() {
-            tracing::warn!(?limit, "Raft did not stop in time");
+            tracing::warn!(?limit, "Raft did not stop in time; continuing the shutdown");
         }
     }
 

@@ -62,7 +62,8 @@ pub enum OfflineError {
     Read(#[source] io::Error),
     /// Entries between the snapshot and the log are missing.
     #[error(
-        "the Raft log begins at entry {first}, but the snapshot ends at {snapshot}: the entries in between are lost"
+        "the Raft log begins at entry {first}, but the snapshot ends at {snapshot}: the entries in between are lost; \
+         recover from another manager or a backup"
     )]
     Gap {
         /// The first entry of the log.
@@ -74,7 +75,10 @@ pub enum OfflineError {
     #[error("cannot rebuild the swarm state from the Raft snapshot and log: {0}")]
     State(String),
     /// The new group would not start ahead of the position on disk.
-    #[error("cannot start a new Raft log at {requested:?}: it must start after the end of the old log ({on_disk:?})")]
+    #[error(
+        "internal error: the new Raft log (term {}, entry {}) must start after the old one (term {}, entry {})",
+        .requested.term, .requested.index, .on_disk.term, .on_disk.index
+    )]
     NotAhead {
         /// The requested starting position.
         requested: LogPosition,

@@ -29,7 +29,17 @@ pub(crate) fn describe_fatal<RT: AsyncRuntime>(fatal: &Fatal<TypeConfig<RT>>) ->
         Fatal::Panicked => {
             "Raft has panicked (see the earlier log output for the location): please report this bug".into()
         }
-        Fatal::StorageError(_) | Fatal::Stopped => fatal.to_string(),
+        Fatal::StorageError(error) => {
+            // openraft prefixes the cause with a debug dump of the operation and a type name, and has no accessor for
+            // the cause. This crate's errors mention Raft and need no prefix; a bare OS error needs the operation.
+            let text = error.to_string();
+            match text.split_once("std::io::error::Error: ") {
+                Some((_, cause)) if cause.contains("Raft") => cause.to_owned(),
+                Some((operation, cause)) => format!("{operation}{cause}"),
+                None => text,
+            }
+        }
+        Fatal::Stopped => fatal.to_string(),
     }
 }
 

@@ -107,7 +107,8 @@ fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
     let mut text = format!(
         "the Raft snapshot {} is damaged: {reason}. On another manager, remove this node from the swarm \
          (node demote, node rm), then reset this host and join again as a new node \
-         (see \"Starting over\" in the manual). If it is the only manager, restore the file from a backup",
+         (see \"Starting over\" in the manual). If it is the only manager, restore a copy of the file, or reset the \
+         host and restore a backup with `swarmlite restore`",
         path.display()
     );
     if let Some(last) = old.last() {
@@ -142,13 +143,14 @@ fn unpack(bytes: Bytes) -> Result<(Bytes, Bytes), String> {
     let prefix = bytes.get(..PREFIX_BYTES).ok_or("it is truncated")?;
     let u32_at = |at: usize| prefix[at..at + 4].try_into().map(u32::from_le_bytes).unwrap_or_default();
     if &prefix[..8] != MAGIC {
-        return Err("its format is not supported by this release".into());
+        return Err("its format is unknown (if a newer release wrote it, just upgrade Swarmlite)".into());
     }
     let (header_len, header_crc, state_crc) = (u32_at(8) as usize, u32_at(12), u32_at(24));
     let state_len = prefix[16..24].try_into().map(u64::from_le_bytes).unwrap_or_default();
     let rest = bytes.slice(PREFIX_BYTES..);
-    if rest.len() as u64 != state_len.saturating_add(header_len as u64) {
-        return Err(format!("its content has the wrong size: {} bytes, not {header_len} + {state_len}", rest.len()));
+    let expected = state_len.saturating_add(header_len as u64);
+    if rest.len() as u64 != expected {
+        return Err(format!("its content has the wrong size: {} bytes, not {expected}", rest.len()));
     }
     let (header, state) = (rest.slice(..header_len), rest.slice(header_len..));
     match (crc32c::crc32c(&header) == header_crc, crc32c::crc32c(&state) == state_crc) {

@@ -76,9 +76,10 @@ impl<RT: AsyncRuntime> StateMachineAdapter<RT> {
         let index = entry.log_id.index;
         let response = match entry.payload {
             EntryPayload::Normal(command) => {
-                let applied = catch_panic(|| self.machine.apply(index, &command.0));
-                let applied =
-                    applied.unwrap_or_else(|message| Err(ApplyError { index, reason: panic_message(&message) }));
+                let applied = match catch_panic(|| self.machine.apply(index, &command.0)) {
+                    Ok(applied) => applied.map_err(|e| e.to_string()),
+                    Err(message) => Err(format!("cannot apply Raft log entry {index}: {}", panic_message(&message))),
+                };
                 applied.map_err(|e| {
                     tracing::error!(index, error = %e, "failed to apply a Raft log entry; stopping Raft");
                     io::Error::other(e)
@@ -158,7 +159,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
 }
 
 fn panic_message(message: &str) -> String {
-    format!("internal error: the Raft state machine panicked: {message}")
+    format!("internal error: the Raft state machine panicked: {message}; please report this bug")
 }
 
 // === impl SnapshotBuilder ===

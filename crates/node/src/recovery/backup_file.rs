@@ -94,6 +94,9 @@ pub enum BackupError {
         /// The backup's format version.
         found: u32,
     },
+    /// The file is intact, but this release cannot decode the state in it.
+    #[error("this release cannot read the backup ({0}): use the release that made it, or a newer one")]
+    UnsupportedState(String),
     /// The file was truncated or modified.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
@@ -179,7 +182,7 @@ impl Backup {
             damaged("it was truncated or modified; copy the original file again, or use another backup")
         })?;
         let store = Store::new();
-        store.restore(&plaintext).map_err(damaged)?;
+        store.restore(&plaintext).map_err(|e| BackupError::UnsupportedState(e.to_string()))?;
         let state = store.snapshot();
         match state.cluster() {
             Some(cluster) if cluster.id == header.cluster_id => Ok(Backup { header, state }),
@@ -262,7 +265,7 @@ impl BackupSource {
         let file = self.threads.run(async move { Backup::encrypt(header, &state, &key, &*rand) }).await;
         if file.len() > BACKUP_BYTES_MAX {
             return Err(SwarmError::Internal(format!(
-                "the backup is too large: {} bytes, and the limit is {BACKUP_BYTES_MAX}",
+                "the swarm state is too large to back up: {} bytes, and the built-in limit is {BACKUP_BYTES_MAX}",
                 file.len()
             )));
         }

@@ -44,7 +44,7 @@ pub enum ForceNewError {
     #[error("the Raft log and the snapshot hold no cluster: this manager had not received the cluster state yet")]
     NoCluster,
     /// The state rejected the required changes.
-    #[error("failed to update the swarm state for the new cluster: {0}")]
+    #[error("internal error: failed to update the swarm state for the new cluster: {0}")]
     Conflict(#[from] store::Conflict),
 }
 

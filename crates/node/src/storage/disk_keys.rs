@@ -49,7 +49,7 @@ pub enum RetireError {
     #[error("the Raft log could not be compacted: {0}")]
     Log(#[from] raft::WaitError),
     /// The manager that owns the log is not running.
-    #[error("the manager is not running on this node")]
+    #[error("this manager has not started yet, or is stopping")]
     NoManager,
     /// A worker has an open Raft log, so it is being promoted or demoted.
     #[error("this node is being promoted or demoted")]

@@ -366,7 +366,7 @@ fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attemp
 fn conflict(bytes: &[u8]) -> ProposeError {
     match decode_conflict(bytes) {
         Some(conflict) => conflict.into(),
-        None => ProposeError::Unknown { reason: "invalid response from the leader; it may run a newer release".into() },
+        None => ProposeError::Unknown { reason: "invalid response from the leader (possibly a newer release)".into() },
     }
 }
 

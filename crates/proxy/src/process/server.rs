@@ -174,7 +174,7 @@ impl ProxyState {
             // Use `spawn_graceful`, so that shutdown does not cancel the task in the middle of writing a message.
             tasks.spawn_graceful("daemon connection", async move {
                 if let Err(error) = state.handle_connection(stream, stops).await {
-                    tracing::debug!(%error, "a daemon disconnected");
+                    tracing::debug!(%error, "a control connection to the HTTP proxy failed");
                 }
             });
         }

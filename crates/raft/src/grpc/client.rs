@@ -66,6 +66,8 @@ pub(crate) struct GrpcPeer {
     append_timeout: Duration,
     snapshot_timeout: Duration,
     heartbeats: Option<(Route, HeartbeatStream)>,
+    /// Whether the last snapshot transfer failed.
+    snapshot_failed: bool,
 }
 
 /// The member and the [`Dial::generation`] for which a stream was opened.
@@ -110,7 +112,17 @@ impl GrpcNetwork {
         let (addresses, channels, check_quorum) =
             (self.addresses.clone(), self.channels.clone(), self.check_quorum.clone());
         let GrpcNetwork { append_timeout, snapshot_timeout, .. } = *self;
-        GrpcPeer { target, lane, addresses, channels, check_quorum, append_timeout, snapshot_timeout, heartbeats: None }
+        GrpcPeer {
+            target,
+            lane,
+            addresses,
+            channels,
+            check_quorum,
+            append_timeout,
+            snapshot_timeout,
+            heartbeats: None,
+            snapshot_failed: false,
+        }
     }
 
     /// Connects to a member, unless the connections already exist.
@@ -334,10 +346,17 @@ impl RaftNetworkV2<C> for GrpcPeer {
             snapshot.snapshot,
             self.snapshot_timeout,
         );
-        tokio::select! {
+        let response = tokio::select! {
             biased;
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            response = sent => Ok(decode("a peer's response", &response?).map_err(|e| network_error(&e))?),
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            response = sent => response,
+        };
+        // openraft retries frequently and logs nothing, so log the first failure of each series.
+        let failed_before = std::mem::replace(&mut self.snapshot_failed, response.is_err());
+        if !failed_before && let Err(error) = &response {
+            let addr = self.addresses.get(self.target).map(|member| member.addr).unwrap_or_default();
+            tracing::warn!(addr, %error, "failed to send a Raft snapshot to a manager; retrying");
         }
+        Ok(decode("a peer's response", &response?).map_err(|e| network_error(&e))?)
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn network_error(e: &std::io::Error) -> RpcError {
 /// immediately. A call on a broken connection fails immediately, whatever its status code, so without the backoff it
 /// would be retried in a busy loop.
 pub(super) fn status_error(status: Status) -> RpcError {
-    RPCError::Unreachable(Unreachable::new(&status))
+    RPCError::Unreachable(Unreachable::from_string(rpc::describe(&status)))
 }
 
 pub(super) fn timeout_error(limit: Duration) -> RpcError {

@@ -47,9 +47,19 @@ impl RaftService {
         match target.parse() == Ok(self.raft.raft_id()) {
             true => Ok(()),
             false => Err(Status::failed_precondition(format!(
-                "the request is for the manager with Raft id {target}, but the manager at this address has Raft id {}",
+                "the request is for Raft id {target}, but its address now belongs to {} with Raft id {}",
+                self.describe_node(),
                 self.raft.raft_id()
             ))),
+        }
+    }
+
+    /// Names this manager in an error for a peer. Its node ID and address are unknown until it is in the Raft group.
+    fn describe_node(&self) -> String {
+        let view = self.raft.view();
+        match view.nodes.get(&view.raft_id) {
+            Some(member) => format!("node {} ({})", member.node_id, member.addr),
+            None => "another manager".to_owned(),
         }
     }
 

@@ -69,7 +69,8 @@ impl Writer {
     pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {
-            return Err(io::Error::other(format!("a Raft metadata record of {} bytes is too large", row.len())));
+            let text = format!("internal error: a Raft metadata record of {} bytes is too large", row.len());
+            return Err(io::Error::other(text));
         }
         self.reserve(row.len())?;
         self.db.put_record(key, row)
