@@ -238,7 +238,7 @@ impl EncryptedTunnel {
                 Ok(Some(frame)) => self.send(frame, &mut encryptor, &mut datagrams, rand),
                 Err(error) => {
                     return tracing::debug!(
-                        network = %self.network,
+                        vxlan_id = %self.network,
                         %error,
                         "failed to read from an encrypted network's TAP device; this node no longer sends on it"
                     );
@@ -292,7 +292,7 @@ impl EncryptedTunnel {
         match decryptor.decrypt(header, datagram, is_sender_valid) {
             Ok(segment) => reassembler.add(&segment, header.sequence_positions(), |frame| self.tap.write(frame)),
             Err(reason) => {
-                tracing::trace!(network = %self.network, %from, bad = ?reason, "dropped an encrypted overlay packet")
+                tracing::trace!(vxlan_id = %self.network, %from, ?reason, "dropped an encrypted overlay packet")
             }
         }
     }

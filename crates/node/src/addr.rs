@@ -24,9 +24,7 @@ pub trait Interfaces: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddrError {
     /// The text is neither an address nor an interface.
-    #[error(
-        "must specify a listening address or interface: `{0}` is neither an IP address nor an interface of this host"
-    )]
+    #[error("`{0}` is neither an IP address nor an interface of this host")]
     NotFound(String),
     /// The port is invalid.
     #[error("invalid port in `{0}`: must be a number from 1 to 65535")]

@@ -175,7 +175,7 @@ pub async fn run_with_socket(
     };
     health.set_stopping();
     match &broken {
-        None => tracing::info!("stopping: transferring leadership; containers keep running"),
+        None => tracing::info!("the daemon is stopping; containers keep running"),
         Some(reason) => tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running"),
     }
     // The API closes before the manager stops, so that new requests queue on systemd's socket until the next daemon

@@ -113,9 +113,7 @@ pub(crate) struct ManagerParts {
 #[derive(Debug, thiserror::Error)]
 pub enum ManagerError {
     /// The control port cannot be bound.
-    #[error(
-        "cannot listen on {addr}: {source}; is another daemon using the port? Choose another address with --listen-addr"
-    )]
+    #[error("cannot listen on {addr}, this node's saved listen address: {source}{}", listen_advice(source))]
     Listen {
         /// The address.
         addr: SocketAddr,
@@ -129,6 +127,15 @@ pub enum ManagerError {
     /// Raft cannot start.
     #[error(transparent)]
     Raft(#[from] raft::StartError),
+}
+
+/// Returns advice for a failed bind. `--listen-addr` is no remedy, because a member keeps its saved address.
+fn listen_advice(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::AddrInUse => "; stop the process that is using the port",
+        std::io::ErrorKind::AddrNotAvailable => "; this host does not have that address",
+        _ => "",
+    }
 }
 
 // === impl Manager ===
@@ -366,8 +373,9 @@ impl LeaderClient for ManagerClient {
         if id == view.raft_id {
             return report_locally(&self.raft, &self.reports, request).await;
         }
-        let mut client = cluster_client(&self.channels, &member)
-            .ok_or_else(|| unavailable(format!("the leader at `{}` has an invalid address or node ID", member.addr)))?;
+        let mut client = cluster_client(&self.channels, &member).ok_or_else(|| {
+            unavailable(format!("its address `{}` or node ID `{}` is invalid", member.addr, member.node_id))
+        })?;
         let response = tokio::time::timeout(REPORT_TIMEOUT, client.report(request)).await;
         match response {
             Err(_) => Err(unavailable(format!("the leader at {} did not answer in time", member.addr))),
@@ -378,7 +386,7 @@ impl LeaderClient for ManagerClient {
             Ok(Ok(response)) => match response.into_inner().outcome {
                 Some(Outcome::Accepted(accepted)) => Ok(accepted),
                 Some(Outcome::NotLeader(n)) => Err(ReportError::NotLeader { leader_addr: n.leader_addr }),
-                None => Err(unavailable("invalid response from the leader".into())),
+                None => Err(unavailable("it sent an invalid response".into())),
             },
         }
     }

@@ -468,7 +468,7 @@ impl Node {
     /// Returns to the inactive state after a failed init or join.
     async fn roll_back(&self, error: SwarmError) -> SwarmError {
         if let Err(e) = self.inner.layout.wipe(&*self.inner.context.env.disk).await {
-            tracing::warn!(error = %e, "failed to clean up after the failed join");
+            tracing::warn!(error = %e, "failed to clean up after the failed init or join");
         }
         self.set_state(State::Inactive);
         error
@@ -493,8 +493,16 @@ fn cannot_listen(addr: SocketAddr, source: &io::Error) -> SwarmError {
         io::ErrorKind::AddrNotAvailable => "cannot assign requested address".to_owned(),
         _ => source.to_string(),
     };
+    let advice = match source.kind() {
+        io::ErrorKind::AddrInUse => {
+            " (another swarm, such as Docker's own, may be using the port; stop it, or pass another --listen-addr to \
+             `swarm init` or `swarm join`)"
+        }
+        io::ErrorKind::AddrNotAvailable => " (the listen address must be an address of this host)",
+        _ => "",
+    };
     SwarmError::Internal(format!(
-        "manager stopped: failed to listen on remote API address: listen tcp {addr}: bind: {reason} (another swarm, such as Docker's own, may be using the port; stop it, or choose another --listen-addr)"
+        "manager stopped: failed to listen on remote API address: listen tcp {addr}: bind: {reason}{advice}"
     ))
 }
 

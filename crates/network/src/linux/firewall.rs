@@ -81,7 +81,9 @@ pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
         Ok(Some(rules)) => rules,
         Ok(None) => return Ok(()),
         Err(error) => {
-            tracing::warn!("failed to read the host's firewall rules, which may block published ports: {error}");
+            tracing::warn!(
+                "failed to read the host's firewall rules, so the firewall may block published ports: {error}"
+            );
             return Ok(());
         }
     };

@@ -108,9 +108,11 @@ fn describe(change: &IngressChange) -> String {
             "change the ingress network's policy routing rules".into()
         }
         IngressChange::SetFirewall(_) => "update the host's firewall for published ports".into(),
-        IngressChange::AddVeth(_, container) => format!("attach {} to the ingress network", container.address),
+        IngressChange::AddVeth(_, container) => {
+            format!("attach container {} to the ingress network", container.address)
+        }
         IngressChange::ConfigureContainer(_, container) => {
-            format!("add the route to {} on the ingress network", container.address)
+            format!("configure the interface of container {} on the ingress network", container.address)
         }
     }
 }
@@ -154,8 +156,10 @@ async fn tunnel_index(host: &Netlink, known: &mut Option<u32>) -> io::Result<u32
     if let Some(index) = known {
         return Ok(*index);
     }
-    let link =
-        host.link(MESH_LINK).await?.ok_or_else(|| io::Error::other(format!("interface {MESH_LINK} does not exist")))?;
+    let link = host
+        .link(MESH_LINK)
+        .await?
+        .ok_or_else(|| io::Error::other(format!("tunnel interface {MESH_LINK} does not exist")))?;
     Ok(*known.insert(link.index))
 }
 

@@ -189,7 +189,8 @@ impl Fabric for LinuxFabric {
     async fn read_overlays(&self) -> Result<Overlays, FabricError> {
         let mut overlays = Overlays::new();
         for network in self.namespaces.list().await? {
-            let failed = |error| FabricError::new(format!("read the state of network {network}"), error);
+            let failed =
+                |error| FabricError::new(format!("read the state of the network with VXLAN ID {network}"), error);
             overlays.insert(
                 network,
                 observe::read_overlay(&self.namespaces, &self.tunnels, network).await.map_err(failed)?,
@@ -290,12 +291,17 @@ impl Fabric for LinuxFabric {
         }
         match result {
             Ok(_) | Err(NamespaceError::NotFound(_)) => Ok(()),
-            Err(error) => Err(FabricError::new(format!("apply the anti-spoofing rules of network {network}"), error)),
+            Err(error) => Err(FabricError::new(
+                format!("apply the anti-spoofing rules of the network with VXLAN ID {network}"),
+                error,
+            )),
         }
     }
 
     async fn open_dns_sockets(&self, network: Vni, gateway: IpAddr) -> Result<DnsSockets, FabricError> {
-        let failed = |error| FabricError::new(format!("start the DNS server of network {network} at {gateway}"), error);
+        let failed = |error| {
+            FabricError::new(format!("start the DNS server at {gateway} on the network with VXLAN ID {network}"), error)
+        };
         let at = SocketAddr::new(gateway, DNS_PORT);
         let namespace = self.namespaces.open(network).await.map_err(failed)?;
         let namespace = namespace.ok_or_else(|| failed(io::Error::other("the network namespace does not exist")))?;
@@ -327,7 +333,12 @@ impl Fabric for LinuxFabric {
             && result.is_ok()
             && let Err(error) = Namespace::at(sandbox).accept_out_of_window().await
         {
-            tracing::warn!(%error, "failed to enable nf_conntrack_tcp_be_liberal; out-of-window packets may reset this container's connections to services");
+            tracing::warn!(
+                sandbox,
+                %error,
+                "failed to enable nf_conntrack_tcp_be_liberal in a container; out-of-window packets may reset its \
+                 connections to services"
+            );
         }
         if is_last || result.is_err() {
             self.vip_rules.lock().remove(sandbox);

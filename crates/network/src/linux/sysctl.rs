@@ -55,7 +55,7 @@ pub(super) async fn set_all() {
         Ok(())
     };
     if let Err(error) = on_thread(set).await {
-        tracing::warn!(%error, "failed to set the sysctls of the ingress network's interfaces");
+        tracing::warn!(%error, "failed to set the ingress network's sysctls; published ports may be unreachable");
     }
 }
 
@@ -100,7 +100,11 @@ pub(super) async fn raise_neighbor_limits() {
     let both = ["ipv4", "ipv6"].map(|kind| PathBuf::from(format!("/proc/sys/net/{kind}/neigh/default")));
     let raised = on_thread(move || both.iter().try_for_each(|limits| raise(limits))).await;
     if let Err(error) = raised {
-        tracing::warn!(%error, "failed to raise the neighbor table limits; containers with many peers may lose connectivity");
+        tracing::warn!(
+            %error,
+            limits = ?NEIGHBOR_LIMITS,
+            "failed to raise the neighbor table limits; containers with many peers may lose connectivity"
+        );
     }
 }
 

@@ -181,7 +181,8 @@ pub async fn run_data_path(
         () = stop => false,
         is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
     };
-    tracing::info!(is_replaced, "the data path process is stopping");
+    let reason = if is_replaced { "it is being replaced" } else { "it was asked to stop or is no longer needed" };
+    tracing::info!(reason, "the data path process is stopping");
     // Drains the engine's requests while the daemons are still connected, because a request may be waiting for a daemon
     // to supply an IP address.
     if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {

@@ -29,9 +29,7 @@ pub enum DaemonError {
         pid: String,
     },
     /// The engine is unreachable.
-    #[error(
-        "{source} (start the Docker Engine, set its address with --docker-host, or use --engine embedded to try swarmlite with simulated containers)"
-    )]
+    #[error("{source} (to use another engine, set --docker-host, or --engine embedded for simulated containers)")]
     Engine {
         /// The cause.
         #[source]
@@ -124,10 +122,18 @@ pub enum DaemonError {
     },
     /// Raft has stopped.
     #[error(
-        "this manager cannot continue: {0}. Free up space if its disk is full, or repair the disk. When you or systemd restart the daemon, it catches up automatically; its containers keep running in the meantime"
+        "this manager cannot continue: Raft failed: {0}.{advice} When you or systemd restart the daemon, it \
+         catches up automatically; its containers keep running in the meantime",
+        advice = disk_advice(.0)
     )]
     Raft(String),
     /// The node's own state cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
+}
+
+/// Returns advice if Raft stopped because of the disk, or an empty string otherwise.
+fn disk_advice(reason: &str) -> &'static str {
+    let is_disk_error = ["os error", "No space left", "damaged"].into_iter().any(|text| reason.contains(text));
+    if is_disk_error { " Free up space if its disk is full, or repair the disk." } else { "" }
 }

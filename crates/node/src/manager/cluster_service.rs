@@ -71,7 +71,7 @@ impl ClusterService {
         match waited.await {
             Ok(Ok(view)) if met(&view) => Ok(Some(view.last_applied.unwrap_or_default())),
             Ok(Ok(_)) => Ok(None),
-            Ok(Err(_)) => Err("this manager is stopping".into()),
+            Ok(Err(_)) => Err("the leader is stopping".into()),
             Err(_) => Err(format!("the Raft membership change is still in progress after {MEMBERSHIP_TIMEOUT:?}")),
         }
     }
@@ -194,7 +194,9 @@ impl Cluster for ClusterService {
         let outcome = match report_locally(&self.raft, &self.reports, request.into_inner()).await {
             Ok(accepted) => Outcome::Accepted(accepted),
             Err(ReportError::NotLeader { .. }) => Outcome::NotLeader(not_leader(self.raft.view().leader_member())),
-            Err(e @ (ReportError::Unavailable { .. } | ReportError::Denied { .. })) => {
+            // Send only the reason, because the caller wraps it in `ReportError::Unavailable` again.
+            Err(ReportError::Unavailable { reason }) => return Err(Status::unavailable(reason)),
+            Err(e @ ReportError::Denied { .. }) => {
                 return Err(Status::unavailable(e.to_string()));
             }
         };
@@ -211,9 +213,7 @@ pub(crate) async fn report_locally(
 ) -> Result<pb::Accepted, ReportError> {
     let view = raft.view();
     if view.role == raft::Role::Leader && !view.leads_with_quorum(raft.config().quorum_timeout()) {
-        return Err(ReportError::Unavailable {
-            reason: "this manager is the leader but cannot reach a majority of the managers".into(),
-        });
+        return Err(ReportError::Unavailable { reason: "it cannot reach a majority of the managers".into() });
     }
     reports.report(request).await
 }

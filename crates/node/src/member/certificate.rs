@@ -99,7 +99,13 @@ impl Member {
                 tracing::debug!(?trigger, reason, "failed to get a certificate for the node's new role; retrying")
             }
             _ => {
-                tracing::warn!(?trigger, reason, expires = until, clock, "failed to renew this node's certificate; retrying")
+                tracing::warn!(
+                    ?trigger,
+                    reason,
+                    expires = until,
+                    clock,
+                    "failed to renew this node's certificate; retrying"
+                )
             }
         }
     }
@@ -119,7 +125,7 @@ impl Member {
         match identity.with_trust(roots.clone()) {
             Ok(identity) => {
                 if let Err(reason) = self.adopt(identity, None, state).await {
-                    tracing::error!(reason, "failed to save the swarm's trusted root certificates");
+                    tracing::error!(reason, "failed to save this node's TLS files with the new root certificates");
                     return;
                 }
                 state.cluster_version = version;

@@ -122,7 +122,11 @@ impl Member {
         let now = self.context.env.clock.unix_now();
         if self.keys.set_lock(desired.as_ref(), now).await.map_err(|e| e.to_string())? {
             let generation = desired.map(|k| k.generation);
-            tracing::info!(?generation, "applied the swarm's autolock setting to this manager");
+            tracing::info!(
+                autolock = generation.is_some(),
+                unlock_key_version = generation,
+                "applied the swarm's autolock setting to this manager"
+            );
         }
         Ok(())
     }

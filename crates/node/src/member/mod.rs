@@ -197,7 +197,7 @@ impl Member {
         );
         tasks.spawn("publish gossip keys", gossip_keys::publish(member.membership.subscribe(), member.gossip.clone()));
         let (mut lost, gossip) = (member.context.networks.engine_lost.subscribe(), member.gossip.clone());
-        tasks.spawn("mute gossip while the engine is down", async move {
+        tasks.spawn("watch the engine to mute gossip", async move {
             loop {
                 gossip.set_muted(*lost.borrow_and_update());
                 if lost.changed().await.is_err() {
@@ -347,7 +347,7 @@ impl Member {
 
     /// Initializes a new cluster with this node as its first manager.
     pub(crate) async fn init_cluster(&self, new_cluster: &NewCluster) -> Result<(), SwarmError> {
-        let manager = self.manager().ok_or_else(|| internal("the manager is not running on this node"))?;
+        let manager = self.manager().ok_or_else(|| internal("internal error: the manager did not start"))?;
         let me = raft::Member {
             addr: new_cluster.membership.advertise_addr.to_string(),
             node_id: new_cluster.membership.node_id.to_string(),
@@ -361,8 +361,9 @@ impl Member {
         let (cluster, ingress) = created.map_or_else(
             |reason| {
                 tracing::warn!(
-                    why = ?reason,
-                    "failed to create the ingress network: services cannot publish ports on every node"
+                    ?reason,
+                    "failed to create the ingress network, so services can publish ports only in host mode; create \
+                     it with `swarmlite network create --driver overlay --ingress --subnet SUBNET ingress`"
                 );
                 (new_cluster.cluster.clone(), None)
             },

@@ -118,7 +118,7 @@ impl Member {
             }
             tracing::warn!(
                 reason,
-                "leaving the swarm because of --force; the other managers may still count this node toward their quorum"
+                "leaving the swarm because of --force; any other managers may still count this node toward their quorum"
             );
         }
         Ok(())

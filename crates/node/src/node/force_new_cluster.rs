@@ -137,7 +137,7 @@ async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
 }
 
 async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {
-    let manager = member.manager().ok_or_else(|| internal("the manager did not start"))?;
+    let manager = member.manager().ok_or_else(|| internal("internal error: the manager did not start"))?;
     let leads = manager.raft.wait_view("to lead", ELECTION_TIMEOUT, |v| v.role == raft::Role::Leader);
     leads.await.map_err(internal)?;
     Ok(member.identity().node_id.clone())

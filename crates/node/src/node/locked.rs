@@ -21,7 +21,7 @@ pub(crate) fn unlock(
     match locked.unlock(key).map_err(internal)? {
         Ok(store) => Ok(DiskKeys::from_store(store, layout, context)),
         Err(wrong) => {
-            tracing::warn!(generation = wrong.generation, "failed to unlock this manager: wrong unlock key");
+            tracing::warn!(required_key_version = wrong.generation, "failed to unlock this manager: wrong unlock key");
             Err(SwarmError::WrongUnlockKey)
         }
     }
@@ -40,7 +40,10 @@ pub(crate) async fn leave(force: bool, layout: &Layout, context: &NodeContext) -
                 tracing::warn!(error = %e, "some containers of the swarm could not be removed; `docker ps` shows them");
             }
         }
-        Err(reason) => tracing::warn!(reason, "the swarm's containers were not removed; `docker ps` shows them"),
+        Err(reason) => tracing::warn!(
+            reason,
+            "leaving the swarm without removing its containers, because this node's ID is unknown; see `docker ps`"
+        ),
     }
     Ok(())
 }

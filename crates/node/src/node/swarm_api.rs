@@ -156,7 +156,8 @@ impl Swarm for Node {
 
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError> {
         let manager = self.member().and_then(|m| m.manager());
-        let manager = manager.ok_or_else(|| LogError::Failed("this node is not a manager".into()))?;
+        let manager =
+            manager.ok_or_else(|| LogError::Failed("the node that serves this request is not a manager".into()))?;
         let options = LogOptions {
             stdout: request.options.stdout,
             stderr: request.options.stderr,
@@ -236,6 +237,8 @@ fn convert_line(l: rpc::proto::logs::LogLine, details: &mut Arc<BTreeMap<String,
 fn log_error(e: RelayError) -> LogError {
     match e {
         RelayError::NodeUnavailable(node) => LogError::NodeUnavailable(node),
+        // The API adds the task ID.
+        RelayError::Incomplete { reason, .. } => LogError::Failed(format!("log stream ended early: {reason}")),
         e => LogError::Failed(e.to_string()),
     }
 }

@@ -33,7 +33,8 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The data directory is not empty.
     #[error(
-        "the data directory {path} is not empty (it holds {found}): a backup can only be restored into an empty one. Reset this host first (see \"Starting over\" in the manual), or specify another --data-dir"
+        "the data directory {path} is not empty (it contains `{found}`): a backup can only be restored into an \
+         empty one. Reset this host first (see \"Starting over\" in the manual), or specify another --data-dir"
     )]
     NotEmpty {
         /// The directory.
@@ -68,6 +69,14 @@ pub enum RestoreError {
     /// The new manager's certificate could not be created.
     #[error("cannot create the certificate of the new manager: {0}")]
     Certificate(String),
+    /// The restore failed, and its files could not be removed.
+    #[error("{restore}; cleaning up the data directory also failed: {cleanup}")]
+    Cleanup {
+        /// Why the restore failed.
+        restore: String,
+        /// Why the files could not be removed.
+        cleanup: String,
+    },
 }
 
 /// The result of a restore.
@@ -104,7 +113,7 @@ impl Node {
 /// directory.
 ///
 /// # Errors
-/// [`RestoreError`]. The directory stays empty.
+/// [`RestoreError`]. The directory stays empty, unless the cleanup fails too.
 pub async fn restore(
     file: &Bytes,
     key: &BackupKey,
@@ -132,10 +141,10 @@ pub async fn restore(
         raft_ticks: Default::default(),
     };
     let restored = write_data_dir(backup, &layout, context, member).await;
-    if restored.is_err()
+    if let Err(failed) = &restored
         && let Err(e) = layout.wipe(&*context.env.disk).await
     {
-        tracing::warn!(error = %e, "failed to clean up after the failed restore");
+        return Err(RestoreError::Cleanup { restore: failed.to_string(), cleanup: e.to_string() });
     }
     restored
 }
@@ -143,7 +152,7 @@ pub async fn restore(
 /// Runs [`restore`] on this host, locking the data directory as a daemon does.
 ///
 /// # Errors
-/// [`RestoreError`]. The directory stays empty.
+/// [`RestoreError`]. The directory stays empty, unless the cleanup fails too.
 pub async fn restore_on_host(file: &Bytes, key: &BackupKey, config: &NodeConfig) -> Result<Restored, RestoreError> {
     let env = seams::real::env();
     // The engine is unused, but a context requires one.

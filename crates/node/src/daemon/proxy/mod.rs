@@ -57,7 +57,7 @@ pub struct ProxyConfig {
 /// Stops the proxy that uses `dir`. Call it once the daemons that used the proxy are permanently gone.
 pub async fn retire_proxy(dir: &Path) {
     if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
-        tracing::warn!(%error, "failed to ask the HTTP proxy to stop");
+        tracing::warn!(%error, "failed to ask the HTTP proxy to stop; it may still be running");
     }
 }
 
@@ -330,7 +330,7 @@ impl ProxySupervisor {
             }
         };
         let timed_out = |_| {
-            let unknown = || "the HTTP proxy was started but does not respond; see its log for the reason".to_owned();
+            let unknown = || "the HTTP proxy was started but does not respond; see the daemon's log".to_owned();
             io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
         };
         timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?
