@@ -246,7 +246,8 @@ async fn backup(
         // marks the backup as complete. `expire` removes the `PRELIMINARY` tag later.
         Err(error) if error.cause == Cause::Locked => {
             let tags = [format!("{CONFIRMS}{id}"), PRELIMINARY.to_owned(), EMPTY.to_owned()];
-            save_file(session, options, &tags, EMPTY_FILE, b"This snapshot confirms another one.\n").await?
+            let note = format!("This snapshot only marks snapshot {id} as a complete backup.\n");
+            save_file(session, options, &tags, EMPTY_FILE, note.as_bytes()).await?
         }
         tagged => tagged?,
     };
@@ -375,8 +376,7 @@ async fn expire(
         // Verify the result, because `restic tag` and `restic forget` can fail for a snapshot and still exit with 0.
         all = own_snapshots().await?;
         if all.iter().any(is_pending) {
-            let detail = "failed to clean up temporary snapshots, so old backups were not removed; check that the \
-                          repository allows deleting files";
+            let detail = "failed to clean up temporary snapshots; check that the repository allows deleting files";
             return Err(Error::new(Cause::Other, detail));
         }
     }

@@ -111,7 +111,7 @@ impl<'a> Session<'a> {
         let mut lifeline = child.stdin.take();
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let (Some(pid), Some(stdout), Some(stderr)) = (pid, child.stdout.take(), child.stderr.take()) else {
-            return Err(Error::new(Cause::Other, "the process did not start"));
+            return Err(Error::new(Cause::Other, "cannot access the local restic process"));
         };
         let mut stdout = Lines::new(stdout, STDOUT_LINE_BYTES_MAX);
         let mut stderr = Lines::new(stderr, STDERR_LINE_BYTES_MAX);
@@ -128,7 +128,8 @@ impl<'a> Session<'a> {
                 line = stderr.next(), if stderr.is_open => output.add_stderr(&line.unwrap_or_default(), &cache_dir),
                 line = stdout.next(), if stdout.is_open => match line {
                     Some(line) if line.len() >= STDOUT_LINE_BYTES_MAX => {
-                        failure = Some(Error::new(Cause::Other, "its output exceeds 64 MiB; keep fewer backups"));
+                        let detail = "its output exceeds 64 MiB; delete old backups with `restic forget`";
+                        failure = Some(Error::new(Cause::Other, detail));
                     }
                     Some(line) => output.add_stdout(line),
                     None => {}

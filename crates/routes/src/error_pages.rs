@@ -66,7 +66,8 @@ impl ErrorPages {
 
 fn parse_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    Ok(parse_status(first)?..=parse_status(last)?)
+    let bound = |text: &str| parse_status(text).map_err(|error| format!("{error}, or a range such as 500-599"));
+    Ok(bound(first)?..=bound(last)?)
 }
 
 fn parse_status(text: &str) -> Result<u16, String> {

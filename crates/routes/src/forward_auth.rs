@@ -1,5 +1,6 @@
-//! Traefik's `forwardauth` middleware: an auth service approves or rejects each request.
+//! Traefik's `forwardauth` middleware: an authentication service approves or rejects each request.
 
+use crate::middleware::unsupported_option;
 use crate::values::{is_forwardable_header, parse_bool, split_list};
 use crate::{Labels, Protocol};
 
@@ -21,7 +22,7 @@ pub struct ForwardAuth {
     pub response_headers: Vec<String>,
 }
 
-/// The address of an auth service in the swarm.
+/// The address of an authentication service in the swarm.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct AuthService {
     /// The full service name, or its name within its stack.
@@ -62,7 +63,7 @@ impl ForwardAuth {
             // The proxy forwards no request body and has its own limit for the response.
             "maxbodysize" | "maxresponsebodysize" if value.parse::<i64>().is_ok() => {}
             "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
-            _ => return Err(format!("`{value}` cannot be used: unsupported option or value")),
+            _ => return Err(unsupported_option("forwardauth", option, value)),
         }
         Ok(())
     }
@@ -76,8 +77,8 @@ fn parse_header_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// Parses the address of an auth service. Unlike in Traefik, it must name a swarm service. Otherwise, anyone who can
-/// set labels could probe the networks of the nodes.
+/// Parses the address of an authentication service. Unlike in Traefik, it must name a swarm service. Otherwise, anyone
+/// who can set labels could probe the networks of the nodes.
 fn parse_address(text: &str) -> Result<(AuthService, String), String> {
     let invalid =
         || format!("`{text}` does not name a swarm service: use an address such as http://authelia:9091/api/verify");
@@ -115,8 +116,8 @@ impl AuthService {
         };
     }
 
-    /// Finds the auth service by matching the host against service names, as earlier releases do. This keeps logins
-    /// working during an upgrade, while the resolution is [`Resolution::Unavailable`].
+    /// Finds the authentication service by matching the host against service names, as earlier releases do. This keeps
+    /// logins working during an upgrade, while the resolution is [`Resolution::Unavailable`].
     pub fn find<'a, T>(&self, services: impl Iterator<Item = (T, &'a str)>) -> Option<T> {
         let mut in_stacks = Vec::new();
         for (service, name) in services {

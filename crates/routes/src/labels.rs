@@ -166,7 +166,7 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
     for text in labels.get(ROUTE_LABEL).into_iter().flat_map(|routes| split_list(routes)) {
         match text.parse::<NativeRoute>() {
             Ok(route) => parsed.routes.push(native_route(&route)),
-            Err(error) => parsed.add_error(ROUTE_LABEL, error, text),
+            Err(error) => parsed.add_errors(vec![(ROUTE_LABEL.to_owned(), error.to_string())], text, true),
         }
     }
     apply_default_tls(&mut parsed, 0, swarm);
@@ -190,9 +190,9 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
             && !route.is_https_redirect()
         {
             let text = format!(
-                "the config set with `swarm update --route-traefik-config` has a fallback router (one without a \
-                 backend) that might block this route's requests: remove the fallback router from the config, or set \
-                 this label to a priority above {priority}"
+                "the config set with `swarmlite swarm update --route-traefik-config` has a fallback router (one \
+                 without a backend) that may be meant to block this route: remove that router, or set this label to a \
+                 priority above {priority}"
             );
             route.is_open = false;
             parsed.add_error(&format!("traefik.http.routers.{}.priority", route.name), text, &route.name);
@@ -227,7 +227,8 @@ fn apply_default_tls(parsed: &mut ParsedLabels, first: usize, swarm: &SwarmConte
 fn apply_default_middlewares(chain: &mut MiddlewareChain, swarm: &SwarmContext) -> Vec<LabelProblem> {
     let (defaults, mut errors) = (&swarm.defaults, swarm.default_errors.clone());
     if defaults.cors().zip(chain.cors()).is_some_and(|(default, own)| default != own) {
-        let text = "the swarm's default middlewares and the router's own set different CORS options: keep only one set";
+        let text = "the router's CORS options differ from those of the swarm's default middlewares \
+                    (--route-middlewares): set CORS options in only one place";
         errors.push((MIDDLEWARES_LABEL.to_owned(), text.to_owned()));
     }
     // If the route's first step redirects to HTTPS, insert the defaults after it. Otherwise, a default middleware could

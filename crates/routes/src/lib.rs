@@ -241,7 +241,8 @@ impl Route {
             Some(condition) => Err(format!("`{condition}` is not supported")),
             None if allows_any_host || self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
             None => Err(format!(
-                "the rule would match requests for all hosts: add {example}, or run `swarm update --route-any-host on`"
+                "the rule would match requests for all hosts: add {example}, or run \
+                 `swarmlite swarm update --route-any-host on`"
             )),
         }
     }

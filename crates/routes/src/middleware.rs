@@ -177,7 +177,7 @@ impl<'a> MiddlewareScope<'a> {
             (Some(_), _) => define,
             (None, Some(_)) => format!("labels define `{short}`, so remove `@{provider}` from the name"),
             (None, None) if provider == "file" => {
-                "define it in the config set with `swarm update --route-traefik-config`".to_owned()
+                "define it in the config set with `swarmlite swarm update --route-traefik-config`".to_owned()
             }
             (None, None) => format!("{define}, and remove `@{provider}` from the name"),
         };
@@ -219,7 +219,7 @@ impl<'a> MiddlewareScope<'a> {
             ));
         }
         if middleware.auth.as_ref().is_some_and(|auth| auth.service.host.is_empty()) {
-            return fail(format!("middleware `{name}` has no auth service: set `forwardauth.address`"));
+            return fail(format!("middleware `{name}` has no authentication service: set `forwardauth.address`"));
         }
         if to.cors().is_some() && middleware.cors != Cors::default() {
             return fail(format!("a router can have only one `{}` middleware with CORS options", middleware.kind));
@@ -336,7 +336,7 @@ impl Middleware {
             ("basicauth", "headerfield") if is_forwardable_header(value) => self.user_header = Some(value.to_owned()),
             ("basicauth", "usersfile") => {
                 let name = value.rsplit('/').next().filter(|name| !name.is_empty() && !value.contains(':'));
-                self.users_file = Some(name.ok_or("expected a path such as /run/secrets/NAME")?.to_owned());
+                self.users_file = Some(name.ok_or("expected /run/secrets/NAME, where NAME is a secret")?.to_owned());
             }
             ("basicauth", "removeheader") if parse_bool(value) == Some(true) => {
                 self.request_headers.insert("Authorization".to_owned(), String::new());
@@ -372,9 +372,9 @@ impl Middleware {
             ("ipallowlist" | "ipwhitelist", "ipstrategy.depth") if value == "0" => {}
             ("ipallowlist" | "ipwhitelist", "ipstrategy" | "ipstrategy.excludedips") if value.is_empty() => {}
             ("ipallowlist" | "ipwhitelist", "ipstrategy.depth" | "ipstrategy.excludedips") => {
-                return Err(
-                    "remove this label, and name the proxies with `swarm update --route-trusted-proxies`".to_owned()
-                );
+                let text =
+                    "remove this label, and name the proxies with `swarmlite swarm update --route-trusted-proxies`";
+                return Err(text.to_owned());
             }
             // `ipwhitelist` is the name in Traefik 2.
             ("ipallowlist" | "ipwhitelist", "sourcerange") => {
@@ -393,7 +393,7 @@ impl Middleware {
             }
             // These options only tune Traefik's buffers.
             ("buffering", "memrequestbodybytes" | "memresponsebodybytes" | "retryexpression") => {}
-            _ => return Err(unsupported_value(value)),
+            _ => return Err(unsupported_option(kind, option, value)),
         }
         Ok(())
     }
@@ -402,9 +402,13 @@ impl Middleware {
         if let Some((direction, _)) = option.split_once('.').filter(|(direction, _)| *direction != "sslproxyheaders") {
             // Take the header name from the label to preserve its case.
             let name = label.rsplit_once('.').map_or(label, |(_, name)| name);
-            if !is_forwardable_header(name) || value.contains(|character: char| character.is_control()) {
-                let text = "invalid header: the name must consist of letters, digits and hyphens, and the value must be a single line";
+            if !is_forwardable_header(name) {
+                let text = "invalid header name: use letters, digits and hyphens; Content-Length and hop-by-hop \
+                            headers such as Connection and Upgrade cannot be set";
                 return Err(text.to_owned());
+            }
+            if value.contains(|character: char| character.is_control()) {
+                return Err("invalid header value: remove line breaks, tabs and other control characters".to_owned());
             }
             let headers = match direction {
                 "customrequestheaders" => &mut self.request_headers,
@@ -453,7 +457,7 @@ impl Middleware {
         // Long policies are often YAML block scalars. Traefik sends their line breaks as spaces.
         let value = value.trim().replace('\n', " ");
         if value.contains(|character: char| character.is_control()) {
-            return Err("a header value must be a single line".to_owned());
+            return Err("invalid header value: remove tabs, carriage returns and other control characters".to_owned());
         }
         self.response_headers.insert(name.to_owned(), value);
         Ok(())
@@ -469,8 +473,23 @@ impl Middleware {
     }
 }
 
-fn unsupported_value(value: &str) -> String {
-    format!("`{value}` cannot be used: unsupported option or value")
+/// Explains why an option was rejected, naming the accepted values if there are any.
+pub(crate) fn unsupported_option(kind: &str, option: &str, value: &str) -> String {
+    let accepted = match (kind, option) {
+        ("redirectscheme", "scheme") => "https",
+        ("redirectscheme", "port") => "443",
+        ("redirectscheme" | "redirectregex", "permanent")
+        | ("basicauth", "removeheader")
+        | ("forwardauth", "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader") => {
+            "true or false"
+        }
+        ("basicauth", "headerfield") => "a header name such as X-User",
+        ("inflightreq", "sourcecriterion.requesthost") => "true",
+        ("forwardauth", "forwardbody" | "preserverequestmethod") => "false",
+        ("forwardauth", "maxbodysize" | "maxresponsebodysize") => "an integer",
+        _ => return "this option is not supported".to_owned(),
+    };
+    format!("`{value}` is not supported: use {accepted}")
 }
 
 /// Normalizes a path and adds the leading slash if it is missing.
@@ -480,7 +499,7 @@ fn absolute_path(text: &str) -> Result<String, String> {
 }
 
 fn parse_number<T: FromStr>(value: &str) -> Result<T, String> {
-    value.parse().map_err(|_| unsupported_value(value))
+    value.parse().map_err(|_| format!("`{value}` is not an integer, or is out of range"))
 }
 
 /// Parses a Go duration such as `1m30s`, or a number of seconds.

@@ -1,6 +1,7 @@
 //! The result of parsing a service's labels: routes and errors. An error closes its route: the route still matches
-//! requests, but rejects them.
+//! requests, but rejects them. If no route can be built, the router is ignored and matches nothing.
 
+use crate::values::LabelProblem;
 use crate::{Route, TcpRoute, TlsOptions};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,19 +30,30 @@ pub struct LabelError {
     pub label: String,
     /// The problem and how to fix it.
     pub message: String,
-    /// The name of the route that the error closes.
+    /// The name of the route that the error affects.
     pub route: String,
+    /// Whether no route could be built, so that other routes may receive its requests.
+    is_ignored: bool,
 }
 
 impl fmt::Display for LabelError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "label {}: {}; route {} is closed and serves no traffic", self.label, self.message, self.route)
+        let source = if self.label.contains("@file.") { "Traefik config option" } else { "label" };
+        let effect = if self.is_ignored { "is ignored" } else { "is closed and serves no traffic" };
+        write!(f, "{source} {}: {}; route {} {effect}", self.label, self.message, self.route)
     }
 }
 
 impl ParsedLabels {
     /// Records an error that closes a route.
     pub(crate) fn add_error(&mut self, label: &str, reason: impl fmt::Display, route: &str) {
-        self.errors.push(LabelError { label: label.to_owned(), message: reason.to_string(), route: route.to_owned() });
+        self.add_errors(vec![(label.to_owned(), reason.to_string())], route, false);
+    }
+
+    /// Records a router's errors. `is_ignored` is true if no route could be built for it.
+    pub(crate) fn add_errors(&mut self, problems: Vec<LabelProblem>, route: &str, is_ignored: bool) {
+        for (label, message) in problems {
+            self.errors.push(LabelError { label, message, route: route.to_owned(), is_ignored });
+        }
     }
 }

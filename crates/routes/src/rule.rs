@@ -50,11 +50,11 @@ pub enum Rule {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     /// An expected token is missing.
-    #[error("{expected} is missing at `{rest}`")]
+    #[error("{expected} is missing at {rest}")]
     Missing {
         /// A description of the expected token.
         expected: &'static str,
-        /// The input at that position.
+        /// The quoted input at that position, or "the end".
         rest: String,
     },
     /// The matcher is unknown.
@@ -64,7 +64,7 @@ pub enum RuleError {
     #[error("matcher `{0}` is not supported in a TCP router: use `HostSNI`, `HostSNIRegexp` or `ClientIP`")]
     NotForTcp(String),
     /// A matcher has no value.
-    #[error("`{0}` takes one value, such as {0}(`{1}`)")]
+    #[error("`{0}` needs a value, such as {0}(`{1}`)")]
     Values(&'static str, &'static str),
     /// A path is invalid.
     #[error(
@@ -382,7 +382,8 @@ impl<'a> RuleParser<'a> {
     fn missing(&self, expected: &'static str) -> RuleError {
         let rest = skip_space(self.rest);
         let shown: String = rest.chars().take(40).collect();
-        RuleError::Missing { expected, rest: if shown.is_empty() { "the end".to_owned() } else { shown } }
+        let rest = if shown.is_empty() { "the end".to_owned() } else { format!("`{shown}`") };
+        RuleError::Missing { expected, rest }
     }
 
     fn consume(&mut self, token: &str) -> bool {
@@ -584,13 +585,13 @@ mod tests {
     fn errors_give_position_and_cause() {
         let deep = format!("{}Path(`/`)", "!".repeat(40));
         for (rule, expected_text) in [
-            ("", "a matcher such as Host(`app.example.org`) is missing at `the end`"),
+            ("", "a matcher such as Host(`app.example.org`) is missing at the end"),
             ("Host(a.org)", "a value in backticks is missing at `a.org)`"),
             ("Host('a.org')", "a value in backticks"),
             ("Host(`a.org)", "the closing quote is missing"),
-            ("Host()", "`Host` takes one value, such as Host(`app.example.org`)"),
+            ("Host()", "`Host` needs a value, such as Host(`app.example.org`)"),
             ("Host(`a.org`) Path(`/`)", "`&&` or `||` is missing at `Path(`/`)`"),
-            ("(Host(`a.org`)", "`)` is missing at `the end`"),
+            ("(Host(`a.org`)", "`)` is missing at the end"),
             ("HostSNI(`*`)", "unknown matcher `HostSNI`"),
             ("PathPrefix(`x`)", "`x` is not a valid path"),
             ("Host(`a b`)", "is not a valid host name"),

@@ -78,7 +78,8 @@ impl TlsOptions {
                     let cas = values.get("clientauth.cafiles").copied().unwrap_or_default();
                     let is_pem = |ca: &str| ca.contains("-----BEGIN CERTIFICATE-----");
                     if !is_pem(cas) || !split_list(cas).all(is_pem) {
-                        return Err(problem("`caFiles` must contain the CA certificate as PEM text, not a file path"));
+                        let text = "this type needs the CA certificate in `caFiles`, as PEM text, not a file path";
+                        return Err(problem(text));
                     }
                     options.client_cas = split_list(cas).map(str::to_owned).collect();
                 }
@@ -94,7 +95,12 @@ impl TlsOptions {
                 ("minversion", "VersionTLS10" | "VersionTLS11" | "VersionTLS12")
                 | ("maxversion" | "curvepreferences", _)
                 | ("preferserverciphersuites" | "disablesessiontickets", _) => {}
-                _ => return Err(problem("this TLS option or its value is not supported")),
+                ("minversion", _) => return Err(problem("unknown TLS version: use VersionTLS12 or VersionTLS13")),
+                ("snistrict", _) => return Err(problem("the value must be true or false")),
+                ("clientauth.clientauthtype", _) => {
+                    return Err(problem("this type is not supported: use RequireAndVerifyClientCert"));
+                }
+                _ => return Err(problem("this TLS option is not supported")),
             }
         }
         Ok(options)
@@ -149,8 +155,8 @@ impl<'a> TlsLabels<'a> {
             None | Some((_, "" | "default")) => known.default_options()?,
             Some((label, name)) => {
                 let found = name.strip_suffix("@file").and_then(|name| known.0.get(&name.to_ascii_lowercase()));
-                let advice =
-                    "use NAME@file, and define NAME in the config set with `swarm update --route-traefik-config`";
+                let define = if name.ends_with("@file") { "define them" } else { "use NAME@file, and define NAME" };
+                let advice = format!("{define} in the config set with `swarmlite swarm update --route-traefik-config`");
                 found
                     .ok_or_else(|| (label.to_owned(), format!("TLS options `{name}` are not defined: {advice}")))?
                     .clone()?

@@ -109,7 +109,7 @@ pub(crate) fn read(
     }
     for (name, router) in &service.routers {
         let (route, errors) = service.route(name, router, middlewares, settings);
-        errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, name));
+        parsed.add_errors(errors, name, route.is_none());
         parsed.routes.extend(route);
     }
 }

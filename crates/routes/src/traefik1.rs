@@ -29,7 +29,7 @@ pub(crate) fn read(labels: &Labels, settings: &SharedSettings, parsed: &mut Pars
         }
         let name = if name.is_empty() { "frontend" } else { name };
         let (route, errors) = route(name, &segment, settings);
-        errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, name));
+        parsed.add_errors(errors, name, route.is_none());
         parsed.routes.extend(route);
     }
 }
@@ -213,6 +213,9 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             middlewares.steps.retain(|step| !matches!(step, MiddlewareStep::BasicAuth(_)));
             middlewares.steps.push(MiddlewareStep::BasicAuth(parse_users(value)?));
         }
+        "frontend.auth.basic.usersFile" => {
+            return Err("this label is not supported: use frontend.auth.basic.users".to_owned());
+        }
         "frontend.whiteList.sourceRange" => middlewares.steps.push(MiddlewareStep::AllowList(parse_networks(value)?)),
         "frontend.passHostHeader" if parse_bool(value).is_some() => {
             middlewares.replaces_host = parse_bool(value) == Some(false);
@@ -263,7 +266,7 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
             values.extend(others);
         }
         if name == "Host" && values.iter().any(|host| host.starts_with('*')) {
-            return Err("Traefik 1 does not support wildcards in `Host`, so this rule matches no requests".to_owned());
+            return Err("Traefik 1 does not support wildcards in `Host`: list each host name".to_owned());
         }
         rules.push(Rule::condition(name, &values).map_err(|error| error.to_string())?);
     }

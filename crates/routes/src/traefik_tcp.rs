@@ -62,12 +62,14 @@ pub(crate) fn read(
 ) {
     for name in section(labels, "traefik.udp.routers.").keys() {
         let text = "UDP routers are not supported: publish the port with `--publish PORT:PORT/udp` instead";
-        parsed.add_error(&format!("traefik.udp.routers.{name}.entrypoints"), text, name);
+        parsed.add_errors(vec![(format!("traefik.udp.routers.{name}.entrypoints"), text.to_owned())], name, true);
     }
     let services = section(labels, "traefik.tcp.services.");
     for (name, options) in section(labels, "traefik.tcp.routers.") {
         let mut errors = Vec::new();
-        match route(&name, &options, settings, &mut errors) {
+        let built = route(&name, &options, settings, &mut errors);
+        let is_ignored = built.is_err();
+        match built {
             Ok(mut route) => {
                 errors.extend(set_destination(&mut route, &options, &services).err());
                 if let Some(&(label, names)) = options.get("middlewares") {
@@ -81,7 +83,7 @@ pub(crate) fn read(
             }
             Err(problem) => errors.push(problem),
         }
-        errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, &name));
+        parsed.add_errors(errors, &name, is_ignored);
     }
 }
 
@@ -133,7 +135,8 @@ fn route(
     };
     let is_catch_all = rule == Rule::All(Vec::new());
     if !rule.names_hosts() && !settings.allows_any_host {
-        let text = "the rule would match connections for all hosts: use HostSNI(`db.example.org`), or run `swarm update --route-any-host on`";
+        let text = "the rule would match connections for all hosts: use HostSNI(`db.example.org`), or run \
+                    `swarmlite swarm update --route-any-host on`";
         errors.push(problem("rule", text));
     }
     let mut route = TcpRoute {
@@ -163,7 +166,8 @@ fn route(
                 }
             },
             _ if tls.set(option, label, value) => {}
-            _ => errors.push(problem(option, UNSUPPORTED)),
+            ("tls.passthrough", None) => errors.push(problem(option, "the value must be true or false")),
+            _ => errors.push(problem(option, "unknown TCP router option: correct or remove the label")),
         }
     }
     if !route.is_passthrough {

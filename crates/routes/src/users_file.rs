@@ -52,7 +52,7 @@ fn parse(text: &str) -> Result<Vec<&str>, String> {
     // Reverse the list to match Traefik. If a name appears twice, Traefik uses the last entry, whereas the proxy uses
     // the first.
     users.reverse();
-    if users.is_empty() { Err("has no users: add a line from htpasswd -B".to_owned()) } else { Ok(users) }
+    if users.is_empty() { Err("has no users: recreate it with htpasswd -B".to_owned()) } else { Ok(users) }
 }
 
 impl UsersFiles {

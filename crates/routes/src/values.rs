@@ -48,7 +48,7 @@ pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
     }
     Err(format!(
         "unknown entry points `{names}`: use `web` (port 80) or `websecure` (port 443), or add the names with \
-         `swarm update --route-entrypoints`; a router with no known entry point is ignored, including its access checks"
+         `swarmlite swarm update --route-entrypoints`; until then, the router's access checks do not apply"
     ))
 }
 

@@ -111,21 +111,22 @@ pub trait Admission: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
     /// The RPC has no rule in the table.
-    #[error("permission denied: unknown RPC; check that both nodes run the same release")]
+    #[error("permission denied: the manager does not know this RPC; check that all nodes run the same release")]
     Unlisted,
     /// The client presented no certificate.
-    #[error("permission denied: this RPC needs a node certificate; join the swarm first")]
+    #[error("permission denied: the connecting node presented no certificate")]
     NoCertificate,
     /// The certificate expired while the connection was open. The text gives the expiry time and the current time.
-    #[error("permission denied: {0}; renew it and connect again")]
+    #[error("permission denied: the manager reports: {0}")]
     Expired(String),
     /// The certificate chains to a root CA that is no longer trusted.
     #[error(
-        "permission denied: the certificate of node {0} was issued by a root CA that this swarm no longer trusts; renew it"
+        "permission denied: the certificate of node {0} was issued by a root CA that this swarm no longer \
+         trusts; if this persists, that node must leave the swarm and join again"
     )]
     UntrustedRoot(NodeId),
     /// The certificate belongs to another cluster.
-    #[error("permission denied: the connecting node's certificate belongs to cluster {theirs}, not to {ours}")]
+    #[error("permission denied: the node's certificate belongs to cluster {theirs}, but the manager's to {ours}")]
     OtherCluster {
         /// The caller's cluster.
         theirs: ClusterId,

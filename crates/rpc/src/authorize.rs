@@ -187,7 +187,9 @@ where
                     // The timeout also covers a request body that never ends, because a unary handler responds only
                     // after the body is complete.
                     tokio::time::timeout(timeout, future).await.unwrap_or_else(|_elapsed| {
-                        let text = format!("the request timed out on the manager after {} s", timeout.as_secs());
+                        let seconds = timeout.as_secs();
+                        let text =
+                            format!("the request timed out on the manager after {seconds} s; it may still take effect");
                         Ok(Status::deadline_exceeded(text).into_http())
                     })
                 })

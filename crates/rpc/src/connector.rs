@@ -51,7 +51,7 @@ pub enum ConnectError {
         to: SocketAddr,
     },
     /// This node's certificate is not currently valid.
-    #[error("cannot connect to {to}: {reason}")]
+    #[error("cannot connect to {to}: {reason}; see \"Recover from an expired certificate\" in the manual")]
     NotValid {
         /// The address.
         to: SocketAddr,

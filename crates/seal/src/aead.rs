@@ -27,10 +27,13 @@ pub enum DecryptError {
     #[error("it is truncated")]
     Truncated,
     /// The version byte is unknown: another release wrote the input, or it is not encrypted.
-    #[error("it has an unsupported encryption format (version {0}, expected {VERSION})")]
+    #[error(
+        "it has an unsupported encryption format (version {0}, expected {VERSION}): it is damaged, or another release \
+         wrote it"
+    )]
     Version(u8),
     /// The required key is missing.
-    #[error("it is encrypted with data key {0}, which this node does not have")]
+    #[error("it is encrypted with data key {0}, which this node does not have in its data-keys file")]
     UnknownKey(KeyId),
     /// The authentication tag does not match.
     #[error("it failed authentication: it was modified, moved from another location, or encrypted with another key")]

@@ -52,8 +52,21 @@ pub enum KeyFileError {
     #[error("it is damaged: {0}")]
     Damaged(String),
     /// The file has an unsupported format version.
-    #[error("it has format {0}, this release reads format {FORMAT}; was it written by a newer release?")]
+    #[error("it has format {0}, but this release reads only format {FORMAT}")]
     Format(u32),
+}
+
+impl KeyFileError {
+    /// Returns what the operator can do about the error.
+    pub(crate) fn advice(&self) -> &'static str {
+        match self {
+            KeyFileError::Damaged(_) => {
+                "The data directory is unreadable without it: restore the file, or reset this host and join again as a \
+                 new node (see \"Starting over\" in the manual)"
+            }
+            KeyFileError::Format(_) => "Run the release that wrote it, or a newer one",
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -86,7 +86,7 @@ pub enum KeyStoreError {
         source: io::Error,
     },
     /// The file is corrupt or was written by a newer release.
-    #[error("the key file {} cannot be used: {reason}. The data directory is unreadable without it: restore it, or start over and join again as a new node (see \"Starting over\" in the manual)", path.display())]
+    #[error("the key file {} cannot be used: {reason}. {}", path.display(), reason.advice())]
     Unusable {
         /// The path of the key file.
         path: PathBuf,

@@ -109,7 +109,7 @@ async fn receive(mut responses: Streaming<DataMessage>, received: &mpsc::Sender<
             Ok(Some(DataMessage { body: Some(body) })) => _ = received.send(body).await,
             Ok(Some(DataMessage { body: None })) => return "the other node sent an unknown message".into(),
             Ok(None) => return PEER_CLOSED.into(),
-            Err(status) => return format!("the data connection failed: {}", describe(&status)),
+            Err(status) => return format!("the relay stopped: {}", describe(&status)),
         }
     }
 }
@@ -118,7 +118,7 @@ async fn receive(mut responses: Streaming<DataMessage>, received: &mpsc::Sender<
 
 impl DataStream {
     fn error(&self, kind: io::ErrorKind) -> io::Error {
-        io::Error::new(kind, self.end_reason.get().map_or("the data connection was lost", String::as_str))
+        io::Error::new(kind, self.end_reason.get().map_or("the transfer ended unexpectedly", String::as_str))
     }
 
     /// Queues a message, which is built only once the queue has room.
@@ -135,7 +135,7 @@ impl AsyncRead for DataStream {
                 Some(Body::Data(data)) => self.unread = data,
                 Some(Body::End(_)) => self.is_read_closed = true,
                 Some(Body::Ticket(_)) => {
-                    let message = "the other node sent an access token instead of volume data";
+                    let message = "protocol error: it sent a second access token";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, message)));
                 }
                 None => return Poll::Ready(Err(self.error(io::ErrorKind::ConnectionAborted))),

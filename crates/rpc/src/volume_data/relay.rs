@@ -84,9 +84,9 @@ impl VolumeData for DataRelay {
         let mut messages = request.into_inner();
         let first = timeout(TICKET_TIMEOUT, messages.message()).await;
         let first = first
-            .map_err(|_elapsed| Status::deadline_exceeded("the transfer's access token did not arrive in time"))??;
+            .map_err(|_elapsed| Status::deadline_exceeded("it timed out waiting for this node's first message"))??;
         let Some(DataMessage { body: Some(Body::Ticket(ticket)) }) = first else {
-            return Err(Status::invalid_argument("the node began the volume transfer without an access token"));
+            return Err(Status::invalid_argument("protocol error: this node did not identify the transfer"));
         };
         let (side, revoked) = self.claim(&ticket, &node).ok_or_else(|| {
             Status::permission_denied("the transfer's access token expired, was already used, or is for another node")
@@ -98,7 +98,7 @@ impl VolumeData for DataRelay {
             // the sender of this channel.
             Ok(Err(_dropped)) => Err(canceled()),
             Err(_elapsed) => Err(Status::deadline_exceeded(format!(
-                "the other node did not connect within {} s; check that it can reach the leader's control port",
+                "the other node did not connect within {} s; check that it can reach this manager's control port",
                 PEER_TIMEOUT.as_secs()
             ))),
         }
@@ -137,7 +137,7 @@ fn canceled() -> Status {
 }
 
 fn peer_disconnected() -> Status {
-    Status::unavailable("the connection between the leader and the other node was lost")
+    Status::unavailable("the other node disconnected from the leader")
 }
 
 // === impl TicketGuard ===

@@ -197,7 +197,7 @@ fn gpu(field: &Field<'_>, is_implied: bool) -> Option<String> {
         .ignore(&[("driver", "Docker chooses the GPU driver"), ("options", "services do not support driver options")]);
     device.end();
     if !is_implied && !capabilities.iter().any(|capability| capability == "gpu") {
-        field.error("only GPUs can be reserved: set `capabilities: [gpu]`, or list other devices under `devices`");
+        field.error("only GPUs can be reserved: set `capabilities: [gpu]`, or use the service-level `devices` key");
         return None;
     }
     match (ids.is_empty(), count.is_empty() || count == "-1") {

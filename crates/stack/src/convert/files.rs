@@ -46,7 +46,7 @@ pub(super) fn objects(
                 None => to_create.push(spec),
                 Some(earlier) if *earlier == spec => {}
                 Some(earlier) => {
-                    field.note(format_args!("replaces an earlier definition of the {kind} `{name}`"));
+                    field.note(format_args!("replaces an earlier `{kind}s` entry with the same name `{name}`"));
                     *earlier = spec;
                 }
             }
