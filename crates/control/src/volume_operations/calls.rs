@@ -78,8 +78,8 @@ impl Attempt<'_> {
     async fn prepare_move(&self, result: &mut PhaseResult) -> Outcome {
         require_no_hidden_data(self.snapshot, self.operation)?;
         let usage = self.inspect_source(false, result).await?;
-        if let Some((name, reason)) = usage.iter().find_map(|(name, usage)| Some((name, usage.unsupported.as_ref()?))) {
-            return Err(VolumeFailure::permanent(format!("volume {name} cannot be moved: {reason}")));
+        if let Some(reason) = usage.values().find_map(|usage| usage.unsupported.clone()) {
+            return Err(VolumeFailure::permanent(reason));
         }
         self.stage(usage, result).await
     }
@@ -462,10 +462,18 @@ async fn both_ends(
         Either::Right((Err(error), send)) => (error, timeout(PEER_ERROR_TIMEOUT, send).await),
     };
     Err(match other {
-        Ok(Err(other)) if other.retryable => VolumeFailure::transient(format!("{error}; {other}")),
+        Ok(Err(other)) if other.retryable => VolumeFailure::transient(join_errors(&error.message, &other.message)),
         Ok(Err(other)) => other,
         _ => error,
     })
+}
+
+/// Joins two errors of the form `node NAME: CAUSE`. A cause that they share appears once.
+fn join_errors(first: &str, second: &str) -> String {
+    match (first.split_once(": "), second.split_once(": ")) {
+        (Some((node, cause)), Some((_, other_cause))) if cause == other_cause => format!("{node} and {second}"),
+        _ => format!("{first}; {second}"),
+    }
 }
 
 /// Chooses one backup from each volume's list. Prefers the latest timestamp that all lists share. If they share none,
@@ -481,7 +489,9 @@ fn choose_backups(candidates: Vec<Vec<BackupInfo>>) -> impl Iterator<Item = Opti
 /// Returns the retryable failure of a restore that has replaced the data of some volumes, but not that of `failed`.
 fn partly_restored(failed: &VolumeName, result: &PhaseResult, error: &VolumeFailure) -> VolumeFailure {
     let restored = result.activated.iter().map(VolumeName::as_str).collect::<Vec<_>>().join(", ");
-    VolumeFailure::transient(format!("restored {restored}, but cannot replace the data of volume {failed}: {error}"))
+    VolumeFailure::transient(format!(
+        "restored {restored}, but cannot replace the data of volume {failed}, which the same tasks mount: {error}"
+    ))
 }
 
 fn unexpected_response() -> VolumeFailure {

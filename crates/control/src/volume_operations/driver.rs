@@ -303,9 +303,12 @@ fn log(delta: &Delta) {
                 tracing::warn!(%operation, kind, volumes, error, "volume operation failed")
             }
         },
+        (_, Some((_, error))) if after.phase == OperationPhase::Finished => {
+            tracing::warn!(%operation, kind, volumes, error, "volume operation ended without completing its cleanup");
+        }
         (_, Some((_, error))) => {
             let phase = after.phase.as_str();
-            tracing::warn!(%operation, kind, volumes, phase, error, "a step of a volume operation failed");
+            tracing::warn!(%operation, kind, volumes, phase, error, "a step of a volume operation failed; retrying");
         }
         _ if before.is_none() => tracing::info!(%operation, kind, trigger, volumes, "volume operation started"),
         _ => {}

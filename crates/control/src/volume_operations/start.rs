@@ -178,7 +178,8 @@ pub(super) fn plan_state_backup(
 /// Returns the key that encrypts the swarm's state, or an error if the backup secret contains no such key.
 pub(super) fn state_key(key: Option<String>) -> Result<String, String> {
     key.ok_or_else(|| {
-        "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; add a backup key to the secret"
+        "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; create a key with \
+         `swarmlite backup generate-key` and add it to the secret"
             .into()
     })
 }

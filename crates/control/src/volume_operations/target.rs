@@ -65,11 +65,12 @@ impl<'a> Targets<'a> {
                 reasons.push(format!("{}: {reason}", node_name(snapshot, &node.id)));
             }
         }
-        let reasons = if reasons.is_empty() { "the swarm has no other node".into() } else { reasons.join("; ") };
-        Err(OperationError::Conflict(format!(
-            "no other node can take {} ({reasons}); add a node, or make an existing node suitable",
-            self.subject()
-        )))
+        let (reasons, remedy) = if reasons.is_empty() {
+            ("the swarm has no other node".to_owned(), "add a node")
+        } else {
+            (reasons.join("; "), "add a node, or make an existing node suitable")
+        };
+        Err(OperationError::Conflict(format!("no other node can take {} ({reasons}); {remedy}", self.subject())))
     }
 
     /// Returns the reason why the node is unsuitable. The scheduler's detailed reason costs a pass over all nodes, so

@@ -66,6 +66,9 @@ pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: 
 }
 
 impl Affinity {
+    /// Part of the error of a task that stays pending because of a stale copy. `service why` looks for it.
+    pub(crate) const STALE_COPY: &'static str = "has a stale copy of volume";
+
     /// Returns the affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
     pub(crate) fn of(
         context: &ServiceContext<'_>,
@@ -127,9 +130,10 @@ impl Affinity {
         let refusal = |VolumeLocation { volume, copy }: &VolumeLocation| {
             (!is_last_resort).then(|| {
                 format!(
-                    "node {} has a stale copy of volume {volume}, and no other node can run the task; to start with an \
-                     empty volume, run `swarmlite volume rm --stale {volume}`",
-                    host(copy)
+                    "node {} {} {volume}, and no other node can run the task; to delete all stale copies and start \
+                     with an empty volume, run `swarmlite volume rm --stale {volume}`",
+                    host(copy),
+                    Self::STALE_COPY
                 )
             })
         };

@@ -22,8 +22,8 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let paths: Vec<&str> = paths.into_iter().take(limits::STATUS_ANONYMOUS_VOLUMES_MAX).collect();
     let example = paths.first()?;
     Some(format!(
-        "service {}: this update discards the data in {}, because an anonymous volume is not passed on to the next task. To keep \
-         such data, store it in a named volume (--mount type=volume,source=NAME,target={example})",
+        "service {}: this update discards the data in {}, because an anonymous volume is not passed on to the next \
+         task. To keep such data in later updates, mount a named volume at {example}",
         service.spec.name,
         paths.join(", "),
     ))

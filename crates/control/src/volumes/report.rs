@@ -65,7 +65,9 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             PlacementTarget::Blocked(reason) => {
                 Some(format!("new tasks of service {name} will stay pending: {reason}"))
             }
-            _ => decision.abandoned.first().map(|old| format!("service {name} will start without its data: {old}")),
+            _ => decision.abandoned.first().map(|old| {
+                format!("service {name} will start without its data: {old}; its node-loss policy is start-empty")
+            }),
         }
     });
     warnings.extend(placement.take(LINES_MAX));
@@ -127,7 +129,7 @@ pub(crate) fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) 
             PlacementTarget::Any | PlacementTarget::Node(_) => None,
         }
     });
-    bounded(lines.collect(), "more tasks wait for the node of a volume")
+    bounded(lines.collect(), "task stays pending because of a volume", "tasks stay pending because of a volume")
 }
 
 /// Returns the volumes that would tie a new task in this slot to their node. Callers always count `slot` from 1. A
@@ -251,7 +253,7 @@ pub(crate) fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) ->
     let lines = drained.flat_map(|node| {
         current_on(end, &node.id).filter_map(move |volume| stays_behind(end, &node.id, &volume.id, now))
     });
-    bounded(lines.collect(), "more volumes stay on a drained node")
+    bounded(lines.collect(), "volume stays on a drained node", "volumes stay on a drained node")
 }
 
 /// Returns true if a move to the node succeeded between the states `base` and `end`.
@@ -293,7 +295,7 @@ pub(crate) fn dry_run_notes<'a>(
             }
         }
     }
-    let mut warnings = bounded(abandoned, "more tasks would start without their data");
+    let mut warnings = bounded(abandoned, "task would start without its data", "tasks would start without their data");
     for change in transactions.iter().flat_map(|transaction| &transaction.changes) {
         // A rebalance changes the service too, but not its settings.
         if let Change::Put(Object::Service(service)) = change
@@ -302,14 +304,14 @@ pub(crate) fn dry_run_notes<'a>(
             warnings.extend(settings_warnings(changed, service));
         }
     }
-    (
-        [bounded(kept, "more tasks stay with their data"), bounded(moved, "more tasks move with their data")].concat(),
-        warnings,
-    )
+    let mut notes = bounded(kept, "task stays with its data", "tasks stay with their data");
+    notes.extend(bounded(moved, "task moves with its data", "tasks move with their data"));
+    (notes, warnings)
 }
 
 /// Returns the first lines, followed by the number of omitted ones.
-fn bounded(lines: BTreeSet<String>, rest: &str) -> Vec<String> {
+fn bounded(lines: BTreeSet<String>, singular: &str, plural: &str) -> Vec<String> {
     let omitted = lines.len().checked_sub(LINES_MAX).filter(|count| *count > 0);
-    lines.into_iter().take(LINES_MAX).chain(omitted.map(|count| format!("{count} {rest}"))).collect()
+    let rest = omitted.map(|count| format!("{count} more {}", if count == 1 { singular } else { plural }));
+    lines.into_iter().take(LINES_MAX).chain(rest).collect()
 }

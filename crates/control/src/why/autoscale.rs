@@ -13,13 +13,13 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     if max > min.max(1) {
         lines[0] += &format!("; it scales down after {delay} of lower load");
         if service.spec.replicas() == Some(max) {
-            lines.push("it is at its maximum replica count: raise max= with `service update --autoscale`".into());
+            lines.push("it is at its replica limit: raise max= with `swarmlite service update --autoscale`".into());
         }
     }
     if min == 0 {
         lines.push(match sleep_obstacle(ProxyCoverage::new(snapshot), service) {
             Some(obstacle) => format!("it cannot scale to zero, because {obstacle}"),
-            None => format!("it sleeps after {} without a request", format_duration(policy.idle)),
+            None => format!("it scales to zero after {} without a request", format_duration(policy.idle)),
         });
     }
     lines.extend(restriction(service).map(|restriction| match restriction {

@@ -187,19 +187,20 @@ impl Diagnosis<'_> {
     fn check_unresponsive(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) {
         let managers = self.state.managers().map(|(_, m)| format!("{}/tcp", m.addr));
         let managers = join_list(&managers.collect::<Vec<_>>(), "or", MAX_NAMED);
+        let remedy = format!("check that its daemon is running and can reach a manager at {managers}");
         for (node, reason) in &self.plan.unavailable {
-            let line = format!(
-                "{} is unavailable ({reason}): check that its daemon is running and can reach a manager at {managers}",
-                self.names.node(node)
-            );
+            let line = format!("{} is unavailable ({reason}): {remedy}", self.names.node(node));
             self.fault([node], line);
         }
         for (node, response) in responses {
             if let Err(reason) = &response.report {
-                let line = format!(
-                    "{} could not be checked ({reason}): check that its daemon is running and can reach a manager at {managers}",
-                    self.names.node(node)
-                );
+                let name = self.names.node(node);
+                // The remedy applies only if the node did not answer.
+                let line = if reason.contains("is not available") || reason.contains("timed out") {
+                    format!("{name} could not be checked ({reason}): {remedy}")
+                } else {
+                    format!("{name} could not be checked: {reason}")
+                };
                 self.fault([node], line);
             }
         }
@@ -291,10 +292,13 @@ impl Diagnosis<'_> {
         }
         let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
         if blocked == tried && nodes.len() > 2 {
+            let remedy = match *traffic {
+                "gossip" => "choose another with the daemon's --gossip-port",
+                _ => "a new swarm can use another (`swarm init --data-path-port`)",
+            };
             let line = format!(
-                "no node receives {traffic} from any other: open {port} between all nodes. Some platforms reserve \
-                 this port; in that case, choose another port: use the daemon's --gossip-port for gossip, or \
-                 `swarm init --data-path-port` for overlay networks"
+                "no node receives {traffic} from any other: open {port} between all nodes. If your platform reserves \
+                 this port, {remedy}"
             );
             return self.fault(nodes, line);
         }

@@ -85,9 +85,10 @@ pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &s
         Some(TraceStage::Network) | None => "the connection fails: the services share no network".into(),
         Some(TraceStage::Name) => "the connection fails: the name does not resolve".into(),
         Some(TraceStage::Tasks) => "the connection is refused: the destination has no ready task".into(),
-        Some(TraceStage::Nodes) => {
-            "the connection fails: the source service has no running task, or a node has no data path address".into()
+        Some(TraceStage::Nodes) if tracer.started(from).is_empty() => {
+            "the connection fails: the source service has no running task".into()
         }
+        Some(TraceStage::Nodes) => "the connection fails: a node has no data path address".into(),
     });
     ConnectionTrace { from: from.spec.name.to_string(), to: to.spec.name.to_string(), steps, end, is_open }
 }
@@ -215,7 +216,7 @@ impl<'a> Tracer<'a> {
             self.resolved.iter().flat_map(|resolved| &resolved.targets).filter_map(other).collect();
         let others = match &others[..] {
             [] => String::new(),
-            others => format!("; the name also resolves to {} on that network", join_list(others, "and", MAX_NAMED)),
+            others => format!("; the same name is also used by {}", join_list(others, "and", MAX_NAMED)),
         };
         if self.resolved.as_ref().is_some_and(|resolved| resolved.kind == NameKind::Tasks) {
             return Ok(format!("{name} resolves to the addresses of the tasks of {to}{others}"));
@@ -272,7 +273,7 @@ impl<'a> Tracer<'a> {
         let verb = if ready.len() == 1 { "accepts" } else { "accept" };
         let problem = problem.map(|why| format!("; {why}")).unwrap_or_default();
         let is_starting = ready.iter().all(|task| task.status.state == TaskState::Starting);
-        let starting = if is_starting { " while no task is healthy" } else { "" };
+        let starting = if is_starting { " as a fallback until a task is healthy" } else { "" };
         Ok(format!("{} {verb} connections{starting}{problem}", join_list(&backends, "and", MAX_NAMED)))
     }
 

@@ -60,8 +60,8 @@ impl<'a> RouteHealth<'a> {
         if policy.route_nodes.is_none() {
             // With built-in routing off, Traefik labels are left to Traefik. Report a fault only if the service also
             // has routes that do not come from Traefik labels.
-            let message =
-                "no node serves its routes, because routing is turned off: run `swarm update --route-nodes managers`";
+            let message = "no node serves its routes, because routing is turned off: run \
+                           `swarmlite swarm update --route-nodes managers`";
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
         let own = routes::read([&routing::labels(service, &policy.routes)]);
@@ -155,7 +155,7 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
         let cause =
             if down.is_empty() { "no node matches --route-nodes" } else { "all nodes in --route-nodes are down" };
         return vec![format!(
-            "no node serves its routes, because {cause}: choose other nodes with `swarm update --route-nodes`"
+            "no node serves its routes, because {cause}: choose other nodes with `swarmlite swarm update --route-nodes`"
         )];
     }
     let mut by_error = BTreeMap::<&str, Vec<String>>::new();

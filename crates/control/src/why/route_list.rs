@@ -75,7 +75,8 @@ pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec
     }
     let mut all: Vec<RouteStatus> = all.into_iter().flatten().collect();
     if preview.is_some() {
-        let problem = "the built-in proxy is off: see `route check`, or run `swarm update --route-nodes managers`";
+        let problem = "the built-in proxy is off: see `swarmlite route check`, or run \
+                       `swarmlite swarm update --route-nodes managers`";
         all.iter_mut().for_each(|route| route.problems.insert(0, problem.to_owned()));
     }
     add_port_conflicts(snapshot, &mut all);
@@ -235,7 +236,10 @@ impl RouteLister<'_> {
         }
         status.problems.extend(routing::users_file_fault(self.snapshot, route));
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
-            status.problems.push(format!("its auth service {} is unknown or ambiguous", auth.host));
+            status.problems.push(format!(
+                "it rejects all requests, because its authentication service {} is unknown or ambiguous",
+                auth.host
+            ));
         }
         status
     }
@@ -284,7 +288,8 @@ impl RouteLister<'_> {
         let is_asleep = slots.is_empty() && crate::autoscale::can_sleep(&service.spec);
         if needs_tasks && !is_asleep {
             let fault = self.health.port_fault(service, port).map(|fault| fault.message);
-            let none = || format!("no task is ready on port {number}: see `service why {}`", service.spec.name);
+            let none =
+                || format!("no task is ready on port {number}: see `swarmlite service why {}`", service.spec.name);
             status.problems.extend(fault.or_else(|| (status.healthy_backends == 0).then(none)));
         }
     }
@@ -299,7 +304,10 @@ impl RouteLister<'_> {
                 (Some((name, order)), _) if !order.error.is_empty() => {
                     Some(certificate_health::describe(name, order, self.now))
                 }
-                (_, Some(at)) => (at <= self.now).then(|| format!("the certificate for {host} has expired")),
+                (order, Some(at)) => (at <= self.now).then(|| match order {
+                    Some(_) => format!("the certificate for {host} has expired; a new one is being ordered"),
+                    None => format!("the certificate for {host} has expired: replace it, or check the ACME settings"),
+                }),
                 (Some(_), None) => requires_tls.then(|| format!("the certificate for {host} is still being ordered")),
                 (None, None) => requires_tls.then(|| {
                     format!("{host} has no certificate: check the ACME settings, or add your own certificate")

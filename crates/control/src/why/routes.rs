@@ -59,7 +59,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     let rules = || parsed.routes.iter().map(|route| &route.rule).chain(terminated());
     if rules().next().is_some() && policy.acme.is_none() && !has_certificate() {
         lines.push(
-            "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate"
+            "its hosts have no certificate: set an ACME server with `swarmlite swarm update --acme-server`, or add \
+             your own certificate"
                 .into(),
         );
     }
@@ -67,8 +68,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
             let (route, auth) = (&route.name, &auth.host);
             lines.push(format!(
-                "route {route} rejects all requests: its auth service {auth} is unknown or ambiguous; use the full \
-                 service name, and attach it to a network of the service that defines the middleware"
+                "route {route} rejects all requests: its authentication service {auth} is unknown or ambiguous; use \
+                 the full service name, and attach it to a network of the service that defines the middleware"
             ));
         }
     }
@@ -83,7 +84,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
         let (owner, _) = all.get(taken.by_service)?;
-        let reason = if taken.is_stricter { "whose route restricts access more" } else { "which is older" };
+        let reason = if taken.is_stricter { "whose route has stricter access checks" } else { "which is older" };
         Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
     let hosts: BTreeSet<_> = rules().flat_map(|rule| rule.hosts()).collect();
@@ -161,7 +162,8 @@ mod tests {
             "requests go to container port 80; to use another port, set `--route HOST=PORT` or publish that port",
             "service old publishes port 80 and receives all requests on it. Routes are unreachable on that port, \
              which is harmless only if the proxy uses other ports (--http-port, --https-port)",
-            "its hosts have no certificate: set an ACME server with `swarm update --acme-server`, or add your own certificate",
+            "its hosts have no certificate: set an ACME server with `swarmlite swarm update --acme-server`, or add \
+             your own certificate",
             "requests for a.org go to service old, which is older",
             "no certificate for b.org yet: DNS problem; retrying in 2 min",
         ];
@@ -170,7 +172,7 @@ mod tests {
         assert!(labeled[0].starts_with("label traefik.http.routers.a.middlewares: middleware"), "{labeled:?}");
         assert!(labeled[2].contains("`service update --force labelled` to activate them"), "{labeled:?}");
         assert!(
-            labeled.iter().any(|line| line.contains("route b rejects all requests: its auth service auth ")),
+            labeled.iter().any(|line| line.contains("route b rejects all requests: its authentication service auth ")),
             "{labeled:?}"
         );
     }

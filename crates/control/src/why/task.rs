@@ -8,6 +8,7 @@ use crate::orchestrator::restart::{ShutdownState, may_restart, must_precede, res
 use crate::planning::slot::{Slot, SlotTask};
 use crate::scheduler::{HeldResources, TaskRequirements};
 use crate::volume_location::PlacementTarget;
+use crate::volumes::Affinity;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };
@@ -124,6 +125,10 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
             .unwrap_or_else(|| "the node fits; the task is about to be assigned to it".into()),
         (Some(node), _) => format!("waiting for node {}: {}", explainer.names.node(node), rejected[0].reason),
         (None, 0) if explainer.snapshot.nodes().len() == 0 => "the swarm has no nodes".into(),
+        // `rejected` lacks the nodes that are excluded only because they have a stale copy of a volume.
+        (None, n) if n < explainer.snapshot.nodes().len() && task.status.err.contains(Affinity::STALE_COPY) => {
+            task.status.err.clone()
+        }
         (None, n) if n < explainer.snapshot.nodes().len() => describe_predecessor_wait(explainer, slot)
             .unwrap_or_else(|| "a node fits; the task is about to be assigned".into()),
         (None, _) => {
@@ -159,7 +164,7 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
             let remaining = time_left(explainer, since, time);
             let old = name_with_node(explainer, old);
             (!remaining.is_zero())
-                .then(|| format!("waiting {} for {old} to stop; that node went down", format_duration(remaining)))
+                .then(|| format!("waiting {} more for {old} to stop; that node went down", format_duration(remaining)))
         }
     })
 }
@@ -213,7 +218,8 @@ fn error_suffix(task: &Task) -> String {
     let is_of_driver = ["/swarmlite.sock", "plugin \"swarmlite\" not found"].iter().any(|text| err.contains(text));
     match is_of_driver {
         true => format!(
-            " ({err}); the node's engine cannot reach the swarm's network driver: check that the daemon is running there and listens on the socket that the engine uses (--network-socket)"
+            " ({err}); the node's engine cannot reach the swarm's network driver: check that the Swarmlite \
+             daemon is running there and listens on the socket that the engine uses (--network-socket)"
         ),
         false if err.is_empty() => String::new(),
         false => format!(" ({err})"),
@@ -279,7 +285,7 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
                     format_duration(late)
                 )
             }
-            Runtime::Plugin(_) => format!("is being disabled on node {name}"),
+            Runtime::Plugin(_) => format!("its plugin is being disabled on node {name}"),
         },
     }
 }
@@ -324,7 +330,7 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
         _ => match policy.max_attempts.filter(|n| *n > 0) {
             Some(1) => "its only restart attempt is used up".into(),
             Some(attempts) => format!("its {attempts} restart attempts are used up"),
-            None => "it will not be restarted".into(),
+            None => "it is no longer the current task of its replica".into(),
         },
     }
 }

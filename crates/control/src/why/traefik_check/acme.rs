@@ -63,7 +63,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
         findings.push(Finding::new(Broken, &main.section, "the swarm would not order or renew certificates", fix));
     }
     for other in others {
-        let fix = "add your own certificates for hosts that need this resolver";
+        let fix = "for hosts that need this resolver, store certificates in secrets labeled swarmlite.certificate=yes";
         findings.push(Finding::new(Note, &other.section, "the swarm uses one ACME configuration for all hosts", fix));
     }
     findings
