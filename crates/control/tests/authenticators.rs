@@ -171,7 +171,11 @@ fn unusable_route_settings_are_rejected() {
         (2, "[http.middlewares.m.compress]", "runs an earlier release"),
         (3, "[http", "cannot use config dynamic"),
         (3, "[http.middlewares.other.compress]", "`m@file` is not defined"),
-        (3, "http.middlewares.m.forwardAuth.address = 'http://gate'", "authentication service gate is unknown or ambiguous"),
+        (
+            3,
+            "http.middlewares.m.forwardAuth.address = 'http://gate'",
+            "authentication service gate is unknown or ambiguous",
+        ),
     ] {
         let error = use_config(&mut world_with_format(format), file, &["m@file"]).unwrap_err();
         assert!(error.contains(expected), "{file}: {error}");

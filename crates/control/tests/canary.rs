@@ -577,7 +577,7 @@ fn plan_and_why_describe_the_canary_phase() {
 
     web.apply(&update[0]);
     let why = why::explain_service(&web.world.snapshot(), &web.service(), web.world.now);
-    assert!(why.tasks.is_empty() && why.lines[0].contains("`service promote web`"), "{why:?}");
+    assert!(why.tasks.is_empty() && why.lines[0].contains("`swarmlite service promote web`"), "{why:?}");
 }
 
 proptest! {

@@ -171,7 +171,7 @@ async fn invalid_backup_is_rejected_without_changes() {
     assert_eq!(files(new.dir.path()), Vec::<String>::new());
     std::fs::write(new.dir.path().join("precious"), "data").unwrap();
     let error = restore(&file, &key, &config, &new.context()).await.unwrap_err();
-    assert!(error.to_string().contains("is not empty (it holds precious)"), "{error}");
+    assert!(error.to_string().contains("is not empty (it contains `precious`)"), "{error}");
     assert_eq!(files(new.dir.path()), ["precious"]);
     hosts[0].halt().await;
 }

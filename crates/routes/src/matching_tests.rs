@@ -88,7 +88,7 @@ fn unsupported_tcp_labels_admit_no_client() {
     for (more, expected) in [
         ("routers.db.entrypoints=postgres", "`--publish`"),
         ("routers.db.middlewares=office@file", "is not defined"),
-        ("routers.db.middleware=office", "not supported"),
+        ("routers.db.middleware=office", "unknown TCP router option"),
         ("routers.db.rule=HostSNI(`*`)", "all hosts"),
         ("routers.db.rule=HostSNI(`db.a.org`) && ALPN(`h2`)", "`ALPN` is not supported"),
         ("routers.db.service=other", "must name one"),

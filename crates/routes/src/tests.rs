@@ -74,7 +74,7 @@ fn invalid_route_does_not_affect_others() {
     assert_eq!(parsed.routes.len(), 1);
     let message = parsed.errors[0].to_string();
     assert!(message.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{message}");
-    assert!(message.ends_with("; route https://a.org is closed and serves no traffic"), "{message}");
+    assert!(message.ends_with("; route https://a.org is ignored"), "{message}");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn chain_expands_to_its_middlewares() {
     for (middleware, expected_text) in [
         ("chain.middlewares=m", "is recursive"),
         ("basicauth.realm=x", "has no users"),
-        ("forwardauth.trustforwardheader=true", "has no auth service"),
+        ("forwardauth.trustforwardheader=true", "has no authentication service"),
         ("forwardauth.address=https://auth.example.org/verify", "does not name a swarm service"),
         ("basicauth.users=ann:$2y$20$x", "cost 20"),
         ("digestauth.users=ann:x:1\ntraefik.http.middlewares.m.digestauth.realm=x", "`digestauth` is not supported"),
@@ -460,7 +460,7 @@ fn unsupported_labels_close_the_route() {
         ),
         (
             "traefik.frontend.rule=Host:a.org\ntraefik.frontend.auth.basic.usersFile=/etc/htpasswd",
-            "usersFile: this label is not supported; route frontend is closed and serves no traffic",
+            "usersFile: this label is not supported: use frontend.auth.basic.users; route frontend is closed",
         ),
         ("traefik.frontend.entryPoints=http", "label traefik.frontend.rule: this label is missing"),
         ("traefik.frontend.rule=PathPrefix:/", "requests for all hosts"),

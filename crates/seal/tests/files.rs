@@ -220,7 +220,7 @@ async fn corrupt_key_file_error_suggests_a_fix() {
     let message =
         KeyStore::load(Arc::new(FileDisk), Arc::new(OsRand), fixture.keys.path().to_owned()).await.err().unwrap();
     let message = message.to_string();
-    assert!(message.contains("data-keys") && message.contains("restore it"), "{message}");
+    assert!(message.contains("data-keys") && message.contains("restore the file"), "{message}");
 }
 
 // Promise: rest-key-file

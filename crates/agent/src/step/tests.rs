@@ -132,7 +132,12 @@ fn task_lifecycle_transitions() {
         ),
         (WRunning, Starting, absent(), format!("failed `was starting` err `{no_container}`")),
         (WRunning, Running, absent(), format!("failed `was running` err `{no_container}`")),
-        (WRunning, Running, created(), "failed `was running` err `the engine reports that the container was never started`".into()),
+        (
+            WRunning,
+            Running,
+            created(),
+            "failed `was running` err `the engine reports that the container was never started`".into(),
+        ),
         // A terminal task has no running container and is never restarted.
         (WRunning, Failed, exited(1), "wait".into()),
         (WRunning, Rejected, absent(), "wait".into()),

@@ -463,7 +463,7 @@ fn abort_to(
 fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &str, now: Timestamp) -> Transaction {
     let staged = operation.volumes.iter().filter(|(_, volume)| volume.staging.is_some());
     let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect(), ..PhaseResult::default() };
-    let last_failure = Some((now, format!("the cleanup failed: {reason}")));
+    let last_failure = Some((now, format!("the cleanup is incomplete: {reason}")));
     let finished = VolumeOperation { last_failure, ..enter(operation.clone(), Finished, now) };
     finish_cleanup(snapshot, finished, &result, now)
 }

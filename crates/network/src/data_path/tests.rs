@@ -355,7 +355,7 @@ async fn hanging_kernel_times_out_and_recovers() {
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     hanging.1.store(true, Ordering::Relaxed);
     let rejection = data_path.handle(DriverRequest::Join(ENDPOINT.into(), SANDBOX.into())).await.unwrap_err();
-    assert_eq!(rejection.to_string(), "cannot change network 4097: timed out");
+    assert_eq!(rejection.to_string(), "cannot configure the network with VXLAN ID 4097: timed out");
     // Stopping a container succeeds even if the kernel change fails.
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     hanging.1.store(false, Ordering::Relaxed);
@@ -390,7 +390,7 @@ async fn queued_joins_are_not_pruned() {
     let joins =
         endpoints.iter().map(|endpoint| data_path.handle(DriverRequest::Join(endpoint.clone(), SANDBOX.into())));
     for joined in join_all(joins).await {
-        assert_eq!(joined.unwrap_err().to_string(), "cannot change network 4097: timed out");
+        assert_eq!(joined.unwrap_err().to_string(), "cannot configure the network with VXLAN ID 4097: timed out");
     }
 }
 

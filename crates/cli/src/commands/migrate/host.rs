@@ -173,7 +173,8 @@ impl Host<'_> {
 
     async fn read_credentials(self, directory: &str, unlock_key: Option<&Key>) -> Result<raft::Credentials, CliError> {
         let unreadable = |path: &str, error: ReadError| {
-            self.error(format!("cannot read {path}: {error}; try again, or use another manager"))
+            let advice = if error == ReadError::UnsupportedCipher { "" } else { "; try again, or use another manager" };
+            self.error(format!("cannot read {path}: {error}{advice}"))
         };
         let headers = self.step("read the keys of the Raft log", &["data_keys", directory], b"").await?;
         let mut reader = raft::Reader::new(DataKeys::parse(&headers, unlock_key).map_err(|error| match error {

@@ -179,10 +179,7 @@ fn failed_probes_report_their_cause() {
     fixture.report(2).data_path = DataPathReport::Unavailable("no nft".into());
     assert_eq!(
         fixture.faults(),
-        [
-            "h3 could not be checked (upgrade it): check that its daemon is running and can reach a manager at 10.0.0.1:2377/tcp",
-            "h2 cannot use swarm networks: no nft",
-        ],
+        ["h3 could not be checked: upgrade it", "h2 cannot use swarm networks: no nft",],
         "the peers of a failed node are not reported as faulty"
     );
     let mut fixture = Fixture::new();

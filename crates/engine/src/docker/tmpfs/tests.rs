@@ -150,7 +150,7 @@ async fn put_keeps_unchanged_files_and_updates_changed() {
     // A missing file cannot be restored without its data.
     fs::remove_file(&secret).unwrap();
     let error = run.files.put(&t1, &kept).await.unwrap_err().to_string();
-    assert!(error.ends_with("is missing, and this node no longer has that secret or config"), "{error}");
+    assert!(error.ends_with("this node has no copy of that secret or config to restore it from"), "{error}");
 }
 
 #[tokio::test]
