@@ -272,21 +272,15 @@ fn dry_run_stops_at_its_limits() {
     world.settle();
     let new_image = |s: &mut ServiceSpec| Arc::make_mut(&mut s.task).container_mut().unwrap().image = "v2".into();
     let report = plan(&world, &[change(&world, &id, new_image)]);
-    assert_eq!(
-        report.outcome.to_string(),
-        "unknown, because the simulation reached its limit of 3600s of simulated time"
-    );
+    assert_eq!(report.outcome.to_string(), "failed to settle within 3600s");
     let simulate_case = |options| {
         let scale = change(&world, &id, |s| s.mode = Mode::Replicated { replicas: 500 });
         simulate(&world.snapshot(), &[scale], world.now, &options).unwrap()
     };
     let report = simulate_case(DryRunOptions { task_changes_max: 100, ..DryRunOptions::default() });
-    assert_eq!(report.outcome.to_string(), "unknown, because the simulation reached its limit of 100 task changes");
+    assert_eq!(report.outcome.to_string(), "failed to settle within 100 task changes");
     let report = simulate_case(DryRunOptions { task_visits_max: 1000, ..DryRunOptions::default() });
-    assert_eq!(
-        report.outcome.to_string(),
-        "unknown, because the simulation reached its limit of 1000 task evaluations"
-    );
+    assert_eq!(report.outcome.to_string(), "failed to settle within 1000 task evaluations");
     assert!(report.notes.iter().any(|n| n.starts_with("the change is too large")), "{:?}", report.notes);
     let report = simulate_case(DryRunOptions { steps_max: 10, ..DryRunOptions::default() });
     assert_eq!((report.steps.len(), report.outcome), (10, DryRunOutcome::Settled));

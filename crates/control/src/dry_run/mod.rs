@@ -179,15 +179,9 @@ impl fmt::Display for DryRunOutcome {
         match self {
             DryRunOutcome::Settled => f.write_str("settled"),
             DryRunOutcome::Waiting => f.write_str("waiting"),
-            DryRunOutcome::TimedOut(time) => {
-                write!(f, "unknown, because the simulation reached its limit of {time:?} of simulated time")
-            }
-            DryRunOutcome::TooLarge(changes) => {
-                write!(f, "unknown, because the simulation reached its limit of {changes} task changes")
-            }
-            DryRunOutcome::TooMuchWork(visits) => {
-                write!(f, "unknown, because the simulation reached its limit of {visits} task evaluations")
-            }
+            DryRunOutcome::TimedOut(time) => write!(f, "failed to settle within {time:?}"),
+            DryRunOutcome::TooLarge(changes) => write!(f, "failed to settle within {changes} task changes"),
+            DryRunOutcome::TooMuchWork(visits) => write!(f, "failed to settle within {visits} task evaluations"),
         }
     }
 }
