@@ -123,6 +123,7 @@ fn long(text: &str) -> Result<Ports, String> {
             "mode" if value == "ingress" || value == "host" => mode = value,
             "mode" => return Err(format!("invalid publish mode value ({value}): must be either 'ingress' or 'host'")),
             "target" => target = Some(range(&value).map_err(|()| invalid_port(&key, &value))?),
+            "published" if value == "0" => published = None,
             "published" => published = Some(range(&value).map_err(|()| invalid_port(&key, &value))?),
             _ => return Err(format!("invalid field key: {key}")),
         }
@@ -152,7 +153,7 @@ fn short(text: &str) -> Result<Ports, String> {
     };
     let target = range(target).map_err(|()| format!("invalid containerPort: {target}"))?;
     let published = match published {
-        None | Some("") => None,
+        None | Some("" | "0") => None,
         Some(published) => Some(range(published).map_err(|()| format!("invalid hostPort: {published}"))?),
     };
     pair(published, target, &protocol, "ingress", host_ip.as_slice())
@@ -217,6 +218,8 @@ mod tests {
             ("8080:80", vec!["8080:80/tcp ingress"]),
             ("53:53/udp", vec!["53:53/udp ingress"]),
             ("80", vec!["0:80/tcp ingress"]),
+            ("0:80", vec!["0:80/tcp ingress"]),
+            ("published=0,target=80", vec!["0:80/tcp ingress"]),
             ("8080-8081:80-81", vec!["8080:80/tcp ingress", "8081:81/tcp ingress"]),
             ("published=8080,target=80,mode=host", vec!["8080:80/tcp host"]),
             ("target=80,protocol=UDP", vec!["0:80/udp ingress"]),
@@ -266,7 +269,7 @@ mod tests {
         for bad in [
             "",
             ":",
-            "0:80",
+            "80:0",
             "1:70000",
             "80:80/foo",
             "1-2:3",
