@@ -23,8 +23,6 @@ use std::time::Duration;
 
 /// The maximum length of an error message from an external CA.
 const ERROR_CHARS_MAX: usize = 300;
-/// How far in the future a certificate's validity may start, to tolerate clock skew.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// The signer of a cluster's certificates.
 #[derive(Debug)]
@@ -335,7 +333,7 @@ impl SigningRequest<'_> {
 }
 
 fn validate_times((from, until): (Duration, Duration), now: Duration) -> Result<(), ExternalCaError> {
-    if from > now + CLOCK_SKEW_MAX {
+    if from > now {
         return Err(unusable(format!(
             "it is not valid before {}; the manager's clock shows {}",
             format_utc(from),

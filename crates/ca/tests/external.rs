@@ -274,7 +274,7 @@ fn responses_that_differ_from_request_are_rejected() {
         ),
         ("expires too soon", 200, signed(&|p| p.not_after = at(NOW + HOUR / 2)), "in less than an hour"),
         ("expired", 200, signed(&|p| p.not_after = at(NOW - HOUR / 2)), "in less than an hour"),
-        ("not valid yet", 200, signed(&|p| p.not_before = at(NOW + HOUR)), "it is not valid before"),
+        ("not valid yet", 200, signed(&|p| p.not_before = at(NOW + HOUR / 120)), "it is not valid before"),
     ] {
         let rejected = request.validate_response(status, &body, NOW).expect_err(case).to_string();
         assert!(rejected.contains(expected), "{case}: {rejected}");
