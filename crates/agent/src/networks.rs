@@ -21,6 +21,8 @@ use tokio::time::Instant;
 
 /// The file is written immediately after a change, and then at most once per this interval.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before retrying a failed save.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// If a write takes time `t`, the agent waits at least `t * SAVE_INTERVAL_FACTOR` before the next write. This limits
 /// the time spent on writing, because the file can reach tens of megabytes.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
@@ -268,8 +270,8 @@ fn ignore_unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Option<Rece
     None
 }
 
-/// Saves the network state whenever it changes, until the agent stops. Write errors are only logged, because the file
-/// matters only after a restart without managers.
+/// Saves the network state whenever it changes, until the agent stops. A failed write is retried, and is not fatal,
+/// because the file matters only after a restart without managers.
 pub(crate) async fn persist(
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -278,18 +280,23 @@ pub(crate) async fn persist(
 ) {
     let mut written = Arc::clone(&state.borrow_and_update().desired);
     loop {
+        let is_unsaved = !Arc::ptr_eq(&state.borrow().desired, &written);
         let keep_running = tokio::select! {
             biased;
             () = group.stopped() => false,
             changed = state.changed() => changed.is_ok(),
+            () = tokio::time::sleep(SAVE_RETRY_DELAY), if is_unsaved => true,
         };
         let now = state.borrow_and_update().clone();
         let started_at = Instant::now();
         if !Arc::ptr_eq(&now.desired, &written) {
-            if let Err(error) = write(&*disk, &path, &now).await {
-                tracing::error!("failed to save the overlay network state to {}: {error}", path.display());
+            match write(&*disk, &path, &now).await {
+                Ok(()) => written = now.desired,
+                Err(error) => tracing::error!(
+                    "failed to save the overlay network state to {}, will retry: {error}",
+                    path.display()
+                ),
             }
-            written = now.desired;
         }
         if !keep_running {
             return;

@@ -173,3 +173,25 @@ async fn saved_state_is_restored_and_removed_on_leave() {
     disk.write_atomic(&path, Bytes::from_static(b"\x81\xa7version\x09"), 0o600).await.unwrap();
     assert!(read(&*disk, &path, data_path()).await.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_save_is_retried_without_another_change() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), seams::real::env().disk);
+    let path = dir.path().join("networks");
+    // A directory in the file's place makes the write fail.
+    disk.create_dir(&path).await.unwrap();
+    let (sender, state) = watch::channel(ReceivedNetworks::empty(data_path()));
+    let test = async {
+        let update = delta(vec![complete_update(&network(), &[5])]).unwrap();
+        sender.send_replace(ReceivedNetworks::empty(data_path()).apply(update, 10).unwrap());
+        tokio::time::sleep(SAVE_RETRY_DELAY / 2).await;
+        disk.remove_dir(&path).await.unwrap();
+        tokio::time::sleep(SAVE_RETRY_DELAY).await;
+        assert_eq!(tasks(&read(&*disk, &path, data_path()).await.unwrap()), [id(5)]);
+    };
+    tokio::select! {
+        biased;
+        () = persist(disk.clone(), path.clone(), state, Tasks::new()) => panic!("the saver stopped"),
+        () = test => {}
+    }
+}
