@@ -514,3 +514,25 @@ async fn unchanged_service_receives_registry_credentials() {
         assert_eq!((count("/registry-auth?version=8"), count("/update?")), (1, 0));
     }
 }
+
+#[tokio::test]
+async fn unreadable_optional_files_are_reported() {
+    let daemon = FakeDaemon::start();
+    for (name, code, expected) in [
+        (".env", 0, ".env: its variables are not set"),
+        ("web.env", 0, "web.env: its variables are not set"),
+        ("compose.yaml", 1, "cannot read `compose.yaml`"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut text = &b"services: {web: {image: nginx, env_file: [{path: web.env, required: false}]}}"[..];
+        let mut file = tokio::fs::File::create(dir.path().join("docker-compose.yml")).await.unwrap();
+        tokio::io::copy(&mut text, &mut file).await.unwrap();
+        // Even root cannot read a link to itself.
+        tokio::fs::symlink(name, dir.path().join(name)).await.unwrap();
+        let mut command = daemon.command(&["stack", "config"]);
+        command.current_dir(dir.path());
+        let run = finish_with_input(command, b"").await;
+        assert!(run.code == Some(code) && run.stderr.contains(expected), "{name}: {run:?}");
+        assert_eq!(run.stderr.lines().count(), 1, "missing files are not reported: {run:?}");
+    }
+}

@@ -173,7 +173,7 @@ fn read(
     let Some(content) = loader.read(&path, &file.item.location, key) else { return };
     let bytes = match content {
         Ok(bytes) => bytes,
-        Err(_) if !file.required => return,
+        Err(reason) if !file.required => return loader.skip_env_file(&path, &reason),
         Err(reason) => {
             let advice = format!("create it, or use `- {{path: {}, required: false}}` if it is optional", file.path);
             loader.fail(&file.item.location, key.to_string(), cannot_read(&path, &reason, &advice));

@@ -9,8 +9,8 @@ pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// Supplies files and environment variables, because this crate does no I/O.
 pub trait FileSource {
-    /// Returns a file's content, or the reason why it cannot be read.
-    fn read(&self, path: &str) -> Result<Vec<u8>, String>;
+    /// Returns a file's content. A source without a file system fails with `Unsupported`.
+    fn read(&self, path: &str) -> std::io::Result<Vec<u8>>;
 
     /// Returns the value of an environment variable.
     fn variable(&self, name: &str) -> Option<String>;

@@ -123,7 +123,7 @@ impl<'a, 'b> Includer<'a, 'b> {
                 Err(reason) if is_named => {
                     self.fail(location, cannot_read(&path, &reason, "create it, or remove `env_file`"));
                 }
-                Err(_) => {}
+                Err(reason) => self.loader.skip_env_file(&path, &reason),
             }
         }
         found

@@ -125,9 +125,11 @@ mod tests {
     struct FakeFiles(&'static [(&'static str, &'static str)]);
 
     impl FileSource for FakeFiles {
-        fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+        fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
             let found = self.0.iter().find(|(name, _)| *name == path);
-            found.map(|(_, text)| text.as_bytes().to_vec()).ok_or_else(|| "no such file".to_string())
+            found
+                .map(|(_, text)| text.as_bytes().to_vec())
+                .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::NotFound, "no such file"))
         }
 
         fn variable(&self, name: &str) -> Option<String> {

@@ -8,6 +8,7 @@ use crate::paths::join;
 use crate::tree::{Diagnostic, Location, Node, Value, add_note};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 /// The size limit for a file. Typical files are a hundredth of that.
@@ -34,11 +35,20 @@ pub(crate) struct Loader<'a> {
 }
 
 /// Returns the error text for a file that cannot be read. `advice` is added only if the file does not exist.
-pub(crate) fn cannot_read(path: &str, reason: &str, advice: &str) -> String {
-    match reason.starts_with("no such file") {
+pub(crate) fn cannot_read(path: &str, reason: &io::Error, advice: &str) -> String {
+    match reason.kind() == ErrorKind::NotFound {
         true => format!("cannot read `{path}`: {reason}; {advice}"),
         false => format!("cannot read `{path}`: {reason}"),
     }
+}
+
+/// Returns true if the error means that there is no such file. A directory does not count as a file, because `.env` is a
+/// common name for a Python virtual environment.
+pub(crate) fn is_absent(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::NotFound | ErrorKind::IsADirectory | ErrorKind::NotADirectory | ErrorKind::Unsupported
+    )
 }
 
 // === impl Loader ===
@@ -72,9 +82,16 @@ impl<'a> Loader<'a> {
 
     /// Reads a file and charges its full size, including comments, to the size budget. Returns `None` if loading has
     /// stopped.
-    pub(crate) fn read(&mut self, path: &str, location: &Location, key: &str) -> Option<Result<Vec<u8>, String>> {
+    pub(crate) fn read(&mut self, path: &str, location: &Location, key: &str) -> Option<io::Result<Vec<u8>>> {
         let result = self.spend(weight_of_text(path), location, key).then(|| self.variables.file_source.read(path))?;
         self.spend(result.as_ref().map_or(0, Vec::len), location, key).then_some(result)
+    }
+
+    /// Adds a note if an optional environment file exists but cannot be read.
+    pub(crate) fn skip_env_file(&mut self, path: &str, error: &io::Error) {
+        if !is_absent(error) {
+            self.note(None, path, format_args!("its variables are not set, because it cannot be read: {error}"));
+        }
     }
 
     pub(crate) fn note(&mut self, location: Option<&Location>, key: impl Display, text: impl Display) {

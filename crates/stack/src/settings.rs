@@ -4,7 +4,7 @@
 use crate::document::Source;
 use crate::environment;
 use crate::file_source::PROJECT_NAME;
-use crate::loader::{Loader, cannot_read};
+use crate::loader::{Loader, cannot_read, is_absent};
 use crate::tree::{Diagnostic, Location, Node};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,14 +62,18 @@ pub(crate) fn read_dot_env(loader: &mut Loader<'_>) {
         return;
     }
     let path = loader.path(".env");
-    let Some(Ok(bytes)) = loader.read(&path, &start_of(&path), "") else { return };
+    let bytes = match loader.read(&path, &start_of(&path), "") {
+        Some(Ok(bytes)) => bytes,
+        Some(Err(reason)) => return loader.skip_env_file(&path, &reason),
+        None => return,
+    };
     let mut defaults = BTreeMap::new();
     environment::add_defaults(path, &bytes, &mut defaults, loader);
     defaults.append(&mut loader.variables.defaults);
     loader.variables.defaults = defaults;
 }
 
-/// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first readable file
+/// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first existing file
 /// in [`DEFAULT_FILES`].
 pub(crate) fn find_sources(loader: &mut Loader<'_>) -> Vec<Source> {
     let Some(list) = setting(loader, FILE) else { return find_default_file(loader).into_iter().collect() };
@@ -93,9 +97,9 @@ pub(crate) fn find_sources(loader: &mut Loader<'_>) -> Vec<Source> {
 
 fn find_default_file(loader: &mut Loader<'_>) -> Option<Source> {
     let file_source = loader.variables.file_source;
-    let read = |name: &str| Some(Source { name: name.to_owned(), text: file_source.read(name).ok()? });
-    let mut found = DEFAULT_FILES.into_iter().filter_map(read);
-    let Some(used) = found.next() else {
+    let files = DEFAULT_FILES.into_iter().map(|name| (name, file_source.read(name)));
+    let mut found = files.filter(|(_, content)| !content.as_ref().is_err_and(is_absent));
+    let Some((name, content)) = found.next() else {
         fail(
             loader,
             "",
@@ -103,19 +107,15 @@ fn find_default_file(loader: &mut Loader<'_>) -> Option<Source> {
         );
         return None;
     };
-    let name = &used.name;
-    for Source { name: other, .. } in found {
-        loader.note(
-            None,
-            &other,
-            format_args!("is ignored because {name} exists; use `-c {other}` to read it instead"),
-        );
+    let text = content.map_err(|reason| fail(loader, "", format!("cannot read `{name}`: {reason}"))).ok()?;
+    for (other, _) in found {
+        loader.note(None, other, format_args!("is ignored because {name} exists; use `-c {other}` to read it instead"));
     }
     for Source { name: other, .. } in OVERRIDE_FILES.into_iter().filter_map(read) {
         let text = format_args!("is not merged automatically; use `-c {name} -c {other}` to apply it");
         loader.note(None, &other, text);
     }
-    Some(used)
+    Some(Source { name: name.to_owned(), text })
 }
 
 /// Returns the active profiles. As in Compose, `--profile` replaces `COMPOSE_PROFILES`.

@@ -88,8 +88,8 @@ mod tests {
     struct NoFiles;
 
     impl FileSource for NoFiles {
-        fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-            Err(format!("no such file: {path}"))
+        fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
+            Err(std::io::Error::new(std::io::ErrorKind::NotFound, format!("no such file: {path}")))
         }
         fn variable(&self, _: &str) -> Option<String> {
             None

@@ -14,13 +14,13 @@ fn directory() -> PathBuf {
 
 impl FileSource for RecordedFiles {
     #[allow(clippy::disallowed_methods, reason = "the test reads its fixtures from disk")]
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
         // The recorded output refers to secret and config files under `/stack/`. They are not in the repository, so use
         // the path as the content.
         if path.starts_with("/stack/") {
             return Ok(path.into());
         }
-        std::fs::read(directory().join(path)).map_err(|error| error.to_string())
+        std::fs::read(directory().join(path))
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -7,8 +7,8 @@ struct RecordedFiles;
 
 impl FileSource for RecordedFiles {
     #[allow(clippy::disallowed_methods, reason = "the test reads its fixtures from disk")]
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files").join(path)).map_err(|e| e.to_string())
+    fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
+        std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files").join(path))
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -7,9 +7,11 @@ use swarmlite_stack::{Diagnostic, FileSource, LoadOptions, ProjectDirectory, Sta
 pub(crate) struct Project(BTreeMap<String, String>);
 
 impl FileSource for Project {
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
         let found = self.0.get(path.trim_start_matches("/project/"));
-        found.map(|text| text.clone().into_bytes()).ok_or_else(|| "no such file".to_owned())
+        found
+            .map(|text| text.clone().into_bytes())
+            .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::NotFound, "no such file"))
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -51,8 +51,12 @@ pub(super) const TARGET: Target = Target {
 struct StubFiles;
 
 impl FileSource for StubFiles {
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        if path.len().is_multiple_of(2) { Ok(b"A=1\nB=\"$A\"\n".to_vec()) } else { Err("no such file".to_owned()) }
+    fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
+        if path.len().is_multiple_of(2) {
+            Ok(b"A=1\nB=\"$A\"\n".to_vec())
+        } else {
+            Err(std::io::Error::new(std::io::ErrorKind::NotFound, "no such file"))
+        }
     }
 
     fn variable(&self, name: &str) -> Option<String> {

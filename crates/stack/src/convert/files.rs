@@ -69,7 +69,9 @@ fn data(
     (scope, variables): (StackScope<'_>, &Variables<'_>),
 ) -> Vec<u8> {
     let data = match (object.take("file"), object.take("content"), object.take("environment")) {
-        (Some(file), None, None) => file.parse(|path| variables.file_source.read(&scope.directory.absolute(path))),
+        (Some(file), None, None) => file.parse(|path| {
+            variables.file_source.read(&scope.directory.absolute(path)).map_err(|error| error.to_string())
+        }),
         (None, Some(content), None) => content.text().map(String::into_bytes),
         (None, None, Some(variable)) => variable.parse(|name| {
             let unset = || format!("the environment variable {name} is not set; set it to the content of the {kind}");

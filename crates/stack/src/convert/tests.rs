@@ -9,8 +9,12 @@ use std::collections::BTreeMap;
 struct FakeFiles;
 
 impl FileSource for FakeFiles {
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        if path == "/srv/shop/page.html" { Ok(b"hello".to_vec()) } else { Err(format!("there is no {path}")) }
+    fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
+        if path == "/srv/shop/page.html" {
+            Ok(b"hello".to_vec())
+        } else {
+            Err(std::io::Error::new(std::io::ErrorKind::NotFound, format!("there is no {path}")))
+        }
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -140,11 +140,13 @@ fn read_bounded(path: &str) -> io::Result<Vec<u8>> {
 }
 
 impl FileSource for DiskFiles {
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read(&self, path: &str) -> io::Result<Vec<u8>> {
         match self.0.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(path)) {
             Ok(bytes) => Ok(bytes.clone()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Err("no such file or directory".to_owned()),
-            Err(error) => Err(error.to_string()),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Err(io::Error::new(error.kind(), "no such file or directory"))
+            }
+            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         }
     }
 

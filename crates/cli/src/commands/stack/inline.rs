@@ -89,8 +89,9 @@ fn convert(ctx: &Context, name: &str, request: &StackDeployRequest) -> Result<St
 }
 
 impl FileSource for RequestVariables<'_> {
-    fn read(&self, _path: &str) -> Result<Vec<u8>, String> {
-        Err("pasted YAML cannot refer to files: put the content into the YAML, or use `swarmlite stack deploy`".into())
+    fn read(&self, _path: &str) -> io::Result<Vec<u8>> {
+        let text = "pasted YAML cannot refer to files: put the content into the YAML, or use `swarmlite stack deploy`";
+        Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
     fn variable(&self, name: &str) -> Option<String> {
