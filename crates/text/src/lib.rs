@@ -42,9 +42,10 @@ fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let (valid, rest) = bytes.split_at(error.valid_up_to());
         let byte = rest.first().copied().unwrap_or_default();
+        // Below 0xA0, Windows-1252 differs from Unicode, which has control characters there.
+        let meaning = if byte < 0xA0 { String::new() } else { format!(", where it is `{}`", char::from(byte)) };
         let reason = format!(
-            "the byte 0x{byte:02X} is not UTF-8: the file seems to be Latin-1 (Windows-1252), where it is `{}`; save the file as UTF-8",
-            char::from(byte)
+            "the byte 0x{byte:02X} is not UTF-8: the file seems to be Latin-1 (Windows-1252){meaning}; save the file as UTF-8"
         );
         error_after(&String::from_utf8_lossy(valid), reason)
     })

@@ -146,7 +146,8 @@ pub(super) fn redacted(error: &LabelError) -> String {
     let (key, message) = (error.label.to_ascii_lowercase(), &error.message);
     let is_public = PUBLIC_OPTIONS.iter().any(|option| key.ends_with(option)) || message.starts_with("the rule ");
     let parts = message.split_once('`').and_then(|(before, rest)| Some((before, rest.rsplit_once('`')?)));
-    match parts.filter(|(_, (quoted, _))| !is_public && !key.contains(quoted)) {
+    let is_advice = |quoted: &str| quoted.starts_with("swarmlite swarm update --") && !quoted.contains('`');
+    match parts.filter(|(_, (quoted, _))| !is_public && !is_advice(quoted) && !key.contains(quoted)) {
         Some((before, (_, after))) => format!("label {}: {before}`...`{after}", error.label),
         None => format!("label {}: {message}", error.label),
     }
