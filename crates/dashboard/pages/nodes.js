@@ -19,7 +19,7 @@ import { plural, withoutDigest, compareNames, formatBytes, formatTime, taskTone,
 function capacityCells(node, load) {
   /** @type {(...amounts: Parameters<typeof meter>) => import("./dom.js").Child[]} */
   const cell = (used, reserved, total, format) => [
-    `${used === undefined ? "–" : format(used)} of ${format(total)}`,
+    `${used === undefined ? "–" : format(used)} of ${format(total)} used`,
     meter(used, reserved, total, format),
     reserved > 0 && element("small.quiet", {}, `${format(reserved)} reserved`),
   ];

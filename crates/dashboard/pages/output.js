@@ -212,7 +212,7 @@ function shell(main, name, view, id) {
     socket = api.openShell(exec.Id);
     socket.onopen = () => appendLine(view, element("span.own", {}, "Type a command."));
     socket.onmessage = (event) => frames.take(new Uint8Array(event.data)).forEach(([stream, bytes]) => print(stream, bytes));
-    socket.onclose = () => appendLine(view, element("span.own", {}, "The shell has exited."));
+    socket.onclose = () => appendLine(view, element("span.own", {}, "The shell exited, or its connection failed."));
     input.focus();
   };
   start().catch((error) => appendLine(view, element("span.own", {}, `Failed to open a shell: ${error.message}`)));

@@ -171,7 +171,8 @@ function renderPlan(plan) {
     plan.Objects.length > 0 && element("div.changes.mono", {}, plan.Objects.map((/** @type {string} */ text) => element("p", {}, text))),
     ...plan.Services.map(renderAvailability),
     ...(plan.Warnings ?? []).map((/** @type {string} */ text) => element("div.notice", {}, text)),
-    unschedulable.length > 0 && element("div.notice", {}, element("p", {}, `${plural(unschedulable.length, "task")} could not be scheduled:`),
+    unschedulable.length > 0 && element("div.notice", {},
+      element("p", {}, `${plural(unschedulable.length, "task")} would stay pending:`),
       element("ul", {}, unschedulable.slice(0, 8).map((/** @type {any} */ task) => element("li", {}, `${task.name}: ${task.Reason}`)))),
     diagram,
     plan.Steps.length > 0 && element("details", {}, element("summary", {}, plural(plan.Steps.length, "step")), element("ol.steps", {}, plan.Steps.slice(0, 200).map(step))),
@@ -185,7 +186,9 @@ function renderAvailability(service) {
   const replicaChange = before === after ? "" : `${before} → ${plural(after, "task")}. `;
   const full = Math.min(before, after);
   if (!replicaChange && !full) return null;
-  const text = least >= full || !dip ? "No loss of availability." : `Only ${least} of ${full} running for ${formatDuration(0, dip)}.`;
+  const text = least >= full || !dip
+    ? "No loss of availability."
+    : `Would drop to ${least} of ${plural(full, "running task")} for ${formatDuration(0, dip)}.`;
   return element(`p${!dip ? "" : least === 0 && full > 0 ? ".bad" : least < full ? ".busy" : ""}`, {}, element("strong", {}, name), `: ${replicaChange}${full ? text : ""}`);
 }
 

@@ -218,7 +218,10 @@ function actions(service) {
     const field = { name: "replicas", label: "Replicas", type: "number", value: String(current().Replicas), min: 0 };
     showForm(`Scale ${name}`, [field], ({ replicas }, back) => {
       const request = updateRequest((spec) => {
-        if (spec.Labels?.[AUTOSCALE_LABEL]) throw new Error(`${name} is autoscaled. To change its bounds, run swarmlite service update --autoscale.`);
+        if (spec.Labels?.[AUTOSCALE_LABEL]) {
+          const advice = "To change its bounds, run swarmlite service update --autoscale.";
+          throw new Error(`Cannot scale ${name}: it is autoscaled. ${advice}`);
+        }
         spec.Mode.Replicated.Replicas = Number(replicas);
       });
       previewChange(`Scale ${name} to ${replicas}`, request, { back });

@@ -34,7 +34,8 @@ pub(crate) fn sign_in(headers: &HeaderMap, backend: &dyn DashboardBackend) -> Re
     let Some(session) = bearer_token(headers).and_then(|token| backend.sign_in(token)) else {
         return error_response(
             StatusCode::UNAUTHORIZED,
-            "sign-in failed: the link was already used, the login is invalid or expired, or this node is not a manager",
+            "sign-in failed: the link was already used, the login token is invalid or expired, or this node is not a \
+             manager",
         );
     };
     json_response(StatusCode::OK, &json!({"Word": session.token, "Name": session.name, "Viewer": session.is_viewer}))

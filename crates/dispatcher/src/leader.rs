@@ -213,7 +213,7 @@ impl LeaderReports {
                     tracing::error!(
                         task = %part[0].task,
                         bytes = error.bytes,
-                        "dropping a task status that is too large for the Raft log"
+                        "dropping a task status that is too large for the Raft log; the task keeps its previous status"
                     );
                     rejected += 1;
                 }
@@ -338,7 +338,8 @@ impl LeaderReports {
             }
             None if self.has_warned.swap(false, Ordering::Relaxed) => {
                 tracing::info!(
-                    "enough of the unresponsive nodes have returned or are down; normal failure detection resumes"
+                    "enough of the unresponsive nodes have returned or are down; the normal heartbeat timeout \
+                     applies again"
                 )
             }
             _ => {}

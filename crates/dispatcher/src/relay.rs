@@ -386,7 +386,8 @@ impl<P: RelayProtocol> Relay<P> {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => {
-                let _receiver_dropped = to.try_send(Err(Status::unavailable("this manager is stopping")));
+                let stopping = Status::unavailable("the manager that the node is connected to is stopping");
+                let _receiver_dropped = to.try_send(Err(stopping));
             }
             () = to.closed() => {}
             () = forward => {}

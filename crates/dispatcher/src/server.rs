@@ -146,7 +146,7 @@ fn not_a_member(node: &NodeId) -> Status {
 }
 
 pub(crate) fn session_invalid() -> Status {
-    Status::failed_precondition("session invalid: the node must reconnect to a manager")
+    Status::failed_precondition("session invalid: the node will reconnect to a manager")
 }
 
 #[tonic::async_trait]
@@ -292,7 +292,7 @@ impl Shared {
             .map_err(|_| Status::deadline_exceeded("the manager timed out waiting for the node to register"))??;
         let SessionRequest { body, addr: advertised } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
-            return Err(Status::invalid_argument("protocol error: the node connected without sending its description"));
+            return Err(Status::invalid_argument("protocol error: the node connected without sending host details"));
         };
         let description = decode_description(&bytes)?;
         let id = self.rand.id25();

@@ -37,7 +37,7 @@ pub struct GoTime(jiff::Timestamp);
 
 /// An invalid timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a time: {reason}; a time looks like 2006-01-02T15:04:05.999999999Z")]
+#[error("{text:?} is not a time such as 2006-01-02T15:04:05Z: {reason}")]
 pub struct InvalidTime {
     /// The text.
     pub text: String,

@@ -87,6 +87,12 @@ fn apply_entry(entry: &str, addresses: &mut BTreeMap<PortKey, Vec<IpAddr>>) -> R
     for number in first.number..=last {
         let protocol = first.protocol;
         match addresses.get(&PortKey { number, ..first }) {
+            None if first.is_target => {
+                return Err(format!(
+                    "the service has no automatically assigned port for target port {number}/{protocol}; use \
+                     ADDRESS:PUBLISHED for a fixed port, or remove the entry from the label"
+                ));
+            }
             None => {
                 return Err(format!(
                     "the service does not publish port {number}/{protocol}; publish it, or remove the entry from the label"
@@ -250,7 +256,7 @@ mod tests {
             ("224.0.0.1:8080", "unicast"),
             ("127.0.0.1:8080-8081", "does not publish port 8081/tcp"),
             ("127.0.0.1:8080/udp", "does not publish port 8080/udp"),
-            ("127.0.0.1::80", "does not publish port 80/tcp"),
+            ("127.0.0.1::80", "no automatically assigned port for target port 80/tcp"),
             (too_many.as_str(), "at most 16 addresses"),
         ] {
             let mut spec = spec(&[("", 8080, "tcp")]);

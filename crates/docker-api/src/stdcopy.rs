@@ -36,7 +36,7 @@ pub enum FrameError {
     #[error("unrecognized stream: {0}")]
     UnknownStream(u8),
     /// The length exceeds [`FRAME_BYTES_MAX`].
-    #[error("a log record of {0} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes")]
+    #[error("cannot read further output: a record of {0} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes")]
     TooLong(usize),
 }
 

@@ -87,12 +87,12 @@ impl DockerEngine {
                     // Require an ID. Only the ID distinguishes a plugin that the swarm installed from a manually
                     // installed one with the same name.
                     Ok(json) if json["Id"].as_str().is_some_and(|id| !id.is_empty()) => Ok(Some(json)),
-                    _ => Err(invalid_response()),
+                    _ => Err(invalid_response("inspect a plugin")),
                 }
             }
             RawResponse::Complete(status, _) if status.as_u16() == 404 => Ok(None),
             RawResponse::Complete(status, body) => Err(response_error(status, &body)),
-            RawResponse::Upgraded(..) => Err(invalid_response()),
+            RawResponse::Upgraded(..) => Err(invalid_response("inspect a plugin")),
         }
     }
 
@@ -124,7 +124,7 @@ impl DockerEngine {
         match self.raw_request(call, WRITE_TIMEOUT, request, body, MAX_DESCRIPTION_BYTES).await? {
             RawResponse::Complete(status, _) if status.is_success() => Ok(()),
             RawResponse::Complete(status, body) => Err(response_error(status, &body)),
-            RawResponse::Upgraded(..) => Err(invalid_response()),
+            RawResponse::Upgraded(..) => Err(invalid_response(call)),
         }
     }
 
@@ -170,8 +170,8 @@ impl DockerEngine {
     }
 }
 
-fn invalid_response() -> EngineError {
-    EngineError::Failed("invalid response from the Docker Engine to a plugin request".into())
+fn invalid_response(call: &str) -> EngineError {
+    EngineError::Failed(format!("failed to {call}: invalid response from the Docker Engine"))
 }
 
 fn state(json: &Value) -> PluginState {

@@ -79,7 +79,13 @@ impl TmpfsFiles {
     ) -> Result<T, EngineError> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&this)).await;
-        done.map_err(|e| EngineError::Failed(format!("internal error in secret and config I/O: background {e}")))?
+        done.map_err(|e| {
+            EngineError::Failed(if e.is_cancelled() {
+                "cannot access secret and config files: the node's daemon is stopping".to_owned()
+            } else {
+                format!("internal error in secret and config I/O: background {e}")
+            })
+        })?
     }
 
     /// Ensures that the space's directory exists and is backed by memory.
@@ -88,9 +94,15 @@ impl TmpfsFiles {
         let _guard = MOUNT_LOCK.lock();
         ensure_dir(&self.base, 0o755).and_then(|()| ensure_dir(&dir, 0o700)).map_err(|error| {
             let is_file = matches!(&error, EngineError::Rejected(reason) if reason.ends_with("is not a directory"));
-            let advice = if is_file { "move it away" } else { "run the daemon as root" };
+            let advice = if is_file {
+                "move it away, or "
+            } else if rustix::process::geteuid().is_root() {
+                ""
+            } else {
+                "run the daemon as root, or "
+            };
             EngineError::Rejected(format!(
-                "cannot store secrets and configs: {error}; {advice}, or set --run-dir to a directory on a tmpfs"
+                "cannot store secrets and configs: {error}; {advice}set --run-dir to a writable directory on a tmpfs"
             ))
         })?;
         let device = |path: &Path| fs::metadata(path).map(|m| m.dev()).map_err(io_error("stat", path));

@@ -65,8 +65,13 @@ pub(super) async fn blocking<T: Send + 'static>(
             work.set_done_bytes(progress.0.bytes());
         }
         if let Ok(result) = ended {
-            return result
-                .map_err(|e| VolumeFailure::permanent(format!("internal error in volume I/O: background {e}")))?;
+            return result.map_err(|e| {
+                VolumeFailure::permanent(if e.is_cancelled() {
+                    "cannot access the volume: the node's daemon is stopping".to_owned()
+                } else {
+                    format!("internal error in volume I/O: background {e}")
+                })
+            })?;
         }
     }
 }
