@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The reason of an [`EngineError::Unreachable`] whose connection was closed because of an oversized progress line.
-pub(crate) const OVERSIZED_PROGRESS: &str = "it sent a progress message larger than 64 KiB";
+pub(crate) const OVERSIZED_PROGRESS: &str = "a progress message of an image load or plugin pull exceeds 64 KiB";
 
 /// A failed engine call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +64,6 @@ fn remedy(reason: &str) -> &'static str {
     if reason.contains("ermission denied") {
         "run as root, or as a member of the group that owns the socket"
     } else {
-        "is it running?"
+        "is the engine running?"
     }
 }

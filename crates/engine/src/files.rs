@@ -92,7 +92,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
     if ok {
         Ok(())
     } else {
-        Err(EngineError::Rejected(format!("internal error: invalid ID {name:?} for a secret and config directory")))
+        Err(EngineError::Rejected(format!("internal error: invalid node or task ID {name:?} for a secrets directory")))
     }
 }
 

@@ -204,9 +204,10 @@ async fn request_certificate(
     let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(internal)?;
     if identity.node_id.as_str() != response.node_id || role_name(identity.role) != response.role {
-        return Err(
-            internal(format_args!("the manager at {manager} sent a certificate for a different node or role")).into()
-        );
+        return Err(internal(format_args!(
+            "the manager at {manager} issued this node a certificate with the wrong node ID or role"
+        ))
+        .into());
     }
     Ok(JoinResult {
         admitted_by: manager,

@@ -260,7 +260,7 @@ impl NodeCa for CaService {
         self.tasks.spawn("admission", async move {
             let _rolled_back_if_unsent = response.send(service.issue_with_retries(&request, remote).await);
         });
-        let stopping = |_| Status::unavailable("this manager is stopping; try another manager");
+        let stopping = |_| Status::unavailable("the manager is stopping; try another manager");
         let (response, guard) = receiver.await.map_err(stopping)??;
         guard.commit();
         Ok(Response::new(response))

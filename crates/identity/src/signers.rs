@@ -129,7 +129,7 @@ impl CertificateSigner {
             Ok(permit) => Ok((guard, permit.map_err(local_error)?)),
             Err(_elapsed) => {
                 let text = format!(
-                    "{CONCURRENT_REQUESTS_MAX} other signing requests are in progress on this manager, try again"
+                    "{CONCURRENT_REQUESTS_MAX} other signing requests are in progress on the manager, try again"
                 );
                 Err(SignError::External(text))
             }
@@ -188,9 +188,10 @@ impl CertificateSigner {
         let request = request.map_err(|e| format!("invalid request: {e}"))?;
         let response = https::send(&*self.seams.net, tls, request).await.map_err(|reason| {
             match reason.starts_with(https::NO_TLS) {
-                true => {
-                    format!("{reason} (the external CA's HTTPS certificate must be issued by the swarm's root CA)")
-                }
+                true => format!(
+                    "{reason} (for issuer or signature errors: \
+                     the external CA's HTTPS certificate must be issued by the swarm's root CA)"
+                ),
                 false => reason,
             }
         })?;

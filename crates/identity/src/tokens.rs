@@ -82,8 +82,8 @@ pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<N
     }
     if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&secret.len()) {
         let text = format!(
-            "invalid join request: the secret that the joining node generated must have {SECRET_BYTES_MIN} to \
-             {SECRET_BYTES_MAX} bytes, not {}",
+            "invalid join request: the joining daemon's internal secret (not the join token) must have \
+             {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {}",
             secret.len()
         );
         return Err(Status::invalid_argument(text));
@@ -128,7 +128,9 @@ pub(crate) fn admission_transaction(
 ) -> Result<Transaction, Status> {
     if state.nodes().len() >= limits::NODES_MAX {
         let max = limits::NODES_MAX;
-        let text = format!("the swarm has {max} nodes, which is the maximum; remove unused nodes with `node rm`");
+        let text = format!(
+            "the swarm has {max} nodes, which is the maximum; remove unused nodes with `swarmlite node rm` on a manager"
+        );
         return Err(Status::resource_exhausted(text));
     }
     let mut tx = Transaction::new(now);

@@ -98,7 +98,10 @@ impl ChunkStore {
             return Ok(data);
         }
         if leases.contains_key(digest) {
-            tracing::warn!(%digest, "a file of a pushed image is corrupt or missing; it will be copied from another manager");
+            tracing::warn!(
+                %digest,
+                "a file of a pushed image is corrupt or missing; it will be restored if another manager has a copy"
+            );
             self.schedule_check(Instant::now());
             self.delete(&mut leases, digest).await?;
         }

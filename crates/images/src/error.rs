@@ -17,10 +17,17 @@ pub enum ImageError {
     /// A request to a manager failed.
     #[error("{0}")]
     Peer(String),
-    /// No manager supplied the data. The text has each manager's error.
-    #[error("no manager could supply the image ({0}): push the image again, or start any manager that is down")]
+    /// No manager supplied the data. The text has each manager's error, and is empty if there was no manager to ask.
+    #[error("{}", describe_unavailable(.0))]
     Unavailable(String),
     /// Too few managers stored the image. The text has each manager's error.
     #[error("the image could not be copied to a majority of the managers ({0}): push again once that is resolved")]
     NotReplicated(String),
+}
+
+fn describe_unavailable(errors: &str) -> String {
+    if errors.is_empty() {
+        return "there is no other manager to supply the image: push the image again".to_owned();
+    }
+    format!("no manager could supply the image ({errors}): push the image again, or start any manager that is down")
 }

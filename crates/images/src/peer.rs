@@ -64,11 +64,7 @@ impl Downloader {
             }
             self.peers.rotate_left(1);
         }
-        Err(ImageError::Unavailable(if errors.is_empty() {
-            "there is no other manager".into()
-        } else {
-            errors.join("; ")
-        }))
+        Err(ImageError::Unavailable(errors.join("; ")))
     }
 }
 

@@ -106,7 +106,7 @@ impl Repository {
         // This manager must be a voter: its own copy counts toward the majority, and the other managers download only
         // from voters.
         if voters.remove(&self.own_id).is_none() {
-            return Err(ImageError::NotReplicated("the receiving manager is being promoted or demoted".into()));
+            return Err(ImageError::NotReplicated("the manager you pushed to is being promoted or demoted".into()));
         }
         let mut copies: FuturesUnordered<_> = voters.values().map(|peer| peer.replicate(digest)).collect();
         while needed > 0 {

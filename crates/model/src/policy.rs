@@ -126,7 +126,8 @@ pub struct Backoff {
 pub enum HostAccessDenied {
     /// Privileged mode.
     #[error(
-        "the swarm's policy does not allow privileged services; to allow them, set the swarm label swarmlite.policy.privileged=allow"
+        "the swarm's policy does not allow privileged services; to allow them, set the swarm label \
+         swarmlite.policy.privileged=allow with `swarmlite swarm update --policy privileged=allow`"
     )]
     Privileged,
     /// A device.

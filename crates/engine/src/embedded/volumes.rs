@@ -306,7 +306,9 @@ impl Volumes for EmbeddedEngine {
         let bytes = size(&writes);
         self.volume_call(|table| {
             if backup.pass == BackupPass::Stopped && table.directory(&backup.volume)?.writes != writes {
-                return Err(VolumeFailure::permanent("the volume changed during the backup"));
+                return Err(VolumeFailure::permanent(
+                    "the volume changed during the backup; stop the containers that write to it, and try again",
+                ));
             }
             table.backups.add(access.repository, backup, writes, bytes)
         })

@@ -67,7 +67,7 @@ pub enum InvalidSchedule {
     #[error("the schedule '{0}' never runs: that day does not exist in that month")]
     NeverRuns(String),
     /// The text is too long.
-    #[error("a schedule can have at most {BYTES_MAX} characters")]
+    #[error("a schedule can have at most {BYTES_MAX} bytes")]
     TooLong,
 }
 

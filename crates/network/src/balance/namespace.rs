@@ -38,11 +38,11 @@ pub enum NamespaceError {
     /// `nft` is not installed.
     #[error("`nft` is not installed on this node: install the `nftables` package, then restart the Swarmlite daemon")]
     NftMissing,
-    /// The kernel lacks nf_tables or cannot load the module.
-    #[error("this node's kernel lacks nf_tables, which service VIPs require: {0}")]
+    /// The kernel lacks nf_tables or one of its features, or cannot load the module.
+    #[error("this node's kernel lacks nf_tables or a required nftables feature: {0}")]
     NftablesUnsupported(String),
     /// `nft` rejected the rules, and nothing has changed.
-    #[error("`nft` rejected Swarmlite's firewall rules for the network namespace {path}: {reason}")]
+    #[error("`nft` rejected Swarmlite's firewall rules for {}: {reason}", describe_namespace(.path))]
     RulesRejected {
         /// The namespace's path.
         path: PathBuf,
@@ -53,7 +53,7 @@ pub enum NamespaceError {
     #[error("{0} did not finish within {OPERATION_TIMEOUT:?}")]
     TimedOut(&'static str),
     /// Another operation failed.
-    #[error("cannot {what} in the network namespace {path}: {source}")]
+    #[error("cannot {what} in {}: {source}", describe_namespace(.path))]
     Failed {
         /// The operation.
         what: &'static str,
@@ -62,6 +62,14 @@ pub enum NamespaceError {
         /// The underlying error.
         source: io::Error,
     },
+}
+
+fn describe_namespace(path: &Path) -> String {
+    if path.starts_with("/proc/thread-self") {
+        "the host's network namespace".to_owned()
+    } else {
+        format!("the network namespace {}", path.display())
+    }
 }
 
 // === impl Namespace ===
