@@ -35,8 +35,11 @@ impl Budget {
     pub(crate) fn charge(&mut self, weight: usize) -> Result<(), String> {
         self.left = self.left.and_then(|left| left.checked_sub(weight));
         self.left.map(|_| ()).ok_or_else(|| {
-            "the stack is too large after expanding aliases, `extends`, variables and port ranges; use fewer of them, or split the stack"
-                .to_string()
+            format!(
+                "the stack is too large (over {} MiB in memory) after expanding aliases, `extends`, variables and \
+                 port ranges; use fewer of them, or split the stack",
+                MAX_WEIGHT >> 20
+            )
         })
     }
 

@@ -123,9 +123,11 @@ pub enum Conflict {
     /// The state would exceed its size limit. Only the proposer checks this; an entry that is already in the log is
     /// always applied.
     #[error(
-        "the swarm's state would exceed its size limit: it would grow from {} to {} MiB, and the limit is {} MiB. Remove unused services, secrets or configs, request fewer replicas, or shorten the task history (swarm update --task-history-limit)",
+        "the swarm's state would exceed its size limit: it would grow from {} to {} MiB, and the limit is {} MiB. \
+         Remove unused services, secrets or configs, request fewer replicas, or shorten the task history \
+         (swarm update --task-history-limit)",
         .holds >> 20,
-        (.holds + .brings) >> 20,
+        u64::div_ceil(.holds + .brings, 1 << 20),
         .max >> 20
     )]
     Full {
@@ -155,7 +157,7 @@ pub struct TransactionTooLarge {
 
 /// Bytes that are not a valid transaction or snapshot.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot decode a Raft {what} of {bytes} bytes: {source}; was it written by a newer release?")]
+#[error("cannot decode a Raft {what} of {bytes} bytes, possibly written by a newer release: {source}")]
 pub struct DecodeError {
     /// The expected kind of data.
     pub what: &'static str,

@@ -35,7 +35,7 @@ impl SyncError {
     }
 
     pub(crate) fn invalid(what: &str) -> Self {
-        Self::new(format!("the volume transfer contains invalid data ({what})"), true)
+        Self::new(format!("volume copy protocol error: invalid data ({what})"), true)
     }
 
     pub(crate) fn source_changed() -> Self {
@@ -47,7 +47,10 @@ impl SyncError {
     }
 
     pub(crate) fn copy_differs() -> Self {
-        Self::new("the copy on the target node differs from the data that was sent", true)
+        Self::new(
+            "the copy on the target node differs from the data that was sent; check that nothing else writes to it",
+            true,
+        )
     }
 
     /// Attaches the path of the affected file, unless the error already has a path.

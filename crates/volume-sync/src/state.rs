@@ -88,7 +88,8 @@ impl State {
         let dir = open_root(path)?;
         match fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => {
-                return Err(SyncError::new("another transfer is still writing to the copy on the target node", true));
+                let message = "another transfer is still writing to the copy on the target node; wait for it to end";
+                return Err(SyncError::new(message, true));
             }
             result => result.cannot(&format!("lock the directory {} on the target node", path.display()))?,
         }

@@ -9,8 +9,9 @@ use docker_api::{
 
 /// Converts the mode and replica count. `scale` is the service-level alternative to `deploy.replicas`.
 pub(super) fn mode(deploy: &mut Section<'_>, field: &Field<'_>, scale: Option<u64>) -> ServiceMode {
-    let mode = deploy.text("mode");
-    let replicas = deploy.take("replicas").and_then(|replicas| replicas.number()).or(scale);
+    let (mode_field, replicas_field) = (deploy.take("mode"), deploy.take("replicas"));
+    let mode = mode_field.as_ref().and_then(|mode| mode.text()).unwrap_or_default();
+    let replicas = replicas_field.as_ref().and_then(|replicas| replicas.number()).or(scale);
     if scale.is_some() && scale != replicas {
         field.note("`scale` is ignored: `deploy.replicas` takes precedence");
     }
@@ -21,13 +22,14 @@ pub(super) fn mode(deploy: &mut Section<'_>, field: &Field<'_>, scale: Option<u6
             ServiceMode { replicated_job: Some(job), ..ServiceMode::default() }
         }
         "global" | "global-job" if replicas.is_some_and(|replicas| replicas > 1) => {
-            field.error("`replicas` requires a replicated mode: a global service runs one task on each node");
+            let (key, at) = replicas_field.as_ref().map_or(("scale", field), |at| ("replicas", at));
+            at.error(format_args!("`{key}` requires a replicated mode: a global service runs one task on each node"));
             ServiceMode::default()
         }
         "global" => ServiceMode { global: Some(GlobalService {}), ..ServiceMode::default() },
         "global-job" => ServiceMode { global_job: Some(GlobalService {}), ..ServiceMode::default() },
         other => {
-            field.error(format_args!(
+            mode_field.as_ref().unwrap_or(field).error(format_args!(
                 "unknown mode `{other}`: expected `replicated`, `global`, `replicated-job` or `global-job`"
             ));
             ServiceMode::default()

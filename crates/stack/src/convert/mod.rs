@@ -130,9 +130,9 @@ pub fn convert_with(
                 .iter()
                 .map(|(name, field)| service::service(scope, name, field, &definitions, builds, &variables));
             let mut all: Vec<StackService> = all.collect();
-            check_dependencies(&mut all, &services);
-            check_ports(&all, &services);
-            stack.services = sort_by_dependencies(all, |cycle| services.error(cycle));
+            check_dependencies(scope, &mut all, &entries);
+            check_ports(scope, &all, &entries);
+            stack.services = sort_by_dependencies(scope, all, |cycle| services.error(cycle));
             label_dependencies(&mut stack.services);
         }
         _ => report.root(tree).error("no services are defined: add them under the top-level `services` key"),
@@ -144,20 +144,22 @@ pub fn convert_with(
     report.end(stack)
 }
 
-/// Checks that all dependencies can be satisfied, and drops optional ones that are absent.
-fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
+/// Checks that all dependencies can be satisfied, and drops optional ones that are absent. `entries` holds the
+/// services' definitions, in the order of `all`.
+fn check_dependencies(scope: StackScope<'_>, all: &mut [StackService], entries: &[(&str, Field<'_>)]) {
     let is_job = |spec: &ServiceSpec| spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
     let jobs: BTreeMap<String, bool> = all.iter().map(|s| (s.spec.name.clone(), is_job(&s.spec))).collect();
-    for StackService { spec, depends_on, optional, .. } in all {
-        let own = &spec.name;
+    for (StackService { depends_on, optional, .. }, (_, field)) in all.iter_mut().zip(entries) {
         depends_on.retain(|name, _| jobs.contains_key(name) || !optional.contains(name));
         for (name, condition) in depends_on {
+            let key = scope.key(name);
             match jobs.get(name) {
                 None => field.error(format_args!(
-                    "{own} depends on undefined service {name}: check its name and profile, or set `required: false`"
+                    "depends on undefined service `{key}`: check its name and profile, or set `required: false`"
                 )),
                 Some(false) if *condition == DependencyCondition::Completed => field.error(format_args!(
-                    "{own} waits for {name} to complete, but only jobs complete: set `deploy: {{mode: replicated-job}}` on that service"
+                    "waits for `{key}` to complete, but only jobs complete: set `deploy: {{mode: replicated-job}}` \
+                     on that service"
                 )),
                 Some(_) => {}
             }
@@ -167,11 +169,11 @@ fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
 
 /// Reports services that publish the same port, if at least one of them uses the routing mesh. The swarm also detects
 /// this conflict, but only partway through a deployment, when the first service already exists.
-fn check_ports(all: &[StackService], field: &Field<'_>) {
+fn check_ports(scope: StackScope<'_>, all: &[StackService], entries: &[(&str, Field<'_>)]) {
     // Both maps record the first service that publishes each port. `any` covers every publish mode, and `on_all_nodes`
     // covers only the routing mesh.
     let (mut any, mut on_all_nodes) = (BTreeMap::new(), BTreeMap::new());
-    for spec in all.iter().map(|service| &service.spec) {
+    for (StackService { spec, .. }, (_, field)) in all.iter().zip(entries) {
         let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
         let mut conflict = None;
         for port in ports.filter(|port| port.published_port != 0) {
@@ -188,13 +190,17 @@ fn check_ports(all: &[StackService], field: &Field<'_>) {
             conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
         }
         if let Some((name, port)) = conflict {
-            field.error(format_args!("{name} and {} both publish port {port}: change one of them", spec.name));
+            field.error(format_args!("service `{}` also publishes port {port}: change one of them", scope.key(name)));
         }
     }
 }
 
 /// Sorts services after their dependencies, and otherwise keeps their order.
-fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String)) -> Vec<StackService> {
+fn sort_by_dependencies(
+    scope: StackScope<'_>,
+    all: Vec<StackService>,
+    report_cycle: impl FnOnce(String),
+) -> Vec<StackService> {
     /// The maximum number of services listed in a cycle error.
     const MAX_LISTED: usize = 20;
     let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect();
@@ -217,7 +223,7 @@ fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String
             }
         }
     }
-    let names: Vec<&str> = left.iter().flatten().take(MAX_LISTED).map(|service| service.spec.name.as_str()).collect();
+    let names: Vec<&str> = left.iter().flatten().take(MAX_LISTED).map(|s| scope.key(&s.spec.name)).collect();
     if !names.is_empty() {
         let more = if left.len() - ordered.len() > MAX_LISTED { ", …" } else { "" };
         let names = names.join(", ");
@@ -242,6 +248,11 @@ fn label_dependencies(services: &mut [StackService]) {
 impl StackScope<'_> {
     fn name(self, name: &str) -> String {
         format!("{}_{name}", self.name)
+    }
+
+    /// Returns a service's key in the Compose file, given its name in the swarm.
+    fn key(self, name: &str) -> &str {
+        name.strip_prefix(self.name).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
     }
 
     fn label(self, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {

@@ -108,7 +108,7 @@ fn parse_short(text: &str, field: &Field<'_>) -> Option<Mount> {
         [source, target] => (source, target, ""),
         [source, target, options] => (source, target, options),
         _ => {
-            field.error(format_args!("too many colons in `{text}`: expected `SOURCE:TARGET[:ro]`"));
+            field.error(format_args!("too many colons in `{text}`: expected `SOURCE:TARGET[:OPTION,...]`"));
             return None;
         }
     };

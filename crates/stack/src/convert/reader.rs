@@ -279,7 +279,11 @@ impl<'a> Section<'a> {
         let Some(field) = self.take(key) else { return String::new() };
         let text = field.text().unwrap_or_default();
         if !text.is_empty() && !choices.contains(&text.as_str()) {
-            field.error(format_args!("invalid value `{text}`: expected {}", choices.join(" or ")));
+            let expected = match choices {
+                [others @ .., last] if !others.is_empty() => format!("`{}` or `{last}`", others.join("`, `")),
+                _ => format!("`{}`", choices.concat()),
+            };
+            field.error(format_args!("invalid value `{text}`: expected {expected}"));
         }
         text
     }

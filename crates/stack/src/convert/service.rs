@@ -40,7 +40,7 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
     ("oom_kill_disable", "use `oom_score_adj`"),
     ("pid", "a service cannot share the PID namespace of the host or another container"),
     ("post_start", "run the command from the image's entrypoint"),
-    ("pre_start", "run the step as a job, and wait for it with `depends_on`"),
+    ("pre_start", "run the step as a job, and use `depends_on` with `condition: service_completed_successfully`"),
     ("pre_stop", "handle the stop signal in the application"),
     ("pull_policy", "a node pulls a tag when it starts tasks, and a digest only if it is missing"),
     ("pull_refresh_after", "each deployment looks up the image's tag in the registry; see `--resolve-image`"),
