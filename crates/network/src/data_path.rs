@@ -580,7 +580,7 @@ impl DataPath {
         if after != *before
             && let Err(error) = self.persist(after, true).await
         {
-            tracing::warn!(%error, "failed to remove the network endpoints of stopped containers");
+            tracing::warn!(%error, "internal error: failed to remove the network endpoints of stopped containers");
         }
     }
 }

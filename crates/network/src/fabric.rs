@@ -65,7 +65,7 @@ pub trait Fabric: Send + Sync + 'static {
     /// Opens DNS sockets inside a container. Also returns a [`Net`] in the container's namespace, for queries to the
     /// engine's resolver. Returns `None` if the sandbox does not exist.
     async fn open_container_dns(&self, _sandbox: &str) -> Result<Option<(DnsSockets, Arc<dyn Net>)>, FabricError> {
-        Err(FabricError::new("start a DNS server in a container", "this network backend does not support containers"))
+        Err(FabricError::new("start a DNS server in a container", "this node's networks are simulated"))
     }
     /// Returns true if the sandbox exists.
     async fn sandbox_exists(&self, sandbox: &str) -> bool;

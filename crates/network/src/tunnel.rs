@@ -240,7 +240,7 @@ impl EncryptedTunnel {
                     return tracing::debug!(
                         vxlan_id = %self.network,
                         %error,
-                        "failed to read from an encrypted network's TAP device; this node no longer sends on it"
+                        "stopped reading an encrypted network's TAP device; this is expected if the tunnel was removed"
                     );
                 }
             }

@@ -133,7 +133,7 @@ pub enum ManagerError {
 fn listen_advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => "; stop the process that is using the port",
-        std::io::ErrorKind::AddrNotAvailable => "; this host does not have that address",
+        std::io::ErrorKind::AddrNotAvailable => "; this host does not have that address: assign it to an interface",
         _ => "",
     }
 }
@@ -374,7 +374,7 @@ impl LeaderClient for ManagerClient {
             return report_locally(&self.raft, &self.reports, request).await;
         }
         let mut client = cluster_client(&self.channels, &member).ok_or_else(|| {
-            unavailable(format!("its address `{}` or node ID `{}` is invalid", member.addr, member.node_id))
+            unavailable(format!("the leader's address `{}` or node ID `{}` is invalid", member.addr, member.node_id))
         })?;
         let response = tokio::time::timeout(REPORT_TIMEOUT, client.report(request)).await;
         match response {
@@ -386,7 +386,7 @@ impl LeaderClient for ManagerClient {
             Ok(Ok(response)) => match response.into_inner().outcome {
                 Some(Outcome::Accepted(accepted)) => Ok(accepted),
                 Some(Outcome::NotLeader(n)) => Err(ReportError::NotLeader { leader_addr: n.leader_addr }),
-                None => Err(unavailable("it sent an invalid response".into())),
+                None => Err(unavailable("the leader sent an invalid response".into())),
             },
         }
     }

@@ -85,7 +85,7 @@ impl ContainerDns {
                 Some(Some(redirect))
             }
             Err(error) => {
-                tracing::debug!(%error, "a container falls back to Docker Engine's DNS server");
+                tracing::debug!(%error, "a container resolves service names through Docker Engine's resolver instead");
                 Some(None)
             }
         }

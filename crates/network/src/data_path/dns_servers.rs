@@ -92,7 +92,7 @@ impl NetworkDnsServers {
         if let Some(running) = self.running.remove(&network)
             && !running.tasks.shutdown(SHUTDOWN_TIMEOUT).await
         {
-            tracing::warn!(%network, "timed out stopping the DNS server of the network with this VXLAN ID");
+            tracing::warn!(%network, "timed out stopping the DNS server of the network with VXLAN ID {network}");
         }
     }
 }

@@ -93,7 +93,11 @@ impl Resolvers {
                 }
             }
             Err(error) => {
-                tracing::warn!(file = %self.file.display(), %error, "failed to read the host's list of DNS servers")
+                tracing::warn!(
+                    file = %self.file.display(),
+                    %error,
+                    "failed to read the host's list of DNS servers; containers may fail to resolve external names"
+                )
             }
         }
         *self.cached.lock() = Some((Instant::now(), list.clone()));
@@ -107,7 +111,7 @@ impl Resolvers {
             match self.env.net.resolve(&format!("{address}%{zone}"), DNS_PORT).await.as_deref() {
                 Ok([found, ..]) => return *found,
                 found => {
-                    tracing::debug!(%address, zone, ?found, "a nameserver in resolv.conf names an unknown interface")
+                    tracing::debug!(%address, zone, ?found, "ignoring a nameserver's unknown interface in resolv.conf")
                 }
             }
         }

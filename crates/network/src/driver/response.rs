@@ -39,7 +39,7 @@ pub enum DriverError {
     #[error("containers on this node cannot join swarm networks: {0}")]
     Unavailable(String),
     /// Another node on this host has already created the network.
-    #[error("another node on this host has already created network {0} in the Docker engine that both nodes share")]
+    #[error("no need to create network {0}: another node on this host has already created it in their shared engine")]
     DuplicateNetwork(NetworkId),
     /// The driver does not know the engine's endpoint.
     #[error("the network driver does not know endpoint {0}: restart the container")]

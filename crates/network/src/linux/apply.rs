@@ -108,6 +108,14 @@ fn explain_vxlan_error(error: io::Error) -> io::Error {
     )
 }
 
+/// Explains "Exchange full", the kernel's error for a bridge with no free port.
+fn explain_bridge_error(error: io::Error) -> io::Error {
+    if error.raw_os_error() != Some(Errno::XFULL.raw_os_error()) {
+        return error;
+    }
+    io::Error::new(error.kind(), "the network has too many containers on this node (a Linux bridge has 1023 ports)")
+}
+
 /// Creates a VXLAN device.
 pub(super) async fn add_tunnel(host: &Netlink, message: impl Fn() -> LinkMessage) -> io::Result<()> {
     let mut attempts = 1;
@@ -265,7 +273,8 @@ impl OpenNetwork<'_> {
         let pair = LinkVeth::new(&outer, &inner).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
         host.add_link(pair.mtu(bridge.mtu).address(veth.mac.0.to_vec()).build()).await?;
         let index = self.index(&inner).await?;
-        self.netlink.set_link(LinkUnspec::new_with_index(index).controller(bridge.index).up().build()).await
+        let port = LinkUnspec::new_with_index(index).controller(bridge.index).up().build();
+        self.netlink.set_link(port).await.map_err(explain_bridge_error)
     }
 
     /// Removing one end of a veth pair removes both.

@@ -76,7 +76,7 @@ impl Ipv6Relay {
             let (backends, tasks) = (BackendSelector { upstream: receiver, turn: 0 }, self.tasks.clone());
             // Try to bind before spawning the task, so that the port is open when this function returns.
             let bound = bind(kind, at);
-            let task = self.tasks.spawn("published port over IPv6", async move {
+            let task = self.tasks.spawn("IPv6 listener of a published port", async move {
                 let Some(socket) = retry_bind(bound, kind, at).await else { return };
                 let served = match protocol {
                     Protocol::Udp => udp::serve(socket, backends, slots).await,

@@ -300,7 +300,8 @@ impl Fabric for LinuxFabric {
 
     async fn open_dns_sockets(&self, network: Vni, gateway: IpAddr) -> Result<DnsSockets, FabricError> {
         let failed = |error| {
-            FabricError::new(format!("start the DNS server at {gateway} on the network with VXLAN ID {network}"), error)
+            let namespace = format!("the namespace of the network with VXLAN ID {network}");
+            FabricError::new(format!("start the DNS server at {gateway} in {namespace}"), error)
         };
         let at = SocketAddr::new(gateway, DNS_PORT);
         let namespace = self.namespaces.open(network).await.map_err(failed)?;

@@ -56,7 +56,9 @@ pub struct DataPathConfig {
 pub(crate) async fn start(engine: &str, config: Option<&DataPathConfig>, tasks: &Tasks) -> Arc<NodeNetworks> {
     let mut networks = NodeNetworks::default();
     if let Err(reason) = connect(engine, config, &mut networks, tasks).await {
-        tracing::warn!("containers on this node cannot use swarm networks: {reason}");
+        tracing::warn!(
+            "containers on this node cannot use swarm networks (fix the cause, then restart the daemon): {reason}"
+        );
         networks.unavailable = Some(reason);
     }
     Arc::new(networks)
@@ -111,7 +113,8 @@ pub(crate) fn spawn(command: &[OsString]) -> io::Result<()> {
     for variable in ["NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"] {
         command.env_remove(variable);
     }
-    command.stdin(Stdio::null()).process_group(0).spawn().map(drop)
+    let failed = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", Path::new(program).display()));
+    command.stdin(Stdio::null()).process_group(0).spawn().map(drop).map_err(failed)
 }
 
 // === Data path process side ===
@@ -150,7 +153,7 @@ pub async fn run_data_path(
 ) -> Result<DataPathExit, DaemonError> {
     let layout = Layout::new(&options.dir);
     let Some(_lock) = acquire_lock(&layout).await? else {
-        tracing::info!(dir = %options.dir.display(), "another data path process is already running");
+        tracing::info!(dir = %options.dir.display(), "another data path process is running; this one is exiting");
         ready();
         return Ok(DataPathExit::Done);
     };
@@ -176,12 +179,13 @@ pub async fn run_data_path(
     let state = follow.state.clone();
     tasks.spawn("daemons", Arc::clone(&daemons).serve(listener.into(), follow, tasks.clone()));
     ready();
-    let is_replaced = tokio::select! {
+    let (is_replaced, reason) = tokio::select! {
         biased;
-        () = stop => false,
-        is_replaced = daemons.wait_until_unneeded(state) => is_replaced,
+        () = stop => (false, "it was asked to stop"),
+        is_replaced = daemons.wait_until_unneeded(state) => {
+            (is_replaced, if is_replaced { "it is being replaced" } else { "no daemon or swarm network needs it" })
+        }
     };
-    let reason = if is_replaced { "it is being replaced" } else { "it was asked to stop or is no longer needed" };
     tracing::info!(reason, "the data path process is stopping");
     // Drains the engine's requests while the daemons are still connected, because a request may be waiting for a daemon
     // to supply an IP address.
@@ -191,7 +195,7 @@ pub async fn run_data_path(
     if let Ok(data_path) = &backend
         && let Err(error) = data_path.reconcile().await
     {
-        tracing::warn!(%error, "the data path process failed to apply pending network changes before exiting");
+        tracing::warn!(%error, "the data path process failed to apply network changes; retrying at its next start");
     }
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
         tracing::warn!("some of the data path's background tasks did not stop in time");
@@ -255,8 +259,9 @@ async fn listen(path: &Path) -> Result<UnixListener, String> {
             path.display()
         )),
         Err(DaemonError::Socket { path, source }) => Err(format!(
-            "the daemon cannot listen on the network driver socket {}: {source}; run the daemon as root",
-            path.display()
+            "the daemon cannot listen on the network driver socket {}: {source}{}",
+            path.display(),
+            if source.kind() == io::ErrorKind::PermissionDenied { "; run the daemon as root" } else { "" }
         )),
         Err(error) => Err(error.to_string()),
     }

@@ -56,9 +56,7 @@ pub enum DaemonError {
         source: io::Error,
     },
     /// The HTTP proxy cannot bind a port.
-    #[error(
-        "cannot listen on port {port} for HTTP routes: {source}; another web server may be using it: stop that server, or choose another --http-port or --https-port"
-    )]
+    #[error("cannot listen on port {port} for HTTP routes: {source}{}", route_port_advice(source))]
     RoutePort {
         /// The port.
         port: u16,
@@ -122,14 +120,25 @@ pub enum DaemonError {
     },
     /// Raft has stopped.
     #[error(
-        "this manager cannot continue: Raft failed: {0}.{advice} When you or systemd restart the daemon, it \
-         catches up automatically; its containers keep running in the meantime",
+        "this manager cannot continue: Raft failed: {0}.{advice} Once the cause is fixed, restart the daemon \
+         unless systemd does; its containers keep running in the meantime",
         advice = disk_advice(.0)
     )]
     Raft(String),
     /// The node's own state cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
+}
+
+/// Returns advice for a port that the HTTP proxy cannot bind, or an empty string if there is none.
+fn route_port_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            "; another web server may be using it: stop that server, or choose another --http-port or --https-port"
+        }
+        io::ErrorKind::PermissionDenied => "; run the daemon as root, or choose another --http-port or --https-port",
+        _ => "",
+    }
 }
 
 /// Returns advice if Raft stopped because of the disk, or an empty string otherwise.

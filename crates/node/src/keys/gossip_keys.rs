@@ -26,7 +26,7 @@ pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip:
         }
         for (key, value) in metadata {
             if let Err(e) = gossip.set_metadata(key, &value) {
-                tracing::warn!(error = %e, "failed to announce which gossip encryption keys this node has");
+                tracing::warn!(error = %e, "failed to announce this node's gossip key IDs; rotation may be slower");
             }
         }
         tokio::select! {

@@ -15,7 +15,9 @@ pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetwo
         match keys.map(|keys| gossip.set_metadata(metadata_key::TUNNEL_KEYS, &keys)) {
             None => gossip.remove_metadata(metadata_key::TUNNEL_KEYS),
             Some(Ok(())) => {}
-            Some(Err(error)) => tracing::warn!(%error, "failed to announce which overlay network keys this node has"),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "failed to announce this node's overlay network key IDs; rotation may be slower")
+            }
         }
         if desired.changed().await.is_err() {
             return;

@@ -47,7 +47,7 @@ impl ClusterService {
     ) -> Result<(), String> {
         loop {
             let state = self.store.current().await.map_err(|e| e.to_string())?;
-            let node = state.node(node_id).ok_or_else(|| format!("node {node_id} is not part of this swarm"))?;
+            let node = state.node(node_id).ok_or_else(|| format!("this node ({node_id}) is not part of this swarm"))?;
             let mut node = model::Node::clone(node);
             if !change(&mut node)? {
                 return Ok(());
@@ -84,7 +84,7 @@ impl ClusterService {
         }
         self.set_manager(node_id, |node| {
             if node.spec.role != Role::Manager {
-                return Err(format!("node {} is a worker; promote it first", node.id));
+                return Err(format!("this node ({}) is a worker, and only managers can join the Raft group", node.id));
             }
             let manager = Some(ManagerStatus { raft_id, addr: addr.to_owned() });
             let changed = node.manager != manager;
@@ -213,7 +213,7 @@ pub(crate) async fn report_locally(
 ) -> Result<pb::Accepted, ReportError> {
     let view = raft.view();
     if view.role == raft::Role::Leader && !view.leads_with_quorum(raft.config().quorum_timeout()) {
-        return Err(ReportError::Unavailable { reason: "it cannot reach a majority of the managers".into() });
+        return Err(ReportError::Unavailable { reason: "the leader cannot reach a majority of the managers".into() });
     }
     reports.report(request).await
 }

@@ -125,7 +125,7 @@ impl Member {
         match identity.with_trust(roots.clone()) {
             Ok(identity) => {
                 if let Err(reason) = self.adopt(identity, None, state).await {
-                    tracing::error!(reason, "failed to save this node's TLS files with the new root certificates");
+                    tracing::error!(reason, "failed to save the new root certificates on this node; retrying later");
                     return;
                 }
                 state.cluster_version = version;
@@ -222,7 +222,11 @@ impl Member {
         self.membership.send_modify(|m| m.raft_id = raft_id);
         self.save().await;
         if let Err(e) = self.context.env.disk.remove_dir(&self.layout.raft()).await {
-            tracing::warn!(error = %e, "the Raft log of the demoted manager could not be removed");
+            tracing::warn!(
+                error = %e,
+                "failed to remove this demoted manager's Raft log in {}; restart the daemon to retry",
+                self.layout.raft().display()
+            );
         }
         self.gossip_members.send_replace(BTreeSet::new());
     }

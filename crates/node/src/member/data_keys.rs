@@ -34,7 +34,7 @@ impl Member {
             let wait = match self.check_data_keys().await {
                 Ok(next) => next,
                 Err(reason) => {
-                    tracing::warn!(reason, "failed to finish rotating this node's data encryption key; retrying");
+                    tracing::warn!(reason, "failed to update this node's data encryption keys; retrying");
                     RETRY_DELAY
                 }
             };
@@ -54,7 +54,8 @@ impl Member {
         let is_manager = self.identity().role == Role::Manager;
         // Only managers use autolock. If a worker's keys are locked, it is a demoted manager and must unlock them.
         if !is_manager && !self.keys.matches_lock(None).await {
-            self.keys.unlock_worker(now, &self.tasks).await.map_err(|e| e.to_string())?;
+            let unlocked = self.keys.unlock_worker(now, &self.tasks).await;
+            unlocked.map_err(|e| format!("cannot turn off autolock on this demoted manager: {e}"))?;
             tracing::info!("this node is no longer a manager, so it no longer needs the unlock key to start");
         }
         if now.saturating_sub(store.current_since().await) >= self.data_key_max_age {

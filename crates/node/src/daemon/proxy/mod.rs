@@ -330,7 +330,7 @@ impl ProxySupervisor {
             }
         };
         let timed_out = |_| {
-            let unknown = || "the HTTP proxy was started but does not respond; see the daemon's log".to_owned();
+            let unknown = || "the new HTTP proxy does not respond; look for its errors in the daemon's log".to_owned();
             io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
         };
         timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?

@@ -57,7 +57,10 @@ pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, Da
     let failed = |source| DaemonError::Socket { path: socket.clone(), source };
     let (before, config, former) = match handshake(&socket).await {
         Ok((_, Welcome { name })) if name == options.name() => {
-            tracing::info!(socket = %socket.display(), "an HTTP proxy of the same build is already running");
+            tracing::info!(
+                socket = %socket.display(),
+                "an HTTP proxy of the same build is already running; this one is exiting"
+            );
             return Ok(None);
         }
         Ok((mut former, _)) => {
