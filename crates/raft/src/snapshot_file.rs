@@ -72,14 +72,20 @@ impl SnapshotFiles {
     pub(crate) async fn newest<RT: AsyncRuntime>(&self) -> io::Result<Option<Snapshot<RT>>> {
         let mut files = self.files().await?;
         let Some(path) = files.pop() else { return Ok(None) };
-        let damaged = |reason: String| damaged(&path, &files, &reason);
+        let damaged = |reason: String| unusable(&path, &files, &format!("is damaged: {reason}. To recover"));
+        let damaged_or = |alternative: &str, reason: String| {
+            let upgrade = "If a newer release wrote it, upgrade Swarmlite";
+            unusable(&path, &files, &format!("is damaged or {alternative}: {reason}. {upgrade}. Otherwise"))
+        };
         let read = self.disk.read(&path).await.map_err(|e| match e.kind() {
             // The encrypted disk failed to authenticate the file.
-            io::ErrorKind::InvalidData => damaged(e.to_string()),
+            io::ErrorKind::InvalidData => damaged_or("cannot be decrypted", e.to_string()),
             _ => e,
         });
         let Some(bytes) = read? else { return Ok(None) };
-        let (header, state) = unpack(bytes).map_err(damaged)?;
+        let is_unknown_format = bytes.len() >= PREFIX_BYTES && !bytes.starts_with(MAGIC);
+        let (header, state) =
+            unpack(bytes).map_err(|e| if is_unknown_format { damaged_or("incompatible", e) } else { damaged(e) })?;
         let meta = decode("the snapshot's header", &header).map_err(|e| damaged(e.to_string()))?;
         Ok(Some(Snapshot::<RT> { meta, snapshot: state }))
     }
@@ -103,12 +109,13 @@ impl SnapshotFiles {
     }
 }
 
-fn damaged(path: &Path, old: &[PathBuf], reason: &str) -> io::Error {
+/// Returns the error for an unusable snapshot. `problem` ends with the words that introduce the recovery steps.
+fn unusable(path: &Path, old: &[PathBuf], problem: &str) -> io::Error {
     let mut text = format!(
-        "the Raft snapshot {} is damaged: {reason}. On another manager, remove this node from the swarm \
+        "the Raft snapshot {} {problem}, use another manager to remove this node from the swarm \
          (node demote, node rm), then reset this host and join again as a new node \
-         (see \"Starting over\" in the manual). If it is the only manager, restore a copy of the file, or reset the \
-         host and restore a backup with `swarmlite restore`",
+         (see \"Starting over\" in the manual). If it is the only manager, restore a copy of the affected file, or \
+         reset the host and restore a backup with `swarmlite restore`",
         path.display()
     );
     if let Some(last) = old.last() {
@@ -143,7 +150,7 @@ fn unpack(bytes: Bytes) -> Result<(Bytes, Bytes), String> {
     let prefix = bytes.get(..PREFIX_BYTES).ok_or("it is truncated")?;
     let u32_at = |at: usize| prefix[at..at + 4].try_into().map(u32::from_le_bytes).unwrap_or_default();
     if &prefix[..8] != MAGIC {
-        return Err("its format is unknown (if a newer release wrote it, just upgrade Swarmlite)".into());
+        return Err("its format is unknown".into());
     }
     let (header_len, header_crc, state_crc) = (u32_at(8) as usize, u32_at(12), u32_at(24));
     let state_len = prefix[16..24].try_into().map(u64::from_le_bytes).unwrap_or_default();

@@ -73,6 +73,8 @@ pub(crate) struct Error {
     pub(crate) cause: Cause,
     /// The relevant output of restic, or a description of the problem.
     pub(crate) detail: String,
+    /// Whether the message may attribute the failure to restic and the repository.
+    is_from_restic: bool,
 }
 
 // === impl Cause ===
@@ -111,14 +113,19 @@ impl Cause {
 
 impl Error {
     pub(crate) fn new(cause: Cause, detail: impl Into<String>) -> Error {
-        Error { cause, detail: detail.into() }
+        Error { cause, detail: detail.into(), is_from_restic: true }
+    }
+
+    /// Returns an error that did not occur in restic.
+    pub(crate) fn outside_restic(cause: Cause, detail: impl Into<String>) -> Error {
+        Error { cause, detail: detail.into(), is_from_restic: false }
     }
 
     /// Returns the error for a failed system call on this node. The detail reads `failed to {action}: {error}`.
     pub(crate) fn local(action: &str, error: impl Into<std::io::Error>) -> Error {
         let error = error.into();
         let cause = if error.kind() == std::io::ErrorKind::StorageFull { Cause::LocalDiskFull } else { Cause::Other };
-        Error::new(cause, format!("failed to {action}: {error}"))
+        Error::outside_restic(cause, format!("failed to {action}: {error}"))
     }
 
     /// Returns the failure to report to the user. It contains none of the repository's credentials.
@@ -174,6 +181,7 @@ impl Error {
             Cause::Changed => "the volume changed during the backup although its tasks were stopped; stop the other \
                  containers and processes that write to it, and try again"
                 .to_owned(),
+            Cause::Other if !self.is_from_restic => detail,
             Cause::Empty | Cause::Other => format!("restic failed on {at}: {detail}"),
         };
         let retryable = matches!(self.cause, Cause::Unreachable | Cause::Locked);

@@ -207,7 +207,7 @@ async fn backup(
     let mut tags = snapshot::root_tags(&root);
     if tags.iter().map(String::len).sum::<usize>() > ROOT_TAGS_BYTES_MAX {
         let detail = format!("the extended attributes of {} are too large; reduce them to 20 KiB", dir.display());
-        return Err(Error::new(Cause::Other, detail));
+        return Err(Error::outside_restic(Cause::Other, detail));
     }
     tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
     // restic saves a snapshot even if it cannot read some files. Every snapshot therefore starts with the `PRELIMINARY`
@@ -324,7 +324,7 @@ async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU
         }
     }
     let snapshot = snapshot.ok_or_else(|| {
-        Error::new(Cause::Other, format!("backup {id:?} was not found; list the backups and choose another one"))
+        Error::new(Cause::Other, format!("backup {id:?} was not found; choose one from `swarmlite volume backups`"))
     })?;
     if !snapshot.has(EMPTY) {
         let mut args = vec!["restore", "--json", "--no-lock", "--target=.", snapshot.id.as_str()];

@@ -76,7 +76,8 @@ impl Output {
             // This error is about a local file that is being restored, not about the repository.
             during if during == Some("restore") || text.starts_with("ignoring error for ") => {
                 let is_full = Cause::of_line(text, cache_dir) == Cause::RepositoryFull;
-                Error::new(if is_full { Cause::LocalDiskFull } else { Cause::Other }, text)
+                let detail = text.strip_prefix("ignoring error for ").unwrap_or(text);
+                Error::new(if is_full { Cause::LocalDiskFull } else { Cause::Other }, detail)
             }
             _ => Error::new(Cause::of_line(text, cache_dir), text),
         };

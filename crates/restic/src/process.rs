@@ -111,7 +111,7 @@ impl<'a> Session<'a> {
         let mut lifeline = child.stdin.take();
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let (Some(pid), Some(stdout), Some(stderr)) = (pid, child.stdout.take(), child.stderr.take()) else {
-            return Err(Error::new(Cause::Other, "cannot access the local restic process"));
+            return Err(Error::outside_restic(Cause::Other, "internal error: cannot capture restic's output"));
         };
         let mut stdout = Lines::new(stdout, STDOUT_LINE_BYTES_MAX);
         let mut stderr = Lines::new(stderr, STDERR_LINE_BYTES_MAX);

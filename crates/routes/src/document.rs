@@ -21,7 +21,7 @@ enum Node {
 /// other lists get keys such as `domains[0].main`. An empty node gets an empty value.
 pub fn flatten_config(text: &str) -> Result<Labels, String> {
     if text.len() > MAX_BYTES {
-        return Err(too_large());
+        return Err(format!("the document is larger than {MAX_BYTES} bytes: remove unused entries"));
     }
     let text = text.trim_start_matches('\u{feff}');
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
@@ -37,7 +37,7 @@ pub fn flatten_config(text: &str) -> Result<Labels, String> {
 }
 
 fn too_large() -> String {
-    format!("the document expands to more than {MAX_BYTES} bytes or {MAX_DEPTH} levels: remove unused entries")
+    format!("the document expands to more than {MAX_BYTES} bytes or {MAX_DEPTH} levels: reduce its size or nesting")
 }
 
 fn flatten(key: &str, node: &Node, flat: &mut Labels, budget: &mut usize) -> Result<(), String> {

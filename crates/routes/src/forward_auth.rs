@@ -81,7 +81,7 @@ fn parse_header_name(name: &str) -> Result<String, String> {
 /// who can set labels could probe the networks of the nodes.
 fn parse_address(text: &str) -> Result<(AuthService, String), String> {
     let invalid =
-        || format!("`{text}` does not name a swarm service: use an address such as http://authelia:9091/api/verify");
+        || format!("`{text}` is not the URL of a swarm service: use one such as http://authelia:9091/api/verify");
     let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
     let (protocol, port) = match scheme {
         "http" => (Protocol::Http, 80),

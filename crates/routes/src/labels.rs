@@ -191,13 +191,13 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
         {
             let text = format!(
                 "the config set with `swarmlite swarm update --route-traefik-config` has a fallback router (one \
-                 without a backend) that may be meant to block this route: remove that router, or set this label to a \
-                 priority above {priority}"
+                 without a backend) whose priority is at least this route's: remove that router, or set this label to \
+                 a priority above {priority}"
             );
             route.is_open = false;
             parsed.add_error(&format!("traefik.http.routers.{}.priority", route.name), text, &route.name);
         }
-        for (label, text) in apply_default_middlewares(&mut route.middlewares, swarm) {
+        for (label, text) in apply_default_middlewares(&route.name, &mut route.middlewares, swarm) {
             route.is_open = false;
             parsed.add_error(&label, text, &route.name);
         }
@@ -224,12 +224,12 @@ fn apply_default_tls(parsed: &mut ParsedLabels, first: usize, swarm: &SwarmConte
 }
 
 /// Inserts the default middlewares before a route's own, and returns the errors.
-fn apply_default_middlewares(chain: &mut MiddlewareChain, swarm: &SwarmContext) -> Vec<LabelProblem> {
+fn apply_default_middlewares(router: &str, chain: &mut MiddlewareChain, swarm: &SwarmContext) -> Vec<LabelProblem> {
     let (defaults, mut errors) = (&swarm.defaults, swarm.default_errors.clone());
     if defaults.cors().zip(chain.cors()).is_some_and(|(default, own)| default != own) {
         let text = "the router's CORS options differ from those of the swarm's default middlewares \
                     (--route-middlewares): set CORS options in only one place";
-        errors.push((MIDDLEWARES_LABEL.to_owned(), text.to_owned()));
+        errors.push((format!("traefik.http.routers.{router}.middlewares"), text.to_owned()));
     }
     // If the route's first step redirects to HTTPS, insert the defaults after it. Otherwise, a default middleware could
     // ask for a password over plain HTTP.

@@ -302,7 +302,8 @@ impl Middleware {
                 // The unsupported kind was already reported for the middleware's first option.
                 return;
             }
-            Err(format!("middleware kind `{kind}` is not supported"))
+            // No backticks, because `without_value` would mistake the kind for a part of the value.
+            Err(format!("middleware kind {kind} is not supported"))
         } else if kind == "headers" {
             self.set_headers_option(option, label, value)
         } else {
@@ -403,8 +404,8 @@ impl Middleware {
             // Take the header name from the label to preserve its case.
             let name = label.rsplit_once('.').map_or(label, |(_, name)| name);
             if !is_forwardable_header(name) {
-                let text = "invalid header name: use letters, digits and hyphens; Content-Length and hop-by-hop \
-                            headers such as Connection and Upgrade cannot be set";
+                let text = "this header cannot be set: it is hop-by-hop (such as Connection or Upgrade), is \
+                            Content-Length, or has invalid characters in its name";
                 return Err(text.to_owned());
             }
             if value.contains(|character: char| character.is_control()) {

@@ -329,6 +329,7 @@ impl TraefikService {
             _ if option.starts_with("loadbalancer.healthcheck.") => {}
             // Responses are always streamed without buffering.
             _ if option.starts_with("loadbalancer.responseforwarding.") => {}
+            "loadbalancer.port" => fail("this label is not supported: use `loadbalancer.server.port`".to_owned()),
             _ => fail("this label is not supported".to_owned()),
         }
     }

@@ -199,6 +199,9 @@ fn set_destination(
                 route.proxy_protocol = Some(2);
             }
             ("loadbalancer.terminationdelay", _) | ("loadbalancer.server.tls", "false") => {}
+            ("loadbalancer.port", _) => {
+                return Err((label.to_owned(), format!("{UNSUPPORTED}: use `loadbalancer.server.port`")));
+            }
             _ => return Err((label.to_owned(), UNSUPPORTED.to_owned())),
         }
     }

@@ -48,7 +48,8 @@ pub(crate) fn parse_entry_points(names: &str) -> Result<EntryPoints, String> {
     }
     Err(format!(
         "unknown entry points `{names}`: use `web` (port 80) or `websecure` (port 443), or add the names with \
-         `swarmlite swarm update --route-entrypoints`; until then, the router's access checks do not apply"
+         `swarmlite swarm update --route-entrypoints`; until then, any other matching route serves this router's \
+         requests without its access checks"
     ))
 }
 

@@ -111,13 +111,13 @@ pub trait Admission: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
     /// The RPC has no rule in the table.
-    #[error("permission denied: the manager does not know this RPC; check that all nodes run the same release")]
+    #[error("the manager does not support this request; check that all nodes run the same release")]
     Unlisted,
     /// The client presented no certificate.
     #[error("permission denied: the connecting node presented no certificate")]
     NoCertificate,
     /// The certificate expired while the connection was open. The text gives the expiry time and the current time.
-    #[error("permission denied: the manager reports: {0}")]
+    #[error("permission denied: the manager reports, by its own clock: {0}")]
     Expired(String),
     /// The certificate chains to a root CA that is no longer trusted.
     #[error(
@@ -137,7 +137,7 @@ pub enum AccessDenied {
     #[error("permission denied: node {0} is not a member of this swarm (any more)")]
     NotMember(NodeId),
     /// The node is a worker or a demoted manager.
-    #[error("permission denied: node {0} is not a manager")]
+    #[error("permission denied: the calling node {0} is not a manager")]
     NotManager(NodeId),
 }
 

@@ -189,7 +189,7 @@ where
                     tokio::time::timeout(timeout, future).await.unwrap_or_else(|_elapsed| {
                         let seconds = timeout.as_secs();
                         let text =
-                            format!("the request timed out on the manager after {seconds} s; it may still take effect");
+                            format!("request timed out on the manager after {seconds} s; any change may still apply");
                         Ok(Status::deadline_exceeded(text).into_http())
                     })
                 })

@@ -45,7 +45,7 @@ pub enum ConnectError {
         after: Duration,
     },
     /// This node has no certificate.
-    #[error("cannot connect to {to}: this node has no certificate; it is not part of a swarm")]
+    #[error("cannot connect to {to}: the local node has no certificate; it is not part of a swarm")]
     NoIdentity {
         /// The address.
         to: SocketAddr,

@@ -107,7 +107,9 @@ async fn receive(mut responses: Streaming<DataMessage>, received: &mpsc::Sender<
             // The send fails once the `DataStream` is dropped. Discard the message and keep the connection open,
             // because the other node may not have read all of this node's bytes yet.
             Ok(Some(DataMessage { body: Some(body) })) => _ = received.send(body).await,
-            Ok(Some(DataMessage { body: None })) => return "the other node sent an unknown message".into(),
+            Ok(Some(DataMessage { body: None })) => {
+                return "the other node sent an unknown message; check that all nodes run the same release".into();
+            }
             Ok(None) => return PEER_CLOSED.into(),
             Err(status) => return format!("the relay stopped: {}", describe(&status)),
         }
@@ -135,7 +137,7 @@ impl AsyncRead for DataStream {
                 Some(Body::Data(data)) => self.unread = data,
                 Some(Body::End(_)) => self.is_read_closed = true,
                 Some(Body::Ticket(_)) => {
-                    let message = "protocol error: it sent a second access token";
+                    let message = "protocol error: the other node tried to start the transfer twice";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, message)));
                 }
                 None => return Poll::Ready(Err(self.error(io::ErrorKind::ConnectionAborted))),
@@ -150,7 +152,7 @@ impl AsyncRead for DataStream {
 impl AsyncWrite for DataStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.is_write_closed {
-            let message = "the data connection is closed for writing";
+            let message = "internal error: tried to send data after closing the connection";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, message)));
         }
         let chunk = &buf[..buf.len().min(DATA_CHUNK_BYTES as usize)];
