@@ -79,7 +79,7 @@ pub fn advise(snapshot: &Snapshot, group: &RaftGroup, now: Timestamp) -> Autopil
         advice.lines.push(format!("no manager is lost; spares that can be promoted: {spares}"));
     }
     if !policy.on && !advice.lines.is_empty() {
-        advice.lines.insert(0, "autopilot is off: these actions are not taken automatically".into());
+        advice.lines.insert(0, "autopilot is off: managers are not replaced automatically".into());
     }
     advice
 }

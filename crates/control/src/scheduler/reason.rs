@@ -15,7 +15,7 @@ pub struct NodeRejection {
     pub hostname: String,
     /// The first filter that rejected the node.
     pub filter: Filter,
-    /// A human-readable reason, such as `512 MiB short of 1 GiB`.
+    /// A human-readable reason, such as `512 MiB short of 1 GiB of memory`.
     pub reason: String,
 }
 
@@ -129,7 +129,7 @@ fn describe_shortage(view: &NodeView, request: &TaskRequirements<'_>, held: Opti
     }
     if needs.memory_bytes > free.memory_bytes && needs.memory_bytes > 0 {
         let missing = needs.memory_bytes.saturating_sub(free.memory_bytes.max(0));
-        short.push(format!("{} short of {}", format_bytes(missing), format_bytes(needs.memory_bytes)));
+        short.push(format!("{} short of {} of memory", format_bytes(missing), format_bytes(needs.memory_bytes)));
     }
     for requested in request.generic {
         let free = free_generic(view, &requested.kind).max(0);

@@ -67,7 +67,7 @@ impl AcmeSettings {
             return Err("the DNS provider requires credentials: name their secret with --acme-dns-secret".into());
         }
         let resolvers = list(get(RESOLVERS_LABEL), RESOLVERS_MAX, server_address).ok_or_else(|| {
-            invalid(RESOLVERS_LABEL, &format!("at most {RESOLVERS_MAX} addresses, such as 192.0.2.1,192.0.2.2:53"))
+            invalid(RESOLVERS_LABEL, &format!("at most {RESOLVERS_MAX} IP addresses, such as 192.0.2.1,192.0.2.2:53"))
         })?;
         let wildcard = |text: &str| text.parse::<Host>().ok().filter(Host::is_wildcard);
         let wildcards = list(get(WILDCARDS_LABEL), WILDCARDS_MAX, wildcard).ok_or_else(|| {

@@ -143,7 +143,7 @@ impl<'a> VolumeLocator<'a> {
             let Some(obstacle) = obstacle_at(location).filter(|o| o.is_node_loss()) else { continue };
             let waiting = waiting_services(snapshot, service, location);
             if !waiting.is_empty() {
-                return PlacementTarget::Blocked(obstacle.explain(location, &waiting));
+                return PlacementTarget::Blocked(obstacle.explain(location, "", &waiting));
             }
         }
         let kept = locations.iter().find(|location| !obstacle_at(location).is_some_and(Obstacle::allows_failover));
@@ -159,7 +159,7 @@ impl<'a> VolumeLocator<'a> {
             None => PlacementTarget::Any,
             Some(location) => match obstacle_at(&location) {
                 None => PlacementTarget::Node(location),
-                Some(obstacle) => PlacementTarget::Blocked(obstacle.explain(&location, &[])),
+                Some(obstacle) => PlacementTarget::Blocked(obstacle.explain(&location, "", &[])),
             },
         }
     }
@@ -180,7 +180,7 @@ fn waiting_target(
              remove one of the mounts{}",
             other.volume,
             host(&first.copy),
-            start_empty_remedy(&waiting)
+            start_empty_remedy(&waiting, "some of the data")
         ));
     }
     let Some(obstacle) = obstacle(snapshot, spec, &first.copy) else { return PlacementTarget::Node(first.clone()) };
@@ -198,23 +198,21 @@ fn waiting_target(
     }
     let data_remedy = match obstacle {
         Obstacle::Down | Obstacle::Removed if on_node_loss(snapshot, service) == OnNodeLoss::Restore => {
-            match restore_obstacle(snapshot, volume, &first.copy) {
-                Some(reason) => format!("; the volume cannot be restored automatically: {reason}"),
-                None => {
-                    return PlacementTarget::Blocked(format!(
-                        "{first}, which {state}; {}",
-                        restore_notice(service, volume)
-                    ));
+            return PlacementTarget::Blocked(match restore_obstacle(snapshot, volume, &first.copy) {
+                Some(reason) => {
+                    let status = obstacle.explain(first, "", &waiting);
+                    format!("{status}; the volume cannot be restored automatically: {reason}")
                 }
-            }
+                None => format!("{first}, which {state}; {}", restore_notice(service, volume)),
+            });
         }
         Obstacle::Down | Obstacle::Removed if has_backup(snapshot, volume) => {
-            format!("; to continue from the latest backup, run `swarmlite volume restore {volume}`")
+            format!(", or continue from the latest backup with `swarmlite volume restore {volume}`")
         }
-        Obstacle::Excluded | Obstacle::Paused => format!("; {}", first.move_remedy()),
+        Obstacle::Excluded | Obstacle::Paused => format!(", or {}", first.move_remedy()),
         _ => String::new(),
     };
-    PlacementTarget::Blocked(obstacle.explain(first, &waiting) + &data_remedy)
+    PlacementTarget::Blocked(obstacle.explain(first, &data_remedy, &waiting))
 }
 
 fn has_backup(snapshot: &Snapshot, volume: &VolumeName) -> bool {
@@ -285,13 +283,13 @@ fn obstacle(snapshot: &Snapshot, spec: &TaskSpec, copy: &VolumeCopy) -> Option<O
     }
 }
 
-fn start_empty_remedy(services: &[ServiceName]) -> String {
+fn start_empty_remedy(services: &[ServiceName], data: &str) -> String {
     let command = format!("swarmlite service update --label-add {}=start-empty", OnNodeLoss::LABEL);
     let names: Vec<&str> = services.iter().take(5).map(ServiceName::as_str).collect();
     match names[..] {
         [] => String::new(),
-        [name] => format!(", or start without the data: `{command} {name}`"),
-        _ => format!(", or start without the data: `{command} SERVICE` for each of {}", names.join(", ")),
+        [name] => format!(", or start without {data}: `{command} {name}`"),
+        _ => format!(", or start without {data}: `{command} SERVICE` for each of {}", names.join(", ")),
     }
 }
 
@@ -312,14 +310,14 @@ impl VolumeLocation {
     /// Returns the status message to show when the scheduler's filters reject the volume's node.
     pub(crate) fn rejected(&self, reason: &str) -> String {
         format!(
-            "{self}, which cannot run the task ({reason}); make room on that node, or change the service's \
-             requirements; {}",
+            "{self}, which cannot run the task ({reason}); correct that on the node, change the service's \
+             requirements, or {}",
             self.move_remedy()
         )
     }
 
     fn move_remedy(&self) -> String {
-        format!("to use another node, run `swarmlite volume move {} NODE`", self.volume)
+        format!("move the volume with `swarmlite volume move {} NODE`", self.volume)
     }
 }
 
@@ -350,8 +348,9 @@ impl Obstacle {
     }
 
     /// Returns the status message of a task that this obstacle blocks. `waiting` lists the services that must switch to
-    /// the `start-empty` policy before the task can start on another node.
-    fn explain(self, location: &VolumeLocation, waiting: &[ServiceName]) -> String {
+    /// the `start-empty` policy before the task can start on another node. `data_remedy` suggests a move or restore, if
+    /// one is possible. It precedes the `start-empty` remedy, which abandons the data.
+    fn explain(self, location: &VolumeLocation, data_remedy: &str, waiting: &[ServiceName]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
         let remedy = match self {
             Obstacle::Removed => "join that host to the swarm again",
@@ -360,7 +359,7 @@ impl Obstacle {
             Obstacle::Down => "bring the node back",
             Obstacle::NotReady => "the task starts when the node reconnects",
         };
-        let start_empty = if self.allows_failover() { start_empty_remedy(waiting) } else { String::new() };
-        format!("{location}, which {}; {remedy}{start_empty}", self.state())
+        let start_empty = if self.allows_failover() { start_empty_remedy(waiting, "the data") } else { String::new() };
+        format!("{location}, which {}; {remedy}{data_remedy}{start_empty}", self.state())
     }
 }

@@ -99,7 +99,7 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
             let error = error.trim_end_matches(CANCEL_HINT);
             let reason = format!(
                 "canceled while replacing volume data, so the restore of {} may be incomplete; run \
-                 `swarmlite volume restore` again. The last error was: {error}",
+                 `swarmlite volume restore VOLUME` again. The last error was: {error}",
                 operation.volumes.keys().map(VolumeName::as_str).collect::<Vec<_>>().join(", ")
             );
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
@@ -124,8 +124,12 @@ pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: T
         let is_lost =
             |id: &NodeId| snapshot.node(id).is_none() || operation.target.is_none() && is_down(snapshot.node(id));
         if now >= deadline || node.is_some_and(is_lost) {
-            let reason = "it timed out, or its node is down or was removed";
-            return Step::Commit(abandon_cleanup(snapshot, operation, reason, now));
+            let reason = match node.filter(|&id| is_lost(id)) {
+                Some(id) if snapshot.node(id).is_none() => format!("node {id} was removed from the swarm"),
+                Some(id) => format!("node {} is down", node_name(snapshot, id)),
+                None => format!("timed out after {} minutes", timeout(operation).as_secs() / 60),
+            };
+            return Step::Commit(abandon_cleanup(snapshot, operation, &reason, now));
         }
     } else if let Some(outcome) = reason_to_abort(snapshot, operation, now >= deadline) {
         return Step::Commit(abort(snapshot, operation, outcome, now));
@@ -205,6 +209,9 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
     let minutes = timeout(operation).as_secs() / 60;
     failed(match blocking_task(snapshot, operation).filter(|_| operation.phase == Stopping) {
         Some(task) => format!("task {} did not stop within {minutes} minutes; check its node", task.name()),
+        None if operation.phase == Activating => {
+            format!("timed out after {minutes} minutes while switching to the new copy; that copy will not be used")
+        }
         None => format!("timed out: the \"{}\" phase did not end within {minutes} minutes", operation.phase.as_str()),
     })
 }
@@ -321,13 +328,13 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
         };
         if let Some(copy) = moved_to {
             return Err(format!(
-                "a service began to use volume {name} on node {} during the operation; check which copy you need, and \
-                 try again",
+                "a service began to use another copy of volume {name}, on node {}, during the operation; check which \
+                 copy you need, and try again",
                 host(copy)
             ));
         }
         if !at_source && !is_restore {
-            return Err(format!("no node has an up-to-date copy of volume {name} anymore; see `swarmlite volume ls`"));
+            return Err(format!("no copy of volume {name} is recorded as current anymore; see `swarmlite volume ls`"));
         }
     }
     if let Some(task) = blocking_task(snapshot, operation).filter(|_| operation.phase > Stopping && !is_restore) {
@@ -463,7 +470,16 @@ fn abort_to(
 fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &str, now: Timestamp) -> Transaction {
     let staged = operation.volumes.iter().filter(|(_, volume)| volume.staging.is_some());
     let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect(), ..PhaseResult::default() };
-    let last_failure = Some((now, format!("the cleanup is incomplete: {reason}")));
+    let message = match operation.kind {
+        OperationKind::Move | OperationKind::Restore { .. } => {
+            let target = operation.target.as_ref().map_or("", |id| node_name(snapshot, id));
+            format!("temporary volumes may remain on node {target}: {reason}")
+        }
+        // Old backups may have been kept on purpose, and `service why` already says that they were not deleted.
+        OperationKind::Backup(_) => reason.to_owned(),
+        OperationKind::StateBackup | OperationKind::Remove { .. } => format!("the cleanup is incomplete: {reason}"),
+    };
+    let last_failure = Some((now, message));
     let finished = VolumeOperation { last_failure, ..enter(operation.clone(), Finished, now) };
     finish_cleanup(snapshot, finished, &result, now)
 }

@@ -490,7 +490,8 @@ fn choose_backups(candidates: Vec<Vec<BackupInfo>>) -> impl Iterator<Item = Opti
 fn partly_restored(failed: &VolumeName, result: &PhaseResult, error: &VolumeFailure) -> VolumeFailure {
     let restored = result.activated.iter().map(VolumeName::as_str).collect::<Vec<_>>().join(", ");
     VolumeFailure::transient(format!(
-        "restored {restored}, but cannot replace the data of volume {failed}, which the same tasks mount: {error}"
+        "restored {restored}, but cannot replace the data of volume {failed}, which is restored too because the same \
+         tasks mount it: {error}"
     ))
 }
 

@@ -261,6 +261,11 @@ impl Driver {
             if matches!(error, ProposeError::Conflict(_)) {
                 tracing::debug!(%error, "a volume operation conflicted with another change to the swarm; retrying");
             } else {
+                // The text of `NoLeader` is SwarmKit's, with a gRPC prefix that only API clients need.
+                let error = match &error {
+                    ProposeError::NoLeader { .. } => "the swarm has no leader; too few managers may be online".into(),
+                    other => other.to_string(),
+                };
                 tracing::warn!(%error, "failed to commit a volume operation's progress to the Raft log; retrying");
             }
             *failures = failures.saturating_add(1);

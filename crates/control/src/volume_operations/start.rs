@@ -59,7 +59,9 @@ pub fn start_move(
     group.require_pinned()?;
     require_idle(snapshot, &group.volumes)?;
     require_reachable(snapshot, &source.node, host(source)).map_err(|reason| {
-        Conflict(format!("cannot move volume {name}: {reason}, or restore a backup with `swarmlite volume restore`"))
+        Conflict(format!(
+            "cannot move volume {name}: {reason}, or restore a backup with `swarmlite volume restore {name}`"
+        ))
     })?;
     if target == Some(&source.node) {
         return Err(Invalid(format!("volume {name} is already on node {}; choose another node", host(source))));
@@ -246,7 +248,8 @@ pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) 
     for name in volumes {
         if let Some(other) = snapshot.operations_of(name).find(|other| other.is_in_progress()) {
             return Err(Conflict(format!(
-                "volume {name} has an unfinished {} operation ({}); wait until it has finished, or cancel it",
+                "volume {name} has an unfinished {} operation ({}); wait until it has finished, or try \
+                 `swarmlite volume cancel {name}`",
                 other.kind.as_str(),
                 other.id
             )));

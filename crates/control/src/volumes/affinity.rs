@@ -130,8 +130,9 @@ impl Affinity {
         let refusal = |VolumeLocation { volume, copy }: &VolumeLocation| {
             (!is_last_resort).then(|| {
                 format!(
-                    "node {} {} {volume}, and no other node can run the task; to delete all stale copies and start \
-                     with an empty volume, run `swarmlite volume rm --stale {volume}`",
+                    "node {} {} {volume}, and no other node can run the task; see `swarmlite volume inspect {volume}` \
+                     for its copies, or delete all stale copies and start with an empty volume: \
+                     `swarmlite volume rm --stale {volume}`",
                     host(copy),
                     Self::STALE_COPY
                 )

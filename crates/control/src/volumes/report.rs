@@ -62,11 +62,12 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             // The volume will move off its drained node, so the task will not stay pending. It starts either on the
             // drained node before the move, or on the new node afterward.
             PlacementTarget::Blocked(_) if can_leave_drained_node(snapshot, service, slot) => None,
-            PlacementTarget::Blocked(reason) => {
-                Some(format!("new tasks of service {name} will stay pending: {reason}"))
-            }
+            PlacementTarget::Blocked(reason) => Some(format!("new tasks of service {name} cannot start yet: {reason}")),
             _ => decision.abandoned.first().map(|old| {
-                format!("service {name} will start without its data: {old}; its node-loss policy is start-empty")
+                format!(
+                    "service {name} will start without its data: {old}, where the task cannot run now, and the \
+                     service's node-loss policy is start-empty"
+                )
             }),
         }
     });

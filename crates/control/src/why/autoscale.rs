@@ -24,7 +24,9 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     lines.extend(restriction(service).map(|restriction| match restriction {
         Restriction::OnlyUp => "it does not scale down until its update has finished".to_owned(),
-        Restriction::Suspended => "it does not scale while its update is paused: update it or roll it back".to_owned(),
+        Restriction::Suspended => {
+            "it does not autoscale while its update is paused: update it or roll it back".to_owned()
+        }
     }));
     lines.extend(service.progress.scaling.iter().map(|step| {
         format!(

@@ -189,7 +189,7 @@ impl Diagnosis<'_> {
         let managers = join_list(&managers.collect::<Vec<_>>(), "or", MAX_NAMED);
         let remedy = format!("check that its daemon is running and can reach a manager at {managers}");
         for (node, reason) in &self.plan.unavailable {
-            let line = format!("{} is unavailable ({reason}): {remedy}", self.names.node(node));
+            let line = format!("{} is unavailable: {reason}; {remedy}", self.names.node(node));
             self.fault([node], line);
         }
         for (node, response) in responses {
@@ -327,7 +327,7 @@ impl Diagnosis<'_> {
         }
         for (to, from) in rest {
             let (name, others) = (self.names.node(to), self.named(from.iter().copied(), "or"));
-            let line = format!("{name} receives nothing from {others}: allow {traffic} from there to {port} on {name}");
+            let line = format!("{name} receives no {traffic} from {others}: allow it to reach {port} on {name}");
             self.fault(from.into_iter().chain([to]), line);
         }
     }

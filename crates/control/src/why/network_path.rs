@@ -82,6 +82,9 @@ pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &s
     let end = tracer.trace(&mut steps);
     let is_open = end.is_ok();
     let end = end.unwrap_or_else(|()| match steps.last().map(|s| s.part) {
+        Some(TraceStage::Network) if !tracer.shared().is_empty() => {
+            "the connection fails: running tasks are not on the shared network yet".into()
+        }
         Some(TraceStage::Network) | None => "the connection fails: the services share no network".into(),
         Some(TraceStage::Name) => "the connection fails: the name does not resolve".into(),
         Some(TraceStage::Tasks) => "the connection is refused: the destination has no ready task".into(),
@@ -216,7 +219,7 @@ impl<'a> Tracer<'a> {
             self.resolved.iter().flat_map(|resolved| &resolved.targets).filter_map(other).collect();
         let others = match &others[..] {
             [] => String::new(),
-            others => format!("; the same name is also used by {}", join_list(others, "and", MAX_NAMED)),
+            others => format!("; the same name also resolves to {}", join_list(others, "and", MAX_NAMED)),
         };
         if self.resolved.as_ref().is_some_and(|resolved| resolved.kind == NameKind::Tasks) {
             return Ok(format!("{name} resolves to the addresses of the tasks of {to}{others}"));
@@ -273,7 +276,7 @@ impl<'a> Tracer<'a> {
         let verb = if ready.len() == 1 { "accepts" } else { "accept" };
         let problem = problem.map(|why| format!("; {why}")).unwrap_or_default();
         let is_starting = ready.iter().all(|task| task.status.state == TaskState::Starting);
-        let starting = if is_starting { " as a fallback until a task is healthy" } else { "" };
+        let starting = if is_starting { " while starting, as no task is healthy yet" } else { "" };
         Ok(format!("{} {verb} connections{starting}{problem}", join_list(&backends, "and", MAX_NAMED)))
     }
 
