@@ -31,6 +31,12 @@ pub enum OpenError {
     /// The membership file is unusable.
     #[error(transparent)]
     State(#[from] StateError),
+    /// The membership file is missing.
+    #[error(
+        "{0} is missing: this node cannot tell which swarm it belongs to. Restore the file, or reset this host and \
+         join again as a new node (see \"Starting over\" in the manual)"
+    )]
+    NoMembership(PathBuf),
     /// The certificates are unusable.
     #[error(
         "this node's certificates cannot be used: {0}. Restore them, or reset this host and join again as a new node (see \"Starting over\" in the manual)"
@@ -46,7 +52,10 @@ pub enum OpenError {
     Keys(#[from] KeyStoreError),
     /// The data keys are missing.
     #[error(
-        "this node is in a swarm, but its data encryption keys are missing ({0}), and the data directory cannot be read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" in the manual). A data directory from a release without encryption at rest can no longer be used either"
+        "this node is in a swarm, but its data encryption keys are missing ({0}), and the data directory cannot be \
+         read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" \
+         in the manual). Releases without encryption at rest never wrote this file, so their data directories \
+         require a reset"
     )]
     NoKeys(PathBuf),
     /// A pending `--force-new-cluster` could not be completed.
@@ -161,7 +170,7 @@ impl Node {
         let context = keys.encrypted_context(&self.inner.context);
         let disk = context.env.disk.clone();
         let membership = Membership::load(layout, &*disk).await?;
-        let mut membership = membership.ok_or_else(|| OpenError::NoIdentity(layout.membership()))?;
+        let mut membership = membership.ok_or_else(|| OpenError::NoMembership(layout.membership()))?;
         if let Some(intent) = ForceNewIntent::load(layout, &*disk).await? {
             membership = intent.execute(layout, &context, membership).await?;
         }
@@ -189,7 +198,7 @@ impl Node {
         let advertise = found(membership.advertise_addr, interface);
         for (known, now) in [(&mut membership.listen_addr, listen), (&mut membership.advertise_addr, advertise)] {
             if let Some(now) = now {
-                tracing::info!("this host no longer has the address {}: using {now} instead", known.ip());
+                tracing::info!("this host no longer has the address {}: using {} instead", known.ip(), now.ip());
                 *known = now;
             }
         }
@@ -235,7 +244,9 @@ impl Node {
             member.stop().await;
         }
         if !self.inner.tasks.shutdown(STOP_TIMEOUT).await {
-            tracing::warn!("some of the node's background tasks did not stop in time");
+            tracing::warn!(
+                "some of the node's background work did not stop in time; continuing without waiting for it"
+            );
         }
     }
 
@@ -349,7 +360,8 @@ impl Node {
         // The timeout covers only the admission request, which waits for other nodes. Starting the member must not be
         // canceled halfway, because the background tasks that it has spawned would keep holding the ports.
         let admitted = tokio::time::timeout(JOIN_TIMEOUT, join::request_admission(&self.inner.context, &plan)).await;
-        let timed_out = |_| Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_TIMEOUT:?}")));
+        let timed_out =
+            |_| Err(SwarmError::Unavailable(format!("failed to join: no manager answered within {JOIN_TIMEOUT:?}")));
         let admitted = match admitted.unwrap_or_else(timed_out) {
             Ok(admitted) => admitted,
             Err(e) => return Err(self.roll_back(e).await),
@@ -476,7 +488,9 @@ impl Node {
 }
 
 fn busy() -> SwarmError {
-    SwarmError::Unavailable("another init, join or leave is in progress on this node; wait for it to finish".into())
+    SwarmError::Unavailable(
+        "another init, join, leave or unlock is in progress on this node; wait for it to finish".into(),
+    )
 }
 
 fn member_error(e: MemberError) -> SwarmError {

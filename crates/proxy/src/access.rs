@@ -31,16 +31,19 @@ impl Forwarder {
             // The response gives no details. Operators get them from `swarmlite service why`.
             let text = match route.is_active {
                 true => "this route rejects all requests because its service has invalid or unsupported labels",
-                false => "this route is not active because the tasks of its service are not attached to the proxy",
+                false => "this route is inactive because the proxy has no network path to the tasks of its service",
             };
             return Some(text_response(StatusCode::FORBIDDEN, text));
         }
         if client.with_tls {
             // Check the route's TLS options for each request. The connection's handshake may have been for another
             // host, or the options may have changed since.
-            let text = "this connection lacks the TLS version or client certificate that the route requires";
             let has_version = !route.tls.options.requires_tls13 || tls_options.requires_tls13 || client.is_offloaded;
             let is_met = has_version && route.tls.options.is_met_by(tls_options);
+            let text = match has_version {
+                true => "this connection lacks the client certificate that the route requires",
+                false => "this connection does not use TLS 1.3, which the route requires",
+            };
             return (!is_met).then(|| text_response(StatusCode::MISDIRECTED_REQUEST, text));
         }
         if !route.tls.options.client_cas.is_empty() && route.entry_points.https {

@@ -362,7 +362,9 @@ impl ConnectionContext {
         record.set_status(StatusCode::FORBIDDEN.as_u16());
         if !route.admits(address.ip()) {
             let reason = match (route.is_active, route.is_open) {
-                (false, _) => "is not active because the tasks are not attached to the proxy",
+                (false, _) => {
+                    "is inactive because the proxy has no network path to the tasks; see `swarmlite route ls`"
+                }
                 (true, false) => "has invalid or unsupported labels",
                 (true, true) => "does not allow the client's address",
             };

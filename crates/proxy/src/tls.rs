@@ -140,7 +140,8 @@ fn customize(default: &ServerConfig, options: &TlsOptions) -> Result<ServerConfi
         for certificate in options.client_cas.iter().flat_map(|pem| CertificateDer::pem_slice_iter(pem.as_bytes())) {
             roots.add(certificate?)?;
         }
-        builder.with_client_cert_verifier(WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build()?)
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build();
+        builder.with_client_cert_verifier(verifier.map_err(|error| format!("invalid client CA certificates: {error}"))?)
     };
     let mut config = builder.with_cert_resolver(Arc::clone(&default.cert_resolver));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

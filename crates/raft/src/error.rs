@@ -9,7 +9,8 @@ use std::time::Duration;
 /// the Raft member stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot apply Raft log entry {index}: {reason}; this manager is stopping so that its state does not diverge from the other managers; upgrade Swarmlite on this node"
+    "cannot apply Raft log entry {index}: {reason}; skipping it would make this manager diverge from the others; \
+     upgrade Swarmlite on this node"
 )]
 pub struct ApplyError {
     /// The entry's log index.
@@ -72,7 +73,11 @@ pub enum StartError {
     Storage(String),
     /// Old log entries were purged, but the snapshot that replaced them is missing.
     #[error(
-        "cannot start Raft from the data on disk: the newest snapshot covers the log up to entry {covered}, but the log was purged up to entry {purged}: a snapshot is missing. Restore the snapshot file, or remove this node from the swarm on another manager (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged disks\" in the manual)"
+        "cannot start Raft from the data on disk: a snapshot is missing: the log was purged up to entry {purged}, and \
+         no snapshot reaches that entry. Restore the snapshot file, or remove this node from the swarm on another \
+         manager (node demote, node rm), then reset this host and join again as a new node (see \"Starting over\" in \
+         the manual). If it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged \
+         disks\" in the manual)"
     )]
     MissingSnapshot {
         /// The last purged entry.
@@ -86,7 +91,7 @@ pub enum StartError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InitializeError {
     /// The disk already holds a group.
-    #[error("this manager already belongs to a Raft group")]
+    #[error("this node's data directory already holds the Raft state of a swarm")]
     AlreadyInitialized,
     /// The member has stopped.
     #[error("Raft has stopped: {0}")]
@@ -188,7 +193,7 @@ pub enum MembershipError {
     LastVoter,
     /// The learner has not caught up with the log.
     #[error(
-        "manager {id} has not caught up with the Raft log: {behind} entries behind after {waited:?}; \
+        "the manager with Raft id {id} has not caught up with the Raft log: {behind} entries behind after {waited:?}; \
          check its network connection"
     )]
     NotCaughtUp {
@@ -222,7 +227,7 @@ pub enum MembershipError {
     #[error("cannot transfer leadership: no other manager is reachable and up to date")]
     NoSuccessor,
     /// The successor did not take over in time.
-    #[error("manager {id} did not take over the leadership within {waited:?}")]
+    #[error("the manager with Raft id {id} did not take over the leadership within {waited:?}")]
     TransferTimeout {
         /// The successor's Raft ID.
         id: u64,

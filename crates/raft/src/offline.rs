@@ -55,7 +55,7 @@ pub struct LogPosition {
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     /// There is neither a log nor a snapshot.
-    #[error("no Raft log or snapshot found: this node has never been a manager, or its Raft directory is gone")]
+    #[error("no Raft log or snapshot found: this node never received the swarm state, or its Raft directory is gone")]
     Empty,
     /// The log or the snapshot cannot be read.
     #[error("cannot read the Raft state from the disk: {0}")]

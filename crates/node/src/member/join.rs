@@ -72,9 +72,9 @@ impl UnfinishedJoin {
     /// Asks the manager to remove the node. If that fails, logs and returns the instructions for the operator.
     pub(crate) async fn withdraw(&self, context: &NodeContext) -> Result<(), String> {
         identity::withdraw(&context.env, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
-            let id = &self.node_id;
+            let (id, addr) = (&self.node_id, self.admitted_by);
             let advice = format!(
-                "failed to remove node {id} from the swarm after its incomplete join ({error}): \
+                "failed to remove node {id} from the swarm after its incomplete join (manager {addr}: {error}): \
                  if `swarmlite node ls` lists it, run `swarmlite node rm --force {id}` on a manager"
             );
             tracing::warn!("{advice}");

@@ -143,7 +143,7 @@ impl ManagerConnector for ManagerLink {
 
     fn failed(&self, reason: &str) {
         if let Some(addr) = self.current.lock().take() {
-            tracing::debug!(%addr, reason, "the session with a manager ended");
+            tracing::debug!(%addr, reason, "a session with a manager ended or failed to open");
             self.failed.lock().insert(addr, Instant::now());
             self.channels.evict(&self.dial_addr(addr).to_string());
         }

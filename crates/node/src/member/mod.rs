@@ -417,7 +417,7 @@ impl Member {
             }
             for (key, value) in &metadata {
                 if let Err(e) = self.gossip.set_metadata(key, value) {
-                    tracing::warn!(error = %e, "failed to publish this node's metadata through gossip");
+                    tracing::warn!(error = %e, "failed to publish this node's metadata through gossip; retrying");
                 }
             }
             tokio::time::sleep(METADATA_INTERVAL).await;
@@ -438,11 +438,13 @@ impl Member {
         if let Some(agent) = agent
             && !agent.stop(STOP_TIMEOUT).await
         {
-            tracing::warn!("the agent did not stop in time");
+            tracing::warn!("this node's agent did not stop in time; continuing without waiting for it");
         }
         self.gossip.stop().await;
         if !self.tasks.shutdown(STOP_TIMEOUT).await {
-            tracing::warn!("some of the node's background tasks did not stop in time");
+            tracing::warn!(
+                "some of the node's background work did not stop in time; continuing without waiting for it"
+            );
         }
     }
 }

@@ -67,7 +67,10 @@ impl Member {
             if let Err(e) = membership.save(&layout, &*disk).await {
                 // The node continues with its in-memory state. If it restarts, it uses the manager addresses from the
                 // last successful save.
-                tracing::error!(error = %e, "failed to save this node's swarm membership");
+                tracing::error!(
+                    error = %e,
+                    "failed to save this node's swarm membership; a restart would use the last saved manager addresses"
+                );
             }
         });
         if let Err(e) = saved.await {

@@ -77,9 +77,14 @@ impl Node {
                 self.set_state(State::Active(member.clone()));
                 wait_for_leadership(&member).await
             }
-            Err(_) => Err(SwarmError::Internal(self.mark_broken(format!(
-                "the new cluster was only partly created: {failed}. Fix the cause and restart this daemon, which will complete it"
-            )))),
+            Err(retried) => {
+                let (first, last) = (failed.to_string(), retried.to_string());
+                let reason = if first == last { first } else { format!("{first}; a retry also failed: {last}") };
+                Err(SwarmError::Internal(self.mark_broken(format!(
+                    "the new cluster was only partly created: {reason}. Fix the cause and restart this daemon, which \
+                     will complete it"
+                ))))
+            }
         }
     }
 
@@ -137,7 +142,9 @@ async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
 }
 
 async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {
-    let manager = member.manager().ok_or_else(|| internal("internal error: the manager did not start"))?;
+    let manager = member
+        .manager()
+        .ok_or_else(|| internal("internal error: the new cluster was created, but its manager did not start"))?;
     let leads = manager.raft.wait_view("to lead", ELECTION_TIMEOUT, |v| v.role == raft::Role::Leader);
     leads.await.map_err(internal)?;
     Ok(member.identity().node_id.clone())

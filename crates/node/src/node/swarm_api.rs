@@ -157,7 +157,7 @@ impl Swarm for Node {
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError> {
         let manager = self.member().and_then(|m| m.manager());
         let manager =
-            manager.ok_or_else(|| LogError::Failed("the node that serves this request is not a manager".into()))?;
+            manager.ok_or_else(|| LogError::Failed("the node that you are connected to is not a manager".into()))?;
         let options = LogOptions {
             stdout: request.options.stdout,
             stderr: request.options.stderr,

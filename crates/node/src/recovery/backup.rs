@@ -69,6 +69,9 @@ pub enum RestoreError {
     /// The new manager's certificate could not be created.
     #[error("cannot create the certificate of the new manager: {0}")]
     Certificate(String),
+    /// The new manager's certificate could not be saved.
+    #[error("cannot save the certificate of the new manager: {0}")]
+    SaveCertificate(String),
     /// The restore failed, and its files could not be removed.
     #[error("{restore}; cleaning up the data directory also failed: {cleanup}")]
     Cleanup {
@@ -221,7 +224,7 @@ async fn write_data_dir(
     let identity = identity::bootstrap_identity(&cluster, state.index(), &node_id, &context.env).await;
     let identity = identity.map_err(|e| RestoreError::Certificate(e.to_string()))?;
     let saved = identity.save(disk, layout.root()).await;
-    saved.map_err(|e| RestoreError::Certificate(e.to_string()))?;
+    saved.map_err(|e| RestoreError::SaveCertificate(e.to_string()))?;
     member.data_path_port = cluster.data_path_port;
     member.managers = vec![KnownManager { node_id: node_id.clone(), addr: member.advertise_addr }];
     member.gossip_keys = state.cluster().map(|c| c.gossip_keys.clone()).unwrap_or_default();

@@ -84,7 +84,7 @@ pub enum BackupError {
     #[error("this file is not a Swarmlite backup")]
     NotABackup,
     /// The file is compressed.
-    #[error("this file is compressed: unpack it first, for example with `gunzip`")]
+    #[error("the backup file is compressed: unpack it first, for example with `gunzip`")]
     Compressed,
     /// A newer release created the backup.
     #[error(

@@ -46,7 +46,7 @@ pub enum RetireError {
     #[error("failed to re-encrypt a file with the new data encryption key: {0}")]
     Disk(#[from] std::io::Error),
     /// The log still has entries encrypted with an older key.
-    #[error("the Raft log could not be compacted: {0}")]
+    #[error("the Raft log still has entries encrypted with an old key: {0}")]
     Log(#[from] raft::WaitError),
     /// The manager that owns the log is not running.
     #[error("this manager has not started yet, or is stopping")]
@@ -55,7 +55,7 @@ pub enum RetireError {
     #[error("this node is being promoted or demoted")]
     RoleChanging,
     /// The node is stopping.
-    #[error("the node is stopping")]
+    #[error("the node is stopping, so the rotation resumes at its next start")]
     Stopped,
     /// The key file could not be updated.
     #[error(transparent)]

@@ -128,7 +128,12 @@ impl ProxyProcess {
             () = stop => false,
             end = exit.wait_for(Option::is_some) => end.is_ok_and(|end| *end == Some(ProxyExit::TakenOver)),
         };
-        tracing::info!(is_taken_over, "the HTTP proxy is stopping");
+        let cause = if is_taken_over {
+            "a new proxy process has taken over"
+        } else {
+            "it is no longer needed or was asked to stop"
+        };
+        tracing::info!(is_taken_over, "the HTTP proxy is stopping: {cause}");
         // The control socket's file stays until the next proxy replaces it.
         entry_points.stop();
         daemons.shutdown(CONTROL_TIMEOUT).await;

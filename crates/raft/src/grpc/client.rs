@@ -206,7 +206,7 @@ impl GrpcPeer {
         let member = self
             .addresses
             .get(self.target)
-            .ok_or_else(|| unreachable("the peer is no longer in the Raft group".into()))?;
+            .ok_or_else(|| unreachable(format!("the manager with Raft id {} has left the Raft group", self.target)))?;
         let channel = self.channels.get(self.target, member, self.lane).map_err(unreachable)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(crate::MESSAGE_BYTES_MAX)
@@ -355,6 +355,12 @@ impl RaftNetworkV2<C> for GrpcPeer {
         let failed_before = std::mem::replace(&mut self.snapshot_failed, response.is_err());
         if !failed_before && let Err(error) = &response {
             let addr = self.addresses.get(self.target).map(|member| member.addr).unwrap_or_default();
+            // A peer's rejection is also `Unreachable` (see `status_error`), so log only the cause.
+            let cause = match error {
+                RPCError::Unreachable(unreachable) => std::error::Error::source(unreachable),
+                _ => None,
+            };
+            let error = cause.map_or_else(|| error.to_string(), |cause| cause.to_string());
             tracing::warn!(addr, %error, "failed to send a Raft snapshot to a manager; retrying");
         }
         Ok(decode("a peer's response", &response?).map_err(|e| network_error(&e))?)

@@ -94,7 +94,7 @@ impl RaftService {
             }
             if total > limit {
                 return Err(Status::resource_exhausted(format!(
-                    "a snapshot of {total} bytes exceeds this manager's built-in limit of {limit} bytes"
+                    "a snapshot of {total} bytes exceeds the receiving manager's built-in limit of {limit} bytes"
                 )));
             }
             if chunk.offset != state.len() as u64 || chunk.offset + chunk.data.len() as u64 > total {
@@ -168,7 +168,7 @@ impl RaftRpc for RaftService {
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         self.check_target(&request)?;
         let Ok(permit) = self.installing.clone().try_acquire_owned() else {
-            return Err(Status::unavailable("this manager is already receiving another Raft snapshot"));
+            return Err(Status::unavailable("the receiving manager is busy with another Raft snapshot"));
         };
         let (with_receipts, interval) = (wants_receipts(&request), self.receipt_interval());
         let (progress, progress_rx) = watch::channel(ReceiveProgress::default());

@@ -73,7 +73,9 @@ impl Flusher {
         // Sync once more before exiting, because lazy writes do not trigger a sync.
         match self.writer.sync() {
             Ok(()) => self.raise_fence(),
-            Err(e) => tracing::warn!(error = %e, "failed to sync the Raft log at shutdown"),
+            Err(e) => {
+                tracing::warn!(error = %e, "failed to sync the Raft log at shutdown; all acknowledged data is on disk")
+            }
         }
     }
 
