@@ -99,7 +99,9 @@ export function alerts(main) {
         alert.Severity,
         alert.Since && element("span.number", {}, formatShortTime(alert.Since)),
       ), latest ? "No active alerts." : loadError || "Loading…");
-    omitted.textContent = latest?.Omitted ? `${plural(latest.Omitted, "more alert is", "more alerts are")} not shown.` : "";
+    omitted.textContent = latest?.Omitted
+      ? `The manager lists only the most urgent alerts, and omitted ${plural(latest.Omitted, "alert")}.`
+      : "";
     delivery.hidden = !latest;
     testButton.hidden = api.isViewer() || !latest?.Webhook;
     if (latest) patch(webhook, ...describeWebhook(latest.Webhook));

@@ -90,7 +90,8 @@ function healthSummary() {
   const quorum =
     tolerance === null
       ? element("strong.bad", {}, "Quorum lost: tasks keep running, but no changes are possible.")
-      : element(`span${tolerance ? "" : ".busy"}`, {}, `${managers}: ${tolerance ? `${tolerance} more` : "none"} can fail without losing quorum.`);
+      : element(`span${tolerance ? "" : ".busy"}`, {},
+        `${managers}: ${tolerance || "none"} can fail without losing quorum.`);
   return [quorum, element(`span${running < desired ? ".busy" : ""}`, {}, ` ${running} of ${plural(desired, "task")} running.`),
     down > 0 && element("span.bad", {}, ` ${plural(down, "node is", "nodes are")} down.`)];
 }

@@ -138,7 +138,7 @@ fn describe_closed_port(port: Option<u16>, listeners: &Listeners) -> String {
     let open: Vec<String> = listeners.ports.iter().map(ToString::to_string).collect();
     let advice = match [number].into_iter().chain(exposed).find(|port| listeners.loopback_ports.contains(port)) {
         Some(port) => format!("port {port} is bound to localhost only; make the application listen on 0.0.0.0"),
-        None if open.is_empty() => "no TCP port is open; check `service logs`".to_owned(),
+        None if open.is_empty() => "no TCP port is open; check `swarmlite service logs`".to_owned(),
         None => format!(
             "found a listener on {} instead; set the route's port (HOST=PORT, or Traefik's loadbalancer.server.port)",
             join_list(&open, "and", NAMED_MAX)

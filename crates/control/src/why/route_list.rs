@@ -238,7 +238,8 @@ impl RouteLister<'_> {
         status.problems.extend(routing::users_file_fault(self.snapshot, route));
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
             status.problems.push(format!(
-                "it rejects all requests, because its authentication service {} is unknown or ambiguous",
+                "it rejects all requests, because its authentication service {} is unknown or ambiguous: use the \
+                 full name of a swarm service in forwardauth.address",
                 auth.host
             ));
         }
@@ -264,7 +265,8 @@ impl RouteLister<'_> {
         if !is_active {
             status.problems.push(match has_own_network(&status.service) {
                 true => format!(
-                    "the route is inactive until the tasks are attached to the proxy: run `service update --force {}`",
+                    "the route is inactive until the tasks are attached to the proxy: run \
+                     `swarmlite service update --force {}`",
                     status.service.spec.name
                 ),
                 false => "the proxy cannot reach a service that uses the `host` or `none` network".to_owned(),

@@ -40,14 +40,16 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     if parsed.routes.iter().any(|route| route.port.is_none()) {
         let port = super::route_health::default_port(snapshot, service);
         lines.push(format!(
-            "requests go to container port {port}; to use another port, set `--route HOST=PORT` or publish that port"
+            "requests go to container port {port}; to use another port, set it in the route \
+             (--route-add HOST=PORT, or Traefik's loadbalancer.server.port)"
         ));
     }
     if !service.spec.has_routes() {
         lines.push(match service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()) {
             true => "requests cannot reach the service, because it uses the `host` or `none` network".into(),
             false => format!(
-                "its Traefik labels are inactive, because they predate the swarm's built-in routing: run `service update --force {}` to activate them",
+                "its Traefik labels are inactive, because they predate the swarm's built-in routing: run \
+                 `swarmlite service update --force {}` to activate them",
                 service.spec.name
             ),
         });
@@ -98,8 +100,8 @@ fn port_conflict(snapshot: &Snapshot, port: u16) -> Option<String> {
     let by = snapshot.services().find(|service| routing::publishes(service, port))?;
     let name = &by.spec.name;
     Some(format!(
-        "service {name} publishes port {port} and receives all requests on it. Routes are unreachable on that port, \
-         which is harmless only if the proxy uses other ports (--http-port, --https-port)"
+        "service {name} publishes port {port} and receives all requests on it instead of the proxy, unless \
+         the daemons were started with another --http-port or --https-port"
     ))
 }
 
@@ -159,9 +161,10 @@ mod tests {
         assert!(new[0].starts_with("no node serves its routes"), "{new:?}");
         assert_eq!(labeled, [""; 0], "the labels are left to Traefik");
         let expected = [
-            "requests go to container port 80; to use another port, set `--route HOST=PORT` or publish that port",
-            "service old publishes port 80 and receives all requests on it. Routes are unreachable on that port, \
-             which is harmless only if the proxy uses other ports (--http-port, --https-port)",
+            "requests go to container port 80; to use another port, set it in the route \
+             (--route-add HOST=PORT, or Traefik's loadbalancer.server.port)",
+            "service old publishes port 80 and receives all requests on it instead of the proxy, unless \
+             the daemons were started with another --http-port or --https-port",
             "its hosts have no certificate: set an ACME server with `swarmlite swarm update --acme-server`, or add \
              your own certificate",
             "requests for a.org go to service old, which is older",
@@ -170,7 +173,7 @@ mod tests {
         let (new, labeled) = explain(true);
         assert_eq!(new, expected);
         assert!(labeled[0].starts_with("label traefik.http.routers.a.middlewares: middleware"), "{labeled:?}");
-        assert!(labeled[2].contains("`service update --force labelled` to activate them"), "{labeled:?}");
+        assert!(labeled[2].contains("`swarmlite service update --force labelled` to activate them"), "{labeled:?}");
         assert!(
             labeled.iter().any(|line| line.contains("route b rejects all requests: its authentication service auth ")),
             "{labeled:?}"

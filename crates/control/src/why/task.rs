@@ -84,10 +84,11 @@ fn describe_active(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
     let Some(node) = &task.node_id else { return describe_unassigned(explainer, slot, task, rejected) };
     let name = explainer.names.node(node);
     if state.is_terminal() {
-        return format!("{}; it is about to be replaced", describe_end(task));
+        return format!("{}; {}", describe_end(task), describe_restart_decision(explainer, slot, task));
     }
     if is_down(explainer.snapshot.node(node)) {
-        return format!("node {name} was removed or is down; the task is about to be replaced");
+        let decision = describe_restart_decision(explainer, slot, task);
+        return format!("was on node {name}, which was removed or is down; {decision}");
     }
     if let Some(handover) = slot.handover().filter(|_| explainer.service.progress.canary.is_none()) {
         return match handover.standby.id == task.id {
@@ -159,12 +160,13 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
     let mut before = before.filter(|t| must_precede(explainer.service, &t.slot_key(), &slot.key));
     before.find_map(|old| match shutdown_state(explainer.snapshot, old) {
         ShutdownState::Ended => None,
-        ShutdownState::Stopping => Some(format!("waiting for {} to stop", name_with_node(explainer, old))),
+        ShutdownState::Stopping => Some(format!("waiting for old task {} to stop", name_with_node(explainer, old))),
         ShutdownState::Unconfirmed(since, time) => {
             let remaining = time_left(explainer, since, time);
             let old = name_with_node(explainer, old);
-            (!remaining.is_zero())
-                .then(|| format!("waiting {} more for {old} to stop; that node went down", format_duration(remaining)))
+            (!remaining.is_zero()).then(|| {
+                format!("waiting {} more for old task {old} to stop; that node went down", format_duration(remaining))
+            })
         }
     })
 }
@@ -182,10 +184,7 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     let since = format_duration(explainer.now.since(task.status.at));
     let assigned = task.node_id.as_ref().and_then(|id| explainer.snapshot.node(id));
     if assigned.is_some_and(|n| n.status.state == NodeState::Unknown) {
-        return format!(
-            "node {node} has sent no heartbeat since the leader changed (last known state: {})",
-            task.status.state
-        );
+        return format!("waiting for a heartbeat from node {node} (last known task state: {})", task.status.state);
     }
     match task.status.state {
         TaskState::Assigned => format!("has been waiting for node {node} to accept it for {since}"),
@@ -209,7 +208,7 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
 fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let old = slot.present().find(|i| i.is_wanted() && i.task.id != task.id);
     let old = old.filter(|_| explainer.service.progress.canary.is_none());
-    old.map_or_else(String::new, |i| format!("; {} keeps running until then", name_with_node(explainer, &i.task)))
+    old.map_or_else(String::new, |i| format!("; {} runs until this task is up", name_with_node(explainer, &i.task)))
 }
 
 fn error_suffix(task: &Task) -> String {
@@ -230,14 +229,16 @@ fn error_suffix(task: &Task) -> String {
 fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> String {
     let is_kept =
         |id: &NodeId| eligibility(explainer.snapshot, id, &explainer.service.spec.task) == Eligibility::KeepExisting;
+    let is_ready = |id: &NodeId| explainer.snapshot.node(id).is_some_and(|n| n.status.state == NodeState::Ready);
     if let Some(blocked) = &explainer.blocked_reason {
         return format!("is running on node {node} with the previous spec; the update is {blocked}");
     }
     let waits = match explainer.service.current_update().map(|u| u.state) {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => "the update is paused",
-        _ if task.for_node.as_ref().is_some_and(is_kept) => {
-            "the task is not replaced while its node is paused or has sent no heartbeat"
-        }
+        _ if task.for_node.as_ref().is_some_and(is_kept) => match task.for_node.as_ref().is_some_and(is_ready) {
+            true => "the task is not replaced while its node is paused",
+            false => "the task is not replaced until its node reconnects",
+        },
         Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
             "its replacement failed and is retried periodically"
         }
@@ -311,7 +312,7 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
     let policy = task.spec.restart_policy();
     let newest = slot.newest().filter(|n| n.task.id == task.id);
     match (policy.condition(), newest) {
-        _ if explainer.is_of_old_run(slot) => "its run has finished".into(),
+        _ if explainer.is_of_old_run(slot) => "the job run that it belongs to has finished".into(),
         (_, Some(n)) if may_restart(slot, n) => {
             let ineligible = slot.key.node().filter(|id| {
                 let status = eligibility(explainer.snapshot, id, &explainer.service.spec.task);
@@ -327,7 +328,7 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
             "its restart condition is on-failure".into()
         }
         _ if task.status.state == TaskState::Complete && task.job_iteration.is_some() => "no restart is needed".into(),
-        _ => match policy.max_attempts.filter(|n| *n > 0) {
+        _ => match policy.max_attempts.filter(|n| *n > 0 && newest.is_some()) {
             Some(1) => "its only restart attempt is used up".into(),
             Some(attempts) => format!("its {attempts} restart attempts are used up"),
             None => "it is no longer the current task of its replica".into(),

@@ -133,7 +133,7 @@ fn failed_expiry(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
         matches!(operation.kind, OperationKind::Backup(_)) && operation.outcome == Some(OperationOutcome::Succeeded)
     });
     let (_, error) = backups.max_by_key(|operation| operation.meta.created_at)?.last_failure.as_ref()?;
-    Some(format!("old backups of volume {volume} were not deleted after the last backup: {error}"))
+    Some(format!("old backups of volume {volume} were not deleted ({error}); the next backup tries again"))
 }
 
 fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {

@@ -145,8 +145,7 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
     let key = entry.key("http.tls.options");
     let options = comparison.options.take(&key);
     if let Some(name) = options.as_ref().filter(|name| name.trim_end_matches("@file") != "default") {
-        let fix =
-            format!("rename the TLS options {name} to `default`, in the dynamic configuration and in this option");
+        let fix = format!("rename {name} to `default`, in the dynamic configuration and on this entry point");
         comparison.report(Exposed, &key, "routers without their own TLS options would use the default options", fix);
     }
     let key = entry.key("http.tls.domains");
@@ -169,16 +168,18 @@ fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_ser
     let (name, section) = (&entry.name, format!("entrypoints.{}", entry.name));
     if comparison.options.take_bool(&entry.key("asdefault")) == Some(true) && !has_served_default {
         let message = "routers that name no entry point would be served on ports 80 and 443, not on this entry point";
-        let fix = format!("set entrypoints={name} on each of those routers, then remove this option");
+        let fix = format!("set entrypoints={name} on those routers so that the proxy ignores them; remove asDefault");
         comparison.report(Exposed, &entry.key("asdefault"), message, fix);
     }
     comparison.options.take_section(&section);
     if let Some(role) = served_as(&comparison.settings, name) {
+        let port = if role == "https" { 443 } else { 80 };
         let message = format!(
-            "Traefik serves this entry point on a separate port, but the proxy would serve its routers on the main \
-             {role} port because it is named {name}"
+            "Traefik serves this entry point on a separate port, but the proxy would serve its routers on port \
+             {port} because it is named {name}"
         );
-        comparison.report(Exposed, &section, message, "rename the entry point, in Traefik and in its routers");
+        let fix = "rename the entry point, in Traefik and in its routers, so that the proxy ignores those routers";
+        comparison.report(Exposed, &section, message, fix);
     } else {
         let port = entry.published.first().map_or("PORT".to_owned(), ToString::to_string);
         let fix = format!("once Traefik is gone, run `swarmlite service update --publish-add {port}:TARGET SERVICE`");

@@ -105,7 +105,8 @@ pub fn find_traefik(snapshot: &Snapshot) -> Result<Option<&Arc<Service>>, String
     let found: Vec<_> = snapshot.services().filter(|service| runs_traefik(service)).collect();
     if found.len() > 1 {
         let names: Vec<String> = found.iter().map(|service| service.spec.name.to_string()).collect();
-        return Err(format!("several services run Traefik: specify {}", join_list(&names, "or", NAMED_MAX)));
+        let names = join_list(&names, "or", NAMED_MAX);
+        return Err(format!("several services run Traefik: run `swarmlite route check SERVICE` with {names}"));
     }
     Ok(found.first().copied())
 }
@@ -201,7 +202,8 @@ impl Comparison<'_> {
         }
         let unknown: BTreeSet<String> = self.options.keys().cloned().collect();
         for key in unknown {
-            let fix = match key.ends_with("timeout") {
+            let request_timeouts = [".readtimeout", ".writetimeout", ".responseheadertimeout"];
+            let fix = match request_timeouts.iter().any(|option| key.ends_with(option)) {
                 true => "routes have no timeout by default; set one with `swarmlite service update --route-timeout`",
                 false => "make sure that your services do not depend on this option",
             };

@@ -73,16 +73,17 @@ fn compare_file(comparison: &mut Comparison<'_>, traefik: Option<&Service>, path
     let only = files.first().filter(|_| files.len() == 1);
     let mounted = only.and_then(|file| Some((file.name, config_text(comparison.snapshot, file)?)));
     if let Some(own) = &comparison.settings.config {
-        let difference = match mounted.and_then(|(_, text)| routes::parse_dynamic_config(&text).ok()) {
-            Some(file) if file == comparison.settings.file => return,
-            Some(_) => format!("differs from Traefik's {path}"),
-            None => format!("was not compared with Traefik's {path}, which is not a single valid swarm config"),
+        let difference = match mounted.map(|(_, text)| routes::parse_dynamic_config(&text)) {
+            Some(Ok(file)) if file == comparison.settings.file => return,
+            Some(Ok(_)) => format!("differs from Traefik's {path}"),
+            Some(Err(_)) => format!("was not compared with Traefik's {path}, which the proxy cannot parse"),
+            None => format!("was not compared with Traefik's {path}, which is not mounted from one swarm config"),
         };
         let message = format!("the proxy's config `{own}` {difference}");
         return comparison.report(Note, SUBJECT, message, "check that both files restrict access in the same way");
     }
     let Some((name, text)) = mounted else {
-        return comparison.report(Broken, SUBJECT, message, format!("copy them into one file, then {from_copy}"));
+        return comparison.report(Broken, SUBJECT, message, format!("copy them to a local file, then {from_copy}"));
     };
     match routes::parse_dynamic_config(&text) {
         Ok(file) => {

@@ -135,7 +135,8 @@ fn label_fix(error: &LabelError, service: &Service, traefik: Option<&Service>) -
     let defines = |owner: &&Service| owner.spec.labels.keys().any(|key| key.to_ascii_lowercase().starts_with(&prefix));
     match traefik.filter(defines) {
         Some(owner) => {
-            format!("copy the labels {prefix}* from service {} to a service that you will keep", owner.spec.name)
+            let name = &owner.spec.name;
+            format!("the middleware goes away with Traefik: copy the labels {prefix}* from service {name} to another")
         }
         None if service.spec.labels.contains_key(&error.label) => {
             format!(
@@ -187,7 +188,8 @@ fn compare_certificates(comparison: &mut Comparison<'_>, uncovered: &[String]) {
             (Broken, import + "; a host that is not in the file needs an ACME server or your own certificate")
         }
         None => {
-            (Note, "store each one with `swarmlite secret create --label swarmlite.certificate=yes NAME FILE`".into())
+            let command = "swarmlite secret create --label swarmlite.certificate=yes NAME FILE";
+            (Note, format!("put each certificate chain and its key in one PEM file, then run `{command}`"))
         }
     };
     comparison.report(severity, "certificates", message, fix);

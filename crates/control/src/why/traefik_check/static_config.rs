@@ -77,7 +77,7 @@ fn from_container(snapshot: &Snapshot, container: &ContainerSpec) -> Result<(Sta
         return unreadable("the service has no flags, TRAEFIK_* variables or config with Traefik's options");
     }
     let caveat = container.mounts.iter().any(|mount| is_within(DIRECTORIES[0], &mount.target)).then(|| {
-        let message = "if the mount /etc/traefik contains traefik.yml or traefik.toml, Traefik uses only that file";
+        let message = "if a mount provides /etc/traefik/traefik.yml, .yaml or .toml, Traefik uses only that file";
         Finding::new(Severity::Note, SUBJECT, message, PASS_FILE)
     });
     Ok((options, caveat))
