@@ -30,7 +30,7 @@ async fn info_reports_autopilot_advice() {
     assert_eq!(
         advice().await,
         json!([
-            "autopilot is off: these actions are not taken automatically",
+            "autopilot is off: managers are not replaced automatically",
             "manager host3 is lost; would promote host4, then demote host3"
         ])
     );

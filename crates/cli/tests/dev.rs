@@ -221,7 +221,7 @@ fn network_check_and_why_diagnose_problems() {
 
     dev.ok(&["stop", "worker2"]);
     let (found, _, code) = dev.swarmlite(&["network", "check", "--format", "json"]);
-    assert!(found.contains("worker2 is unavailable (its daemon was stopped): ") && code == Some(1), "{found}");
+    assert!(found.contains("worker2 is unavailable: its daemon was stopped; ") && code == Some(1), "{found}");
     dev.ok(&["down"]);
 }
 

@@ -290,7 +290,7 @@ fn disabled_autopilot_only_reports() {
     assert_eq!(
         swarm.advise().lines,
         [
-            "autopilot is off: these actions are not taken automatically",
+            "autopilot is off: managers are not replaced automatically",
             "manager m2 is lost; would promote w3, then demote m2"
         ]
     );

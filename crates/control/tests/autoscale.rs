@@ -175,7 +175,7 @@ fn unfinished_update_restricts_scaling() {
     assert_eq!(web.run(20, None, Some(0.0)), [3]);
     web.world.edit_service(&web.id, |service| service.update_status.as_mut().unwrap().state = UpdateState::Paused);
     assert_eq!(web.run(4, None, Some(90.0)), [3]);
-    assert!(web.why().contains("does not scale while its update is paused"));
+    assert!(web.why().contains("does not autoscale while its update is paused"));
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn trace_reaches_destination_tasks() {
     swarm.world.create_service("old_db", 1, on(&[(&back, "db")]));
     swarm.world.settle();
     let trace = swarm.trace(&shop, &db, "db");
-    assert!(trace.steps[1].line.ends_with("; the same name is also used by old_db"), "{trace:#?}");
+    assert!(trace.steps[1].line.ends_with("; the same name also resolves to old_db"), "{trace:#?}");
 
     let state = swarm.world.snapshot();
     let found = |name| why::resolve_service(&state, &swarm.world.service(&shop), name).map(|s| s.spec.name.to_string());
@@ -207,7 +207,7 @@ fn why_reports_connections_between_starting_tasks() {
     report_starting(&mut swarm.world, &two, 200);
     let trace = swarm.trace(&one, &two, "two");
     assert!(
-        trace.is_open && trace.steps[2].line.contains("accepts connections as a fallback until a task is healthy"),
+        trace.is_open && trace.steps[2].line.contains("accepts connections while starting, as no task is healthy yet"),
         "{trace:#?}"
     );
 }

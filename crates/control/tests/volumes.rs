@@ -181,7 +181,7 @@ fn conflicting_requirements_leave_the_task_pending() {
     set_task(&mut world, &db, only_on("b", mounting(&["rows"])));
     assert_pending(&world, &db, "which does not match the service's constraints");
     assert_eq!(hosts(&world, &db), "a", "the old task keeps running");
-    assert!(warnings(&world, &db).contains("will stay pending: volume rows is on node a"));
+    assert!(warnings(&world, &db).contains("cannot start yet: volume rows is on node a"));
     set_label(&mut world, &db, "start-empty");
     assert!(warnings(&world, &db).contains("will start without its data: volume rows is on node a"));
     world.settle();

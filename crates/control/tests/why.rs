@@ -87,13 +87,13 @@ fn each_filter_explains_its_rejection() {
             |n| n.description.as_mut().unwrap().resources.memory_bytes = 512 * MIB,
             |t| *t = with_reservation(t.clone(), 0, 1024 * MIB),
             Filter::Resources,
-            "512 MiB short of 1 GiB",
+            "512 MiB short of 1 GiB of memory",
         ),
         (
             |n| n.description.as_mut().unwrap().resources = Resources { nano_cpus: CPU / 2, memory_bytes: 0 },
             |t| *t = with_reservation(t.clone(), 2 * CPU, 4 * MIB),
             Filter::Resources,
-            "1.5 CPUs short of 2 CPUs, 4 MiB short of 4 MiB",
+            "1.5 CPUs short of 2 CPUs, 4 MiB short of 4 MiB of memory",
         ),
         (
             |n| {
@@ -270,7 +270,7 @@ fn starting_task_reports_state_and_duration() {
     }
     world.change_node(&nodes[0], |n| n.status.state = NodeState::Unknown);
     let output = lines(&explain(&world, &id));
-    assert_eq!(output, ["web.1: node a has sent no heartbeat since the leader changed (last known state: starting)"]);
+    assert_eq!(output, ["web.1: waiting for a heartbeat from node a (last known task state: starting)"]);
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn start_first_names_the_running_old_task() {
     world.control();
     let output: Vec<String> = lines(&explain(&world, &id)).iter().map(|l| mask_ids(l)).collect();
     let waits =
-        "web.1: has been waiting for node a to accept it for 0 ms; web.1 (..) on node a keeps running until then";
+        "web.1: has been waiting for node a to accept it for 0 ms; web.1 (..) on node a runs until this task is up";
     assert!(output.contains(&waits.to_owned()), "{output:?}");
 }
 
@@ -466,7 +466,7 @@ fn task_of_finished_run_reports_no_restart() {
     world.run();
     let failed = world.tasks(&id).into_iter().find(|t| t.status.state == TaskState::Failed).unwrap();
     let why = why::explain_task(&world.snapshot(), &failed, world.now).unwrap();
-    assert_eq!(why.tasks[0].line, "failed; its run has finished");
+    assert_eq!(why.tasks[0].line, "failed; the job run that it belongs to has finished");
 }
 
 #[test]

@@ -131,7 +131,7 @@ fn unserved_entry_point_has_no_route() {
     ] {
         let parsed = parse_labels(text);
         assert_eq!((parsed.routes.len(), parsed.errors.len()), (0, 1), "{text}");
-        assert!(parsed.errors[0].message.contains("access checks do not apply"), "{text}");
+        assert!(parsed.errors[0].message.contains("without its access checks"), "{text}");
     }
 }
 

@@ -182,9 +182,9 @@ fn chain_expands_to_its_middlewares() {
         ("chain.middlewares=m", "is recursive"),
         ("basicauth.realm=x", "has no users"),
         ("forwardauth.trustforwardheader=true", "has no authentication service"),
-        ("forwardauth.address=https://auth.example.org/verify", "does not name a swarm service"),
+        ("forwardauth.address=https://auth.example.org/verify", "is not the URL of a swarm service"),
         ("basicauth.users=ann:$2y$20$x", "cost 20"),
-        ("digestauth.users=ann:x:1\ntraefik.http.middlewares.m.digestauth.realm=x", "`digestauth` is not supported"),
+        ("digestauth.users=ann:x:1\ntraefik.http.middlewares.m.digestauth.realm=x", "digestauth is not supported"),
     ] {
         let parsed = parse_labels(&format!(
             "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.middlewares=m\ntraefik.http.middlewares.m.{middleware}"

@@ -24,7 +24,7 @@ fn port_ranges_are_limited_per_service_and_per_stack() {
 fn overlapping_port_ranges_are_one_error() {
     let text = "services: {a: {image: a, ports: ['1-60000:1-60000']}, b: {image: a, ports: ['7-60000:7-60000']}}";
     let error = read_file(text).unwrap_err();
-    assert!(error.lines().count() == 1 && error.contains("shop_a and shop_b both publish port 7"), "{error:.300}");
+    assert!(error.lines().count() == 1 && error.contains("b: service `a` also publishes port 7"), "{error:.300}");
 }
 
 // Promise: stack-limits

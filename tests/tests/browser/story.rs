@@ -34,7 +34,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
 
     log_step("a sign-in link works only once");
     browser.navigate(&link).await?;
-    browser.wait_for_text(&["3 managers: 1 more can fail without losing quorum."]).await?;
+    browser.wait_for_text(&["3 managers: 1 can fail without losing quorum."]).await?;
     let other = tempfile::tempdir().map_err(|error| error.to_string())?;
     let second = Browser::open(other.path()).await?;
     second.navigate(&link).await?;
@@ -42,7 +42,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let output = dashboard.log_tail();
     let next = output.split_whitespace().rfind(|word| word.starts_with("http://127.0.0.1:"));
     second.navigate(next.ok_or("the dashboard printed no second link")?).await?;
-    second.wait_for_text(&["3 managers: 1 more can fail without losing quorum."]).await?;
+    second.wait_for_text(&["3 managers: 1 can fail without losing quorum."]).await?;
     second.close().await?;
 
     log_step("create, update and roll back a service, each after viewing its plan");

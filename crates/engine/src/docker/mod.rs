@@ -591,7 +591,7 @@ mod tests {
         let error = engine("/nowhere/docker.sock").unwrap().describe().await.unwrap_err();
         assert_eq!(
             error.to_string(),
-            "cannot reach the container engine at unix:///nowhere/docker.sock: no such socket; is it running?"
+            "cannot reach the container engine at unix:///nowhere/docker.sock: no such socket; is the engine running?"
         );
         assert!(error.is_unavailable());
     }

@@ -158,7 +158,7 @@ services:
     assert_eq!(stack.services[2].depends_on, after);
     assert_eq!(stack.services[2].spec.labels["swarmlite.depends-on"], "shop_db,shop_job:complete");
     let never = text.replace("mode: replicated-job", "replicas: 1");
-    assert!(errors_of(&never)[0].contains("shop_web waits for shop_job to complete, but only jobs complete"));
+    assert!(errors_of(&never)[0].contains("services.web: waits for `job` to complete, but only jobs complete"));
     let cycle = "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}";
     assert!(errors_of(cycle)[0].contains("circular `depends_on`"), "{:?}", errors_of(cycle));
 }
@@ -246,9 +246,9 @@ fn image_with_empty_variable_is_an_error() {
 #[test]
 fn invalid_choice_lists_valid_values() {
     for (section, key, known) in [
-        ("update_config", "order", "stop-first or start-first"),
-        ("rollback_config", "failure_action", "pause or continue or rollback"),
-        ("restart_policy", "condition", "none or on-failure or any"),
+        ("update_config", "order", "`stop-first` or `start-first`"),
+        ("rollback_config", "failure_action", "`pause`, `continue` or `rollback`"),
+        ("restart_policy", "condition", "`none`, `on-failure` or `any`"),
     ] {
         let messages = errors_of(&web(&format!("deploy: {{{section}: {{{key}: always}}}}")));
         let location = format!("shop.yml:4: services.web.deploy.{section}.{key}");

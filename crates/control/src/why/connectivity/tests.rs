@@ -100,7 +100,7 @@ fn each_firewall_is_reported_once() {
     assert_eq!(fixture.faults(), [no_outbound]);
     let mut fixture = Fixture::new();
     fixture.block(3, 1);
-    let one = "h1 receives nothing from h3: allow overlay network traffic from there to 4789/udp on h1";
+    let one = "h1 receives no overlay network traffic from h3: allow it to reach 4789/udp on h1";
     assert_eq!(fixture.faults(), [one]);
     let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
     let at_fault: Vec<&str> = found.nodes.iter().filter(|n| n.is_at_fault).map(|n| n.name.as_str()).collect();
