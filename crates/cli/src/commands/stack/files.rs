@@ -75,14 +75,6 @@ async fn load(
     let options = LoadOptions { profiles: &flags.profile, stack_name };
     let loaded = stack::load_with(&sources, options, files).map_err(to_cli_error)?;
     print_notes(ctx, &loaded.notes);
-    // The loader silently skips an optional file such as `.env` if it cannot be read, so report that here. Directories
-    // are not reported, because a directory named `.env` is usually a Python virtual environment.
-    let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory);
-    for (path, result) in files.0.borrow().iter() {
-        if let Some(error) = result.as_ref().err().filter(|error| !is_absent(error.kind())) {
-            ctx.note(format_args!("Note: {path} is ignored because it cannot be read: {error}"));
-        }
-    }
     Ok(loaded)
 }
 
