@@ -29,6 +29,15 @@ pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 /// The shell's exit code for SIGPIPE. The Docker CLI exits with this code when its output pipe is closed.
 pub(crate) const EXIT_PIPE: u8 = 141;
 
+/// Runs `work` until it ends or the user presses Ctrl-C.
+pub(crate) async fn until_interrupted(work: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err(CliError::Silent(EXIT_INTERRUPTED)),
+        result = work => result,
+    }
+}
+
 // === impl CliError ===
 
 impl CliError {

@@ -4,7 +4,10 @@
 //! `stack rollback`.
 
 use crate::support::{FakeDaemon, Reply, finish_with_input, with_input};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use std::process::Stdio;
+use tokio::io::AsyncWriteExt as _;
 
 const FILE: &[u8] = b"services:\n  web:\n    image: nginx:1\n    deploy:\n      replicas: 3\n";
 const OUT_OF_SEQUENCE: &str = "rpc error: code = Unknown desc = update out of sequence";
@@ -535,4 +538,25 @@ async fn unreadable_optional_files_are_reported() {
         assert!(run.code == Some(code) && run.stderr.contains(expected), "{name}: {run:?}");
         assert_eq!(run.stderr.lines().count(), 1, "missing files are not reported: {run:?}");
     }
+}
+
+#[tokio::test]
+async fn interrupted_wait_is_not_a_success() {
+    let id = "w".repeat(25);
+    let daemon = daemon()
+        .on(&format!("GET /services/{id}"), Reply::json(service(7, 1)))
+        .on(&format!("POST /services/{id}/update"), Reply::json(json!({})))
+        .on("GET /nodes", Reply::json(json!([])))
+        .on("GET /tasks", Reply::json(json!([])));
+    let mut command = daemon.command(&["stack", "deploy", "--wait", "-q", "--resolve-image=never", "-c", "-", "shop"]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(FILE).await.unwrap();
+    while !daemon.requests().iter().any(|(line, _)| line.contains("_up-to-date")) {
+        assert_eq!(child.try_wait().unwrap(), None, "the deployment ended before it waited");
+        tokio::task::yield_now().await;
+    }
+    kill_process(Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap(), Signal::INT).unwrap();
+    let output = child.wait_with_output().await.unwrap();
+    assert_eq!(output.status.code(), Some(130), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("continues in the background"), "{output:?}");
 }

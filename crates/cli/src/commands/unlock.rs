@@ -2,7 +2,7 @@
 
 use crate::commands::swarm::Info;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
 use docker_api::{Swarm, UnlockKey};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
@@ -12,8 +12,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The read limit for a key. It exceeds any valid key, and bounds the read if the wrong file is piped in.
 const MAX_KEY_BYTES: u64 = 256;
-/// The shell's exit code for a process ended by Ctrl-C.
-const EXIT_INTERRUPTED: u8 = 130;
 
 /// Arguments of `swarm unlock`.
 #[derive(Args, Debug)]

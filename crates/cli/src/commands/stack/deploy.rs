@@ -15,7 +15,7 @@ use crate::commands::plan::{self, PlanFlag};
 use crate::commands::service::{self, auth, logs, progress, references, resolve};
 use crate::commands::why;
 use crate::context::{Context, each};
-use crate::error::CliError;
+use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::opts;
 use clap::{Args, ValueEnum};
 use docker_api::{
@@ -297,7 +297,17 @@ impl<'a> Deployment<'a> {
         if let Err(error) = self.apply(&stack, steps, &mut created).await {
             return Err(self.after_failure(error, is_first, created).await);
         }
-        self.wait(&stack).await
+        if self.flags.detach && !self.flags.wait {
+            return Ok(());
+        }
+        let waited = until_interrupted(self.wait(&stack)).await;
+        if matches!(waited, Err(CliError::Silent(EXIT_INTERRUPTED))) {
+            self.ctx.note(format_args!(
+                "The deployment continues in the background: see `swarmlite stack ps {}`.",
+                self.stack
+            ));
+        }
+        waited
     }
 
     /// Returns whether an object with these labels belongs to this stack.
@@ -412,11 +422,8 @@ impl<'a> Deployment<'a> {
         self.update_secrets_and_configs(to_update).await
     }
 
-    /// Waits for the services, if the flags ask for that.
+    /// Waits for each service to converge.
     async fn wait(&self, stack: &Stack) -> Result<(), CliError> {
-        if self.flags.detach && !self.flags.wait {
-            return Ok(());
-        }
         let mut failed: BTreeSet<String> = BTreeSet::new();
         each!(self.ctx, &stack.services, async |service: &StackService| {
             let name = &service.spec.name;

@@ -6,7 +6,7 @@ use super::{describe, path};
 use crate::client::{ClientError, Query, decode};
 use crate::commands::why;
 use crate::context::Context;
-use crate::error::{CliError, EXIT_INTERRUPTED};
+use crate::error::{CliError, until_interrupted};
 use crate::format::duration::{human, lowercase_first};
 use crate::{opts, terminal};
 use clap::Args;
@@ -95,15 +95,6 @@ pub(super) async fn cancel(ctx: &Context, name: &str) -> Result<(), CliError> {
         ctx.line(format_args!("Warning: {}", operation.error))?;
     }
     follow(ctx, &mut operation, None).await
-}
-
-/// Runs `work` until it ends or the user presses Ctrl-C.
-async fn until_interrupted(work: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
-    tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(CliError::Silent(EXIT_INTERRUPTED)),
-        result = work => result,
-    }
 }
 
 /// Polls the daemon and updates `operation` until it has finished. Once the outcome is known, waits at most

@@ -97,18 +97,26 @@ struct ProgressWatcher {
 
 /// Watches a service until it converges, its update stops, or the user presses Ctrl-C.
 pub(crate) async fn wait(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
-    watch(ctx, id, quiet, ProgressWatcher::default()).await
+    watch_or_detach(ctx, id, quiet, ProgressWatcher::default()).await
 }
 
 /// Like [`wait`], for use after `--force`. That flag runs a scheduled job immediately, so this also waits for the run.
 pub(crate) async fn wait_for_run(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
-    watch(ctx, id, quiet, ProgressWatcher { runs_now: true, ..ProgressWatcher::default() }).await
+    watch_or_detach(ctx, id, quiet, ProgressWatcher { runs_now: true, ..ProgressWatcher::default() }).await
 }
 
-/// Like [`wait`], but also waits until all tasks are running, even if the update has already completed. Used for stack
-/// deployments.
+/// Like [`wait`], but also waits until all tasks are running, even if the update has already completed. The caller
+/// handles Ctrl-C.
 pub(crate) async fn wait_for_all(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
     watch(ctx, id, quiet, ProgressWatcher { require_all_running: true, ..ProgressWatcher::default() }).await
+}
+
+async fn watch_or_detach(ctx: &Context, id: &str, quiet: bool, watcher: ProgressWatcher) -> Result<(), CliError> {
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => print_detached(ctx, id),
+        result = watch(ctx, id, quiet, watcher) => result,
+    }
 }
 
 async fn watch(ctx: &Context, id: &str, quiet: bool, mut watcher: ProgressWatcher) -> Result<(), CliError> {
@@ -116,8 +124,6 @@ async fn watch(ctx: &Context, id: &str, quiet: bool, mut watcher: ProgressWatche
     let mut painter = Painter::new(ctx.is_terminal());
     let started = tokio::time::Instant::now();
     let mut last_explained_at = Duration::ZERO;
-    let interrupted = tokio::signal::ctrl_c();
-    tokio::pin!(interrupted);
     loop {
         // Even in quiet mode, the explanation is needed to detect a global service that gets no tasks.
         let needs_explanation = !quiet || !watcher.tracker.started;
@@ -126,19 +132,11 @@ async fn watch(ctx: &Context, id: &str, quiet: bool, mut watcher: ProgressWatche
         if should_explain {
             last_explained_at = started.elapsed();
         }
-        let poll = async {
-            let service: Service = ctx.client.get(&format!("/services/{id}"), &[]).await?;
-            let filters = serde_json::json!({"service": {id: true}, "_up-to-date": {"true": true}}).to_string();
-            let tasks: Vec<Task> = ctx.client.get("/tasks", &[("filters", filters)]).await?;
-            let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
-            let explanation = if should_explain { Some(why::request(&ctx.client, id).await) } else { None };
-            Ok::<_, CliError>((service, tasks, nodes, explanation))
-        };
-        let (service, tasks, nodes, explanation) = tokio::select! {
-            biased;
-            _ = &mut interrupted => return print_detached(ctx, id),
-            polled = poll => polled?,
-        };
+        let service: Service = ctx.client.get(&format!("/services/{id}"), &[]).await?;
+        let filters = serde_json::json!({"service": {id: true}, "_up-to-date": {"true": true}}).to_string();
+        let tasks: Vec<Task> = ctx.client.get("/tasks", &[("filters", filters)]).await?;
+        let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
+        let explanation = if should_explain { Some(why::request(&ctx.client, id).await) } else { None };
         let mut outcome = watcher.observe(&service, &tasks, &nodes, started.elapsed());
         if let Some(explanation) = explanation.filter(|_| outcome == Outcome::InProgress) {
             outcome = watcher.apply_explanation(explanation.as_ref());
@@ -151,11 +149,7 @@ async fn watch(ctx: &Context, id: &str, quiet: bool, mut watcher: ProgressWatche
             Outcome::Converged => return Ok(()),
             Outcome::Failed(reason) => return Err(CliError::text(reason)),
         }
-        tokio::select! {
-            biased;
-            _ = &mut interrupted => return print_detached(ctx, id),
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
