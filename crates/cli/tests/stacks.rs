@@ -560,3 +560,16 @@ async fn interrupted_wait_is_not_a_success() {
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("continues in the background"), "{output:?}");
 }
+
+#[tokio::test]
+async fn rollback_is_not_suggested_before_deployment_is_recorded() {
+    let daemon = FakeDaemon::start()
+        .on("GET /services", Reply::json(json!([service(7, 1)])))
+        .on("GET /networks", Reply::json(json!([])))
+        .on("GET /configs", Reply::json(json!([])))
+        .on("POST /networks/create", Reply::json(json!({"ID": "n".repeat(25)})))
+        .on("POST /configs/create", Reply::error(500, "no leader"));
+    let (stderr, code, updates) = deploy(&daemon).await;
+    assert_eq!((code, updates.len()), (Some(1), 0));
+    assert!(stderr.ends_with("The services of stack shop were not changed.\n"), "{stderr}");
+}

@@ -1,7 +1,7 @@
 //! Cleans up after a failed `stack deploy`. A deployment can fail even after it has passed validation, for example if
 //! another client publishes one of its ports first.
 
-use super::Deployment;
+use super::{Deployment, DeploymentRecord};
 use crate::client::{ClientError, escape};
 use crate::error::CliError;
 
@@ -20,6 +20,10 @@ impl Deployment<'_> {
         let stack = self.stack;
         if matches!(error, CliError::Silent(_)) || created.is_empty() {
             return error;
+        }
+        // Until this deployment is recorded, a rollback would undo the previous one.
+        if !is_first && !created.contains(&("config", DeploymentRecord::name(stack))) {
+            return CliError::text(format!("{error}\nThe services of stack {stack} were not changed."));
         }
         if !is_first {
             return CliError::text(format!(
