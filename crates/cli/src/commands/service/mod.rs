@@ -227,6 +227,7 @@ async fn create(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
     let auth = registry_auth(ctx, flags, &spec).await?;
     let warning = resolve::pin(ctx, flags, &auth, &mut spec, None).await;
     if flags.switch("plan") {
+        warning.iter().for_each(|w| ctx.note(w));
         return plan::post(ctx, "/services/create", &[], &spec, &auth).await;
     }
     let bytes = ctx.client.post_with("/services/create", &[], &spec, &auth).await?;
@@ -262,6 +263,7 @@ async fn run_update(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError>
     };
     let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &query, auth: &auth };
     if flags.switch("plan") {
+        warning.iter().for_each(|w| ctx.note(w));
         return update.plan(ctx).await;
     }
     update.send(ctx).await?;
