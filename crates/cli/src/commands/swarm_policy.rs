@@ -42,13 +42,13 @@ pub(crate) struct PolicyFlags {
     /// Remove a swarm label
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
-    /// Set a swarm policy; an empty value removes it. Extra container permissions: privileged=allow|deny,
-    /// devices=PATH,PATH or *, shm-size=BYTES, gpus=allow|deny. Which API a container reaches through a mounted Docker
-    /// socket: docker-socket=swarm|engine. Behavior of a task whose volume's node is down or drained:
-    /// volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an
-    /// absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state: backup-schedule=CRON,
-    /// backup-keep=last=3,daily=7 or all. Disk space: image-cleanup=on|off|DURATION (how long nodes keep unused
-    /// images), log-rotation=on|off
+    /// Set a swarm policy; an empty value removes it. Extra container permissions (denied by default):
+    /// privileged=allow|deny, devices=PATH,PATH or *, shm-size=MAX_BYTES, gpus=allow|deny. Which API a container
+    /// reaches through a mounted Docker socket: docker-socket=swarm|engine. Behavior of a task whose volume's node is
+    /// down or drained: volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL,
+    /// sftp:USER@HOST:PATH or an absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state:
+    /// backup-schedule=CRON, backup-keep=last=3,daily=7 or all. Disk space: image-cleanup=on|off|DURATION (how long
+    /// nodes keep unused images), log-rotation=on|off
     #[arg(long, value_parser = policy, value_name = "key=value")]
     policy: Vec<(String, String)>,
     /// Replace a lost manager by promoting a worker that has the label swarmlite.spare-manager=true ("on", "off")
@@ -147,7 +147,7 @@ fn policy(text: &str) -> Result<(String, String), String> {
         let [others @ .., last] = POLICIES;
         return Err(format!("unknown policy {name:?}: must be {} or {last}", others.join(", ")));
     }
-    let bad = |want: &str| Err(format!("invalid value {value:?} for policy {name}: must be {want}"));
+    let bad = |want: &str| Err(format!("policy {name} must be {want}"));
     let valid = match name {
         _ if value.is_empty() => Ok(()),
         "privileged" | "gpus" if !matches!(value, "allow" | "deny") => bad("allow or deny"),

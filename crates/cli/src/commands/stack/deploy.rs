@@ -462,7 +462,7 @@ impl<'a> Deployment<'a> {
                 CliError::text(format!("service {name} did not converge within {}: {why}", self.flags.timeout))
             }
         };
-        ctx.note(format_args!("Last log lines of {name}:"));
+        ctx.note(format_args!("Last log lines of {name}, if any:"));
         if let Err(error) = logs::run(ctx, logs::LogsArgs::last(name, LOG_TAIL_LINES)).await {
             ctx.note(error);
         }

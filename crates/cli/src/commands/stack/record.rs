@@ -65,7 +65,7 @@ impl DeploymentRecord {
         }
         let name = DeploymentRecord::name(stack);
         let warn = |why: &str| {
-            ctx.note(format_args!("Note: this deployment cannot be recorded for `stack rollback`: {why}"));
+            ctx.note(format_args!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));
         };
         if name.len() > MAX_NAME_LEN {
             let max = MAX_NAME_LEN - DeploymentRecord::name("").len();

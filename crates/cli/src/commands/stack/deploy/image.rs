@@ -39,10 +39,11 @@ impl Deployment<'_> {
         if let Some(kept) = same.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
             return Some(kept);
         }
+        let retry = if self.with_registry_auth { "deploy again" } else { "deploy with --with-registry-auth" };
         Some(match unpinned.is_unauthorized {
-            true => format!(
-                "{unpinned}The registry denied access: for a private image, run `docker login` and deploy with --with-registry-auth.\n"
-            ),
+            true => {
+                format!("{unpinned}The registry denied access: for a private image, run `docker login` and {retry}.\n")
+            }
             false => unpinned.to_string(),
         })
     }

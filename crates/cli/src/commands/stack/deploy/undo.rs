@@ -30,13 +30,14 @@ impl Deployment<'_> {
                 "{error}\nStack {stack} may be partly updated: deploy it again, or run `swarmlite stack rollback {stack}`."
             ));
         }
-        let services = self.ids.values().map(|id| ("service", id));
-        for (kind, name) in services.chain(created.iter().rev().map(|(kind, name)| (*kind, name))) {
-            match self.ctx.client.delete(&format!("/{kind}s/{}", escape(name)), &[]).await {
+        let services = self.ids.iter().map(|(name, id)| ("service", name, id));
+        for (kind, name, id_or_name) in services.chain(created.iter().rev().map(|(kind, name)| (*kind, name, name))) {
+            match self.ctx.client.delete(&format!("/{kind}s/{}", escape(id_or_name)), &[]).await {
                 Ok(()) | Err(ClientError::Daemon { status: 404, .. }) => {}
                 Err(cleanup) => {
                     return CliError::text(format!(
-                        "{error}\nfailed to remove {kind} {name} of the incomplete stack: {cleanup}; run `swarmlite stack rm {stack}`"
+                        "{error}\nfailed to remove {kind} {name} of the incomplete stack: {cleanup}\n\
+                         Once this error is resolved, run `swarmlite stack rm {stack}` to finish the cleanup."
                     ));
                 }
             }
