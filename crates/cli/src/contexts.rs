@@ -121,7 +121,7 @@ impl Store {
         let mut metadata = match self.read(&path).await? {
             None => json!({"Description": "Swarmlite"}),
             Some(old) if old["Metadata"][MANAGERS_FIELD].is_array() => old["Metadata"].clone(),
-            Some(_) => return Err(failed("another program created a context with this name; choose a different name")),
+            Some(_) => return Err(failed("the name is in use by a context that Swarmlite did not create")),
         };
         metadata[MANAGERS_FIELD] = json!(urls);
         metadata[SWARM_ID_FIELD] = json!(swarm_id);

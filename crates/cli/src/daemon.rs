@@ -177,16 +177,17 @@ enum SettingsError {
     #[error("invalid {0} {1:?}: expected <ip>:<port>, such as {2}")]
     Address(&'static str, String, &'static str),
     #[error(
-        "api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because API access \
+        "--api-addr also requires {missing}: the API is served over TCP only with mutual TLS, because API access \
          grants root access to this host. Use the same files as for dockerd's --tlsverify, or omit --api-addr and \
          forward the socket with ssh"
     )]
     ApiWithoutTls { missing: String },
     #[error(
-        "dashboard-addr requires --api-tls-cert and --api-tls-key: the dashboard is served only over TLS. To open it without certificates, run `swarmlite dashboard` on a manager"
+        "--dashboard-addr requires --api-tls-cert and --api-tls-key: the dashboard is served only over TLS. To open it \
+         without certificates, run `swarmlite dashboard` on a manager"
     )]
     DashboardWithoutTls,
-    #[error("{0} has no effect without --api-addr or --dashboard-addr: the Unix socket does not use TLS")]
+    #[error("{0} requires --api-addr or --dashboard-addr: the Unix socket does not use TLS")]
     TlsWithoutApi(&'static str),
     #[error(
         "socket activation must pass exactly one Unix socket for the API: {0}; compare your socket unit with swarmlite.socket"
@@ -334,7 +335,7 @@ impl Settings {
             }
             _ => {
                 let missing: Vec<_> = files.iter().filter(|(_, file)| file.is_none()).map(|(flag, _)| *flag).collect();
-                Err(SettingsError::ApiWithoutTls { missing: missing.join(" and ") })
+                Err(SettingsError::ApiWithoutTls { missing: missing.join(", ") })
             }
         }
     }
@@ -608,13 +609,10 @@ mod tests {
             |toml: &str| settings(toml).resolve(false).map(|p| p.node.access.tcp.map(|t| t.addr.to_string()));
         let error = |toml: &str| resolved(toml).unwrap_err().to_string();
         let text = error("api-addr = \"0.0.0.0:2376\"");
-        assert!(
-            text.starts_with("api-addr also requires --api-tls-ca and --api-tls-cert and --api-tls-key:"),
-            "{text}"
-        );
+        assert!(text.starts_with("--api-addr also requires --api-tls-ca, --api-tls-cert, --api-tls-key:"), "{text}");
         let one_missing = "api-addr = \"0.0.0.0:2376\"\napi-tls-cert = \"/c\"\napi-tls-key = \"/k\"";
-        assert!(error(one_missing).starts_with("api-addr also requires --api-tls-ca:"), "{}", error(one_missing));
-        assert!(error("api-tls-key = \"/k\"").starts_with("--api-tls-key has no effect without --api-addr"));
+        assert!(error(one_missing).starts_with("--api-addr also requires --api-tls-ca:"), "{}", error(one_missing));
+        assert!(error("api-tls-key = \"/k\"").starts_with("--api-tls-key requires --api-addr"));
         let all = |addr: &str| {
             let files = "api-tls-ca = \"/a\"\napi-tls-cert = \"/c\"\napi-tls-key = \"/k\"";
             format!("api-addr = \"{addr}\"\n{files}")

@@ -15,16 +15,17 @@ pub(crate) enum DevError {
     #[error("invalid or incompatible cluster file {0} ({1}); remove its directory and start over")]
     InvalidClusterFile(PathBuf, serde_json::Error),
     #[error(
-        "a cluster already exists in {dir} ({running} of {nodes} nodes running); list its nodes with `swarmlite dev ls`, start them with `swarmlite dev start`, or remove it with `swarmlite dev down`"
+        "a cluster already exists in {dir} ({running} of {nodes} nodes running); start any stopped nodes with \
+         `swarmlite dev start --dir {dir:?}`, or remove the cluster with `swarmlite dev down --dir {dir:?}`"
     )]
     Exists { dir: PathBuf, running: usize, nodes: usize },
-    #[error("there is no cluster in {0}; create one with `swarmlite dev up`")]
+    #[error("there is no cluster in {0}; create one with `swarmlite dev up --dir {0:?}`")]
     NoCluster(PathBuf),
     #[error("no node `{name}` in this cluster; its nodes are {nodes}")]
     NoNode { name: String, nodes: String },
     #[error("the cluster has no leader, or no manager is responding; specify a node name instead")]
     NoLeader,
-    #[error("{0} is not running; start it with `swarmlite dev start {0}`")]
+    #[error("{0} is not running")]
     NotRunning(String),
     #[error("{0} is already running")]
     Running(String),
@@ -45,8 +46,8 @@ pub(crate) enum DevError {
     Exited { name: String, how: String, log: PathBuf, tail: String },
     #[error("{name} did not {action} within {seconds} s{reason}; its log is {log}", log = log.display())]
     Timeout { name: String, action: &'static str, seconds: u64, reason: String, log: PathBuf },
-    #[error("{name}: {action}: {reason}")]
-    RequestFailed { name: String, action: &'static str, reason: String },
+    #[error("{name}: {action}: {reason}\nThe log of {name} is {log}", log = log.display())]
+    RequestFailed { name: String, action: &'static str, reason: String, log: PathBuf },
     #[error("cannot clean up {name}: {reason}")]
     CleanUp { name: String, reason: String },
     #[error("cannot signal process {pid} of {name}: {source}")]

@@ -62,7 +62,7 @@ pub(crate) struct UpArgs {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=50))]
     workers: u8,
     /// Container engine: docker, or embedded, which only simulates containers in memory
-    #[arg(long, default_value = "docker")]
+    #[arg(long, default_value = "docker", hide_possible_values = true)]
     engine: EngineKind,
     /// The Docker Engine's socket
     #[arg(long, value_name = "URL", env = "DOCKER_HOST", default_value = "unix:///var/run/docker.sock")]

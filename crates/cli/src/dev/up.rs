@@ -208,8 +208,8 @@ async fn sleep_or_time_out(
 }
 
 fn request_failed(node: &DevNode, action: &'static str) -> impl FnOnce(String) -> DevError {
-    let name = node.name.clone();
-    move |reason| DevError::RequestFailed { name, action, reason }
+    let (name, log) = (node.name.clone(), node.log());
+    move |reason| DevError::RequestFailed { name, action, reason, log }
 }
 
 fn init_request(node: &DevNode) -> Value {

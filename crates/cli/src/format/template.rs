@@ -53,7 +53,11 @@ impl GoTemplate {
             Json::Object(fields) => Value::Object(fields.iter().map(|(k, v)| (k.clone(), to_value(v))).collect()),
             other => to_value(other),
         };
-        self.0.render(&Context::from(top)).map_err(|e| TemplateError(without_data_dump(&e.to_string())))
+        self.0.render(&Context::from(top)).map_err(|error| {
+            // Omit the positions, which refer to the rewritten template rather than to the user's text.
+            let message = error.as_structured().map_or_else(|| error.to_string(), |inner| inner.message.clone());
+            TemplateError(without_data_dump(&message))
+        })
     }
 }
 

@@ -248,7 +248,9 @@ pub(crate) fn ulimit(text: &str) -> Result<Ulimit, String> {
     let (soft, hard) = (int(soft)?, int(hard)?);
     // -1 means unlimited.
     if hard != -1 && (soft > hard || soft == -1) {
-        return Err(format!("ulimit soft limit must be less than or equal to hard limit: {soft} > {hard}"));
+        let limits =
+            if soft == -1 { format!("soft: -1 (unlimited), hard: {hard}") } else { format!("{soft} > {hard}") };
+        return Err(format!("ulimit soft limit must be less than or equal to hard limit: {limits}"));
     }
     Ok(Ulimit { name: name.to_owned(), soft, hard })
 }

@@ -118,7 +118,11 @@ pub(crate) fn gpus(text: &str) -> Result<(), String> {
     let good = text == "all"
         || text.strip_prefix("device=").is_some_and(ids)
         || uint(text).is_ok_and(|n| (1..=MAX_GPUS).contains(&n));
-    if good { Ok(()) } else { Err(format!("invalid GPU request {text:?}: expected all, a number, or device=ID,ID")) }
+    if good {
+        Ok(())
+    } else {
+        Err(format!("invalid GPU request {text:?}: expected all, a number from 1 to {MAX_GPUS}, or device=ID,ID"))
+    }
 }
 
 #[cfg(test)]
