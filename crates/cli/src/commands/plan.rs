@@ -250,14 +250,17 @@ fn format_outcome(dry_run: &DryRunReport) -> String {
         "waiting" if !dry_run.unplaced.is_empty() => {
             "Some tasks would still be waiting for a suitable node. This is a plan; nothing was changed.\n".to_owned()
         }
-        "waiting" => "Some tasks would still be waiting for a suitable node, a delay to expire or a canary promotion. \
-             This is a plan; nothing was changed.\n"
+        "waiting" => "The swarm would not converge: an update would be paused or waiting (such as for a canary \
+             promotion), or some tasks are already unschedulable. This is a plan; nothing was changed.\n"
             .to_owned(),
         other => match other.strip_prefix("failed to settle within ") {
-            Some(limit) => format!(
-                "The simulation stopped at its limit of {limit}, before the swarm converged. This is a plan; nothing \
-                 was changed.\n"
-            ),
+            Some(limit) => {
+                let unit = if crate::opts::duration(limit).is_ok() { " of simulated time" } else { "" };
+                format!(
+                    "The simulation stopped at its limit of {limit}{unit}, before the swarm converged. This is a plan; \
+                     nothing was changed.\n"
+                )
+            }
             None => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
         },
     }
@@ -340,7 +343,7 @@ Note: health checks are taken to pass
         assert_eq!(render(json!({"Changes": false, "Ends": "settled"})), "Nothing would change.\n");
         assert!(
             render(json!({"Changes": true, "Ends": "failed to settle within 10m"}))
-                .contains("stopped at its limit of 10m,")
+                .contains("stopped at its limit of 10m of simulated time,")
         );
     }
 }

@@ -92,10 +92,9 @@ async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
     };
     match bytes.len() as u64 {
         0 => Err(CliError::text(format!("error reading from {source}: data is empty"))),
-        n if n > MAX_CONTENT_BYTES => {
-            let max = MAX_CONTENT_BYTES >> 20;
-            Err(CliError::text(format!("error reading from {source}: data exceeds {max} MiB")))
-        }
+        n if n > MAX_CONTENT_BYTES => Err(CliError::text(format!(
+            "error reading from {source}: data is too large: a secret must be under 500 KiB, a config under 1000 KiB"
+        ))),
         _ => Ok(bytes),
     }
 }

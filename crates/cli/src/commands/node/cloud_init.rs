@@ -41,7 +41,9 @@ fn positive_duration(text: &str) -> Result<GoDuration, String> {
 pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, software: &[Software]) -> Result<(), CliError> {
     let url = flags.package_url.as_deref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
     let url = url.ok_or_else(|| {
-        CliError::text("--print-cloud-init needs --package-url, the HTTP(S) URL from which machines download Swarmlite")
+        CliError::text(
+            "--print-cloud-init needs --package-url with an http:// or https:// URL to download Swarmlite from",
+        )
     })?;
     let [software] = software else { return Err(CliError::text("--print-cloud-init takes only one --package")) };
     let managers = manager_addresses(&ctx.client.get::<Vec<Node>>("/nodes", &[]).await?);

@@ -116,8 +116,11 @@ impl Facts {
     pub(super) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if !self.system.split(' ').any(|id| id == "debian" || id == "ubuntu") || !self.has("systemd") {
-            let advice =
-                if self.is_migrating { "use `swarmlite migrate export` instead" } else { "install Swarmlite manually" };
+            let advice = if self.is_migrating {
+                "use `swarmlite migrate export` instead"
+            } else {
+                "install or upgrade Swarmlite manually"
+            };
             return vec![format!("the system is not Debian or Ubuntu with systemd: {advice}")];
         }
         if !self.has("ip") {
@@ -193,9 +196,11 @@ impl Facts {
         let own_bytes = chosen.content.len() as u64 * if chosen.is_package { 5 } else { 1 };
         let needed = SPARE_BYTES + own_bytes + if self.has("dockerd") { 0 } else { ENGINE_BYTES };
         match self.free_bytes.filter(|free| *free < needed) {
-            Some(free) => {
-                Err(format!("it has {} MiB of free disk space, but needs {} MiB: free some", free >> 20, needed >> 20))
-            }
+            Some(free) => Err(format!(
+                "it has {} MiB of free disk space, but needs {} MiB: see `df -h /usr /var/lib /var/cache` on it",
+                free >> 20,
+                needed >> 20
+            )),
             None => Ok(chosen),
         }
     }

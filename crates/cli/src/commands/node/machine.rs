@@ -81,7 +81,12 @@ impl Machine {
         let arguments = if is_running { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
         let output = self.run("reach the swarm", ROUTE, &arguments, b"").await?;
         let output = output.trim();
-        output.parse().map_err(|_| self.error(format!("cannot determine its IP address: unexpected output {output:?}")))
+        output.parse().map_err(|_| {
+            self.error(format!(
+                "cannot check its route to the manager: expected one source address from `ip route get {address}`, \
+                 got {output:?}"
+            ))
+        })
     }
 
     /// Installs Docker Engine and nftables if they are missing, and starts the engine.

@@ -48,7 +48,11 @@ impl PackageFlag {
     pub(crate) async fn load(&self, ctx: &Context) -> Result<Vec<Software>, CliError> {
         let mut paths = self.package.clone();
         if paths.is_empty() {
-            let not_found = |e| CliError::text(format!("cannot find this program's binary: {e}; use --package"));
+            let not_found = |e| {
+                CliError::text(format!(
+                    "cannot find this program's binary ({e}): pass a Swarmlite binary or .deb file with --package"
+                ))
+            };
             paths.push(std::env::current_exe().map_err(not_found)?);
         }
         let mut all: Vec<Software> = Vec::new();
@@ -85,7 +89,7 @@ impl Software {
         } else {
             let is_elf = content.starts_with(b"\x7fELF\x02\x01");
             let known = ARCHITECTURES.iter().find(|known| is_elf && number(&content, 18, 2) == Some(known.2));
-            let known = known.ok_or("it is not a Debian package or a 64-bit Linux binary; pass one with --package")?;
+            let known = known.ok_or("it is not a Debian package or a 64-bit Linux binary; set --package to one")?;
             (known.0, required_glibc(&content))
         };
         let checksum = format!("{:x}", Sha256::digest(&content));

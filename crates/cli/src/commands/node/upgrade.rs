@@ -98,8 +98,11 @@ fn sort(nodes: &mut [Node]) {
 /// another manager is down could lose quorum.
 async fn healthy_nodes(ctx: &Context) -> Result<Vec<Node>, CliError> {
     let mut nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
-    if let Some(problem) = nodes.iter().find_map(health_problem) {
-        return Err(CliError::text(format!("{problem}: bring the node back, or remove it with `swarmlite node rm`")));
+    if let Some((node, problem)) = nodes.iter().find_map(|node| Some((node, health_problem(node)?))) {
+        let demote = if node.spec.role == "manager" { "`swarmlite node demote` and then " } else { "" };
+        return Err(CliError::text(format!(
+            "{problem}: bring the node back, or remove it with {demote}`swarmlite node rm`"
+        )));
     }
     sort(&mut nodes);
     Ok(nodes)
@@ -138,7 +141,9 @@ async fn check<'a>(
         return Err(wrong_destination(node, machine.error(format!("the SSH host is not swarm node {}", node.id))));
     }
     if facts.daemon_pid.is_none() {
-        return Err(machine.error("the daemon does not run as swarmlite.service: upgrade that node manually"));
+        return Err(machine.error(
+            "the daemon does not run as swarmlite.service: run it as that systemd unit, or upgrade all nodes manually",
+        ));
     }
     if facts.runs(software) {
         return Ok(None);

@@ -53,7 +53,7 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
         let labels = [(CERTIFICATE_LABEL.to_owned(), IMPORTED.to_owned())].into();
         let spec = SecretOrConfigSpec { name, labels, data: Data(certificate.pem), driver: None, templating: None };
         ctx.client.post("/secrets/create", &[], &spec).await?;
-        ctx.line(format!("{hosts}: imported as {}, expires at {expiry}", spec.name))?;
+        ctx.line(format!("{hosts}: imported as secret {}, expires at {expiry}", spec.name))?;
     }
     let swarm: Value = ctx.client.get("/swarm", &[]).await?;
     let is_off = |label: &str| matches!(swarm["Spec"]["Labels"][label].as_str(), None | Some("" | "off"));

@@ -13,8 +13,8 @@ use clap::Subcommand;
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum RouteCommand {
-    /// Report what would change if the built-in proxy replaced Traefik; exits with 1 if a route would be exposed or
-    /// broken
+    /// Report what would change if the built-in proxy replaced Traefik; exits with 1 if a route would break or lose an
+    /// access restriction
     Check(check::CheckArgs),
     /// Import the certificates from Traefik's acme.json
     ImportAcme(import_acme::ImportAcmeArgs),

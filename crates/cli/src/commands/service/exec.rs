@@ -37,7 +37,8 @@ pub(crate) struct ExecArgs {
     /// Keep STDIN open even if not attached
     #[arg(short, long)]
     interactive: bool,
-    /// Give extended privileges to the command (on other nodes, only if the swarm policy allows it)
+    /// Give extended privileges to the command (requires the swarm policy privileged=allow, unless the task is on the
+    /// node you are connected to)
     #[arg(long)]
     privileged: bool,
     /// Allocate a pseudo-TTY
@@ -167,7 +168,7 @@ fn container_of(task: &Task) -> Option<&str> {
 
 /// Forwards stdin and the command's output until the command exits.
 async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive: bool) -> Result<(), CliError> {
-    let terminal_error = |e: std::io::Error| CliError::text(format!("failed to set up the terminal: {e}"));
+    let terminal_error = |e: std::io::Error| CliError::text(format!("failed to set up the local terminal: {e}"));
     // Subscribe before entering raw mode, so that no resize is missed.
     let mut resized = signal(SignalKind::window_change()).map_err(terminal_error)?;
     let stream = ctx.client.hijack(&format!("{path}/start"), start).await?;

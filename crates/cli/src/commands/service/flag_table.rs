@@ -134,7 +134,7 @@ fn common_flags() -> Vec<Flag> {
                  swarmlite swarm update --route-nodes",
             ),
         label("route-timeout", "duration", or_empty(opts::duration), routes::TIMEOUT_LABEL)
-            .help("Response timeout for HTTP requests to --route (ns|us|ms|s|m|h) (default: no limit)"),
+            .help("Time to wait for the response to a --route request to start (ns|us|ms|s|m|h) (default: no limit)"),
         label("route-body-max", "bytes", or_empty(opts::bytes), routes::BODY_LABEL)
             .help("Maximum body size of HTTP requests to --route (default: no limit)"),
         // Health.
@@ -235,18 +235,20 @@ fn common_flags() -> Vec<Flag> {
             .help("Number of updated tasks (canaries) to run alongside the old tasks until promotion (0 for none)"),
         label("update-canary-traffic", "percent", opts::text, "swarmlite.update.canary-traffic")
             .help("Percentage of routed requests that canaries receive (default: in proportion to task counts)"),
-        label("update-canary-auto-promote", "options", opts::text, "swarmlite.update.canary-auto-promote")
-            .help("Promote or roll back canaries automatically (\"on\", \"off\", or options such as after=5m,requests=100)"),
+        label("update-canary-auto-promote", "options", opts::text, "swarmlite.update.canary-auto-promote").help(
+            "Promote or roll back canaries automatically, based on health, 5xx rate and latency (\"on\", \"off\", or \
+             options such as after=5m,requests=100, the minimums for promotion)",
+        ),
         Flag::switch("privileged")
             .on_apply(extensions::privileged)
-            .help("Give extended privileges to the tasks (if the swarm's policy allows it)"),
+            .help("Give extended privileges to the tasks (requires the swarm policy privileged=allow)"),
         label("shm-size", "bytes", or_empty(opts::bytes), "swarmlite.shm-size")
-            .help("Size of /dev/shm (if the swarm's policy allows it)"),
+            .help("Size of /dev/shm (requires the swarm policy shm-size=BYTES)"),
         label("gpus", "gpu-request", or_empty(opts::gpus), "swarmlite.gpus")
             .help("GPUs (requires the swarm policy gpus=allow): \"all\", a number, or \"device=ID,ID\""),
         Flag::new("device", "list", opts::device)
             .list()
             .on_apply(extensions::devices)
-            .help("Host device, such as /dev/fuse (if the swarm's policy allows it)"),
+            .help("Host device, such as /dev/fuse (requires the swarm policy devices=PATH)"),
     ]
 }
