@@ -268,9 +268,8 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
         ));
     }
     if sent.config_only || sent.config_from.is_some_and(|from| !from.network.is_empty()) {
-        return Err(Failure::bad_request(
-            "swarm networks do not support config-only networks: remove --config-only and --config-from",
-        ));
+        let flag = if sent.config_only { "--config-only" } else { "--config-from" };
+        return Err(Failure::bad_request(format_args!("swarm networks do not support {flag}: remove the flag")));
     }
     if sent.enable_ipv4 == Some(false) {
         return Err(Failure::bad_request("swarm networks require IPv4: remove --ipv4=false"));

@@ -46,7 +46,7 @@ fn custom_seccomp(profile: Data) -> Result<Seccomp, Failure> {
     match String::from_utf8(profile.0) {
         Ok(profile) if is_object => Ok(Seccomp::Custom(profile)),
         _ => Err(Failure::bad_request(
-            "invalid Privileges.Seccomp: the mode custom needs a profile: set Profile to a base64-encoded seccomp profile in JSON",
+            "invalid Privileges.Seccomp: the mode custom requires Profile to be a valid JSON object, base64-encoded",
         )),
     }
 }

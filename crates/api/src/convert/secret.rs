@@ -78,8 +78,8 @@ fn config_reference(r: docker_api::ConfigReference) -> Result<ConfigReference, F
         return Err(Failure::invalid("malformed config reference"));
     }
     let target = match (r.file, r.runtime) {
-        (None, None) => return Err(Failure::bad_request("either File or Runtime should be set")),
-        (Some(_), Some(_)) => return Err(Failure::bad_request("cannot specify both File and Runtime")),
+        (None, None) => return Err(Failure::bad_request("invalid Config: either File or Runtime should be set")),
+        (Some(_), Some(_)) => return Err(Failure::bad_request("invalid Config: cannot specify both File and Runtime")),
         (None, Some(_)) => ConfigTarget::Runtime,
         (Some(file), None) => ConfigTarget::File(file_target("config", &r.config_name, file)?),
     };

@@ -45,11 +45,11 @@ pub(crate) fn service_spec(
     };
     let extensions = extensions(&spec.labels, &mode, state.cluster().map(|cluster| &cluster.spec.policy))?;
     check_service_settings(state, &name, &spec.labels)?;
-    let update = spec.update_config.map(update_config).transpose()?;
+    let update = spec.update_config.map(|config| update_config(config, "update")).transpose()?;
     if mode.is_job() && update.is_some() {
         return Err(Failure::invalid("Jobs may not have an update config").into());
     }
-    let rollback = spec.rollback_config.map(update_config).transpose()?;
+    let rollback = spec.rollback_config.map(|config| update_config(config, "rollback")).transpose()?;
     let endpoint = spec.endpoint_spec.map(endpoint_spec).transpose()?;
     match &mut task.runtime {
         Runtime::Container(container) => {
@@ -166,28 +166,31 @@ fn mode(mode: &docker_api::ServiceMode) -> Result<Mode, Failure> {
     if let Some(job) = &mode.replicated_job {
         let max_concurrent = job.max_concurrent.unwrap_or(1);
         let total_completions = job.total_completions.unwrap_or(max_concurrent);
-        let max_concurrent = bounded(max_concurrent, "Maximum concurrent jobs must not be negative")?;
-        let total_completions = bounded(total_completions, "Total completed jobs must not be negative")?;
+        let max_concurrent =
+            bounded(max_concurrent, "concurrent tasks", "Maximum concurrent jobs must not be negative")?;
+        let total_completions = bounded(total_completions, "replicas", "Total completed jobs must not be negative")?;
         return Ok(Mode::ReplicatedJob { max_concurrent, total_completions });
     }
     let replicas = mode.replicated.as_ref().and_then(|r| r.replicas).unwrap_or(1);
-    Ok(Mode::Replicated { replicas: bounded(replicas, "Number of replicas must be non-negative")? })
+    Ok(Mode::Replicated { replicas: bounded(replicas, "replicas", "Number of replicas must be non-negative")? })
 }
 
-fn bounded(number: u64, when_negative: &str) -> Result<u64, Failure> {
+fn bounded(number: u64, noun: &str, when_negative: &str) -> Result<u64, Failure> {
     if i64::try_from(number).is_err() {
         return Err(Failure::invalid(when_negative));
     }
     if number > limits::REPLICAS_MAX {
         return Err(Failure::invalid(format_args!(
-            "too many replicas ({number}): a service can have at most {}",
+            "too many {noun} ({number}): a service can have at most {}",
             limits::REPLICAS_MAX
         )));
     }
     Ok(number)
 }
 
-fn update_config(c: docker_api::UpdateConfig) -> Result<UpdateConfig, Failure> {
+/// Validates and converts update or rollback settings. `kind` is "update" or "rollback". As in Docker, the errors for
+/// the failure action and the order say "update" for both.
+fn update_config(c: docker_api::UpdateConfig, kind: &str) -> Result<UpdateConfig, Failure> {
     let failure_action = match c.failure_action.as_str() {
         "" | "pause" => FailureAction::Pause,
         "continue" => FailureAction::Continue,
@@ -199,11 +202,13 @@ fn update_config(c: docker_api::UpdateConfig) -> Result<UpdateConfig, Failure> {
         "start-first" => UpdateOrder::StartFirst,
         other => return Err(Failure::bad_request(format_args!("unrecognized update order {other}"))),
     };
-    let delay = not_negative(c.delay, "TaskSpec: update-delay cannot be negative")?;
-    let monitor = not_negative(c.monitor, "TaskSpec: update-monitor cannot be negative")?;
+    let delay = not_negative(c.delay, &format!("TaskSpec: {kind}-delay cannot be negative"))?;
+    let monitor = not_negative(c.monitor, &format!("TaskSpec: {kind}-monitor cannot be negative"))?;
     let ratio = c.max_failure_ratio.0;
     if !(0.0..=1.0).contains(&ratio) {
-        return Err(Failure::invalid("TaskSpec: update-maxfailureratio cannot be less than 0 or bigger than 1"));
+        return Err(Failure::invalid(format_args!(
+            "TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1"
+        )));
     }
     Ok(UpdateConfig {
         parallelism: c.parallelism,

@@ -96,7 +96,9 @@ impl Api {
         };
         let prefix = version.map(|v| format!("/v{v}")).unwrap_or_default();
         let uri = format!("{prefix}{}{query}", request.path.rest);
-        uri.parse().map_err(|_| Failure::bad_request("cannot forward to the container engine: invalid request URL"))
+        uri.parse::<Uri>().map_err(|e| {
+            Failure::bad_request(format_args!("cannot forward to the container engine: invalid request URL: {e}"))
+        })
     }
 
     pub(crate) async fn nearest_engine_version(&self, requested: ApiVersion) -> ApiVersion {

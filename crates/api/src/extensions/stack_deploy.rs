@@ -54,7 +54,7 @@ pub(crate) async fn deploy(api: &Api, mut request: Request, name: &str) -> Resul
         let text = format!("the Compose file and its variables exceed {limit} KiB: use `swarmlite stack deploy`");
         return Err(Failure::new(413, text));
     }
-    let unsupported = || Failure::new(501, "this daemon cannot deploy stacks: use `swarmlite stack deploy`");
+    let unsupported = || Failure::new(501, "this daemon does not support this endpoint: use `swarmlite stack deploy`");
     let (deployer, permit) = DEPLOYER.get().cloned().ok_or_else(unsupported)?;
     if permit.available_permits() == 0 {
         return Err(Failure::new(409, "this manager is planning or deploying another stack: retry when it is done"));

@@ -256,7 +256,8 @@ fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Failure
     }
     let seconds = parse_time_arg_utc(text, Duration::from_nanos(now.0)).ok_or_else(|| {
         Failure::bad_request(format_args!(
-            "invalid filter 'until={text:.64}': use a duration such as 24h, a date such as 2026-01-02T15:04:05Z, or a Unix time"
+            "invalid filter 'until={text:.64}': use a duration in h, m or s such as 24h, a date such as \
+             2026-01-02T15:04:05Z, or a Unix time"
         ))
     })?;
     Ok(Some(Timestamp(unix_ns("until", &seconds)?.unwrap_or(0))))

@@ -38,6 +38,7 @@ pub(crate) fn reject_custom_root(sent: &CaConfig) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::bad_request(
-        "init does not accept CAConfig.SigningCACert and SigningCAKey: a new swarm generates its own root CA; rotate it afterward with `swarm ca --rotate --ca-cert --ca-key`",
+        "init does not accept CAConfig.SigningCACert and SigningCAKey: a new swarm generates its own root CA; \
+         rotate it afterward with `swarmlite swarm ca --rotate --ca-cert FILE --ca-key FILE`",
     ))
 }

@@ -64,9 +64,10 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::InUse(reason) => Failure::invalid(reason),
         Rejection::TooManyVersions(reason) => Failure::rpc(Code::FailedPrecondition, reason),
         Rejection::OwnedByAnotherStack { kind, name, stack } => {
-            let owner = stack.map_or("no stack".to_owned(), |stack| format!("stack {stack}"));
+            let ownership = stack.map_or("is not part of a stack".to_owned(), |s| format!("belongs to stack {s}"));
             Failure::invalid(format_args!(
-                "only updates to Labels are allowed: cannot change the data of {kind} {name}, which belongs to {owner}; use another name, or declare it as external"
+                "only updates to Labels are allowed: cannot change the data of {kind} {name}, which {ownership}; \
+                 use another name, or declare it as external"
             ))
         }
         Rejection::DataQuotaExceeded(reason) => Failure::rpc(Code::FailedPrecondition, reason),

@@ -65,7 +65,10 @@ impl EngineEvents {
             }
         };
         if tokio::time::timeout(REPLAY_TIMEOUT, read).await.is_err() {
-            tracing::warn!("the container engine did not return its past events within {REPLAY_TIMEOUT:?}");
+            tracing::warn!(
+                "the container engine did not return its past events within {REPLAY_TIMEOUT:?}; a client's event \
+                 stream may omit some of them"
+            );
         }
         let late = lines.iter().filter(|line| line.at_unix_ns >= until.saturating_sub(OVERLAP_NS));
         self.replayed = late.map(|line| line.text.clone()).collect();
@@ -114,7 +117,10 @@ impl EngineEvents {
                 Ok(LineReader { body: reply.into_body(), partial: BytesMut::new() })
             }
             Ok(reply) => {
-                tracing::debug!(status = %reply.status(), "the engine rejected the events request");
+                tracing::debug!(
+                    status = %reply.status(),
+                    "the engine rejected the events request; a client's event stream omits engine events"
+                );
                 Err(SubscribeError::Rejected)
             }
             Err(e) => {
