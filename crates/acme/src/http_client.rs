@@ -40,7 +40,7 @@ impl HttpClient for AcmeHttpClient {
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let response = match url.scheme_str() {
                 Some("https") => client.send(Request::from_parts(head, Full::new(body))).await,
-                _ => Err("it is not an https URL".into()),
+                _ => Err("the ACME server sent this URL, but only https is allowed".into()),
             };
             let mut response = response.map_err(|reason| Error::Other(format!("{url}: {reason}").into()))?;
             retry_after.record(&mut response, clock.unix_now());

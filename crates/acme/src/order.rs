@@ -154,7 +154,7 @@ impl OrderDriver<'_> {
         let failure = match result {
             Ok(()) => return tracing::info!(host, "obtained a new certificate"),
             Err(OrderError::StoreWrite(error)) => {
-                return tracing::debug!(host, %error, "failed to store the ACME order; the next leader resumes it");
+                return tracing::debug!(host, %error, "failed to store the ACME order; the leader will retry");
             }
             Err(failure) => failure,
         };
@@ -164,7 +164,8 @@ impl OrderDriver<'_> {
     /// Records a failed attempt and schedules the retry. The message starts with `context`.
     async fn record_failure(&self, host: &str, context: &str, failure: &OrderError, retry_after: &RetryAfter) {
         let reason = format!("{context}{failure}");
-        tracing::warn!(host, "failed to obtain a certificate, will retry: {reason}");
+        let next = if self.policy().is_ok() { ", will retry" } else { "" };
+        tracing::warn!(host, "failed to obtain a certificate{next}: {reason}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
         // Let's Encrypt also returns `RATE_LIMITED` when it is overloaded, but then with status 503. The long
         // `RATE_LIMIT_BACKOFF` does not apply in that case.
@@ -188,7 +189,7 @@ impl OrderDriver<'_> {
             cluster
         });
         if let Err(error) = note.await {
-            tracing::debug!(host, %error, "failed to store the error of a failed certificate order");
+            tracing::debug!(host, %error, "cannot record why the certificate order failed");
         }
     }
 
@@ -203,7 +204,7 @@ impl OrderDriver<'_> {
         match &account {
             Ok(()) => {}
             Err(OrderError::StoreWrite(error)) => {
-                tracing::debug!(%error, "failed to store the ACME account; the next leader will retry")
+                tracing::debug!(%error, "failed to store the ACME account; the leader will retry")
             }
             Err(failure) => {
                 futures::future::join_all(hosts.iter().map(|host| self.record_failure(host, "", failure, &retry_after)))
@@ -416,7 +417,7 @@ impl OrderDriver<'_> {
             }
             let missing = match open.dns_record {
                 Some(_) => "the ACME server offers no DNS-01 challenge",
-                None => "the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge",
+                None => "the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge: use another server",
             };
             let challenge = match open.dns_record {
                 Some(_) => authorization.challenge(ChallengeType::Dns01),

@@ -55,7 +55,7 @@ pub(crate) enum InvalidUpdate {
          tasks to other nodes"
     )]
     TooLarge(usize),
-    #[error("the manager sent invalid network data: {0}")]
+    #[error("the manager sent invalid network data: {0}; check that both run the same release")]
     BadNetwork(String),
     #[error(
         "the manager sent {0} network records (services, containers and nodes); the limit is {MAX_NETWORK_RECORDS}"

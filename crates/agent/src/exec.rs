@@ -195,17 +195,21 @@ async fn execute(
 
 /// Probes the connectivity to other nodes.
 async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
-    let probe_request: ProbeRequest = persisted::decode(request)
-        .map_err(|error| call_error(400, &format!("the node cannot decode the network check request: {error}")))?;
+    let probe_request: ProbeRequest = persisted::decode(request).map_err(|error| {
+        call_error(
+            400,
+            &format!("the node cannot decode the request: {error}; check that it runs the managers' release"),
+        )
+    })?;
     if probe_request.peers.len() > ProbeRequest::PEERS_MAX {
-        return Err(call_error(400, &format!("a node can probe at most {} other nodes", ProbeRequest::PEERS_MAX)));
+        return Err(call_error(400, &format!("internal error: asked to probe over {} nodes", ProbeRequest::PEERS_MAX)));
     }
     let found = node
         .context
         .connector
         .probe(probe_request)
         .await
-        .ok_or_else(|| call_error(501, "the node does not support network checks"))?;
+        .ok_or_else(|| call_error(501, "internal error: the node cannot run network checks"))?;
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
 }
 
@@ -253,8 +257,9 @@ async fn forward_io(
     let touch = || *last.lock() = Instant::now();
     let outputs = async {
         while let Some(chunk) = io.output.next().await {
-            let chunk = chunk
-                .map_err(|e| call_error(500, &format!("failed to read the command's output from the engine: {e}")))?;
+            let chunk = chunk.map_err(|e| {
+                call_error(500, &format!("failed to read the command's output on the task's node: {e}"))
+            })?;
             touch();
             if messages.send(message(Body::Output(chunk.into()))).await.is_err() {
                 return Ok(());

@@ -293,7 +293,8 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     let cleared = cleared.and(images::forget_all(disk, file).await);
     // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
-        tracing::warn!("failed to delete this node's saved task assignments in {}: {error}", file.display());
+        let dir = file.parent().unwrap_or(file);
+        tracing::warn!("failed to delete the agent's state files in {}: {error}", dir.display());
     }
     let mut first_error = None;
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);
@@ -308,7 +309,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
         }
     }
     if let Err(error) = attach::remove_all(config, engine).await {
-        tracing::warn!("failed to remove the swarm's networks from the engine: {error}");
+        tracing::warn!("failed to remove the swarm's networks from the engine (remove them manually): {error}");
         first_error.get_or_insert(error);
     }
     for (name, owned) in &plugins.0 {

@@ -326,7 +326,7 @@ impl Runner {
         let context = Arc::clone(&self.context);
         let AgentContext { engine, config, .. } = &*context;
         let Some(spec) = directive.task.spec.container() else {
-            return Err(EngineError::Rejected("the task is not a container task".into()));
+            return Err(EngineError::Rejected("internal error: a plugin task cannot run as a container".into()));
         };
         let node = self.node_info(directive).await?;
         let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;

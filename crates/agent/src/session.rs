@@ -53,7 +53,7 @@ enum SessionEnd {
     Connect(#[from] crate::ManagerUnreachable),
     #[error("the manager did not {0} within {RPC_TIMEOUT:?}")]
     Timeout(&'static str),
-    #[error("the manager failed to {0}: {1}")]
+    #[error("the manager failed to {0}: {reason}", reason = rpc::describe(.1))]
     Rpc(&'static str, #[source] Box<tonic::Status>),
     #[error("the manager closed the {0} stream")]
     Closed(&'static str),
@@ -87,7 +87,7 @@ where
 {
     loop {
         if let Err(status) = listen().await {
-            tracing::debug!("the manager's stream of {name} failed, reopening it: {status}");
+            tracing::debug!("the manager's stream of {name} failed, reopening it: {}", rpc::describe(&status));
         }
         tokio::time::sleep(LISTEN_RETRY_DELAY).await;
     }
@@ -125,7 +125,7 @@ pub(crate) async fn run(
             tracing::warn!("{ended}");
             continue;
         }
-        tracing::info!("no session with a manager: {ended}");
+        tracing::info!("no session with a manager, reconnecting: {ended}");
         session.context.connector.failed(&ended.to_string());
         if open_since.is_some_and(|since| since.elapsed() > STABLE_SESSION_AGE) {
             failures = 0;
@@ -417,13 +417,16 @@ impl Session {
                 Ok(Err(status)) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
                     limit = batch.statuses.len() / 2;
                     if let [(task, _)] = &batch.statuses[..] {
-                        tracing::warn!(%task, "dropping a task status that the manager rejected: {status}");
+                        let reason = rpc::describe(&status);
+                        tracing::warn!(%task, "dropping a task status that the manager rejected: {reason}");
                         self.worker.outbox.acknowledge(&batch);
                     }
                 }
                 Ok(Err(status)) if ends_session(status.code()) => return rpc_error("accept task statuses")(status),
                 // The leader is missing or slow, but the session is still valid.
-                Ok(Err(status)) => tracing::debug!("failed to send task statuses, retrying: {status}"),
+                Ok(Err(status)) => {
+                    tracing::debug!("failed to send task statuses, retrying: {}", rpc::describe(&status))
+                }
                 Err(_) => tracing::debug!("failed to send task statuses, retrying: no response within {RPC_TIMEOUT:?}"),
             }
             failures += 1;

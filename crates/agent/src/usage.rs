@@ -151,7 +151,7 @@ impl Reporter<'_> {
                 };
             }
             Ok(Err(status)) if is_unsupported(&status) => {
-                tracing::debug!("the manager does not support resource usage reports: {status}");
+                tracing::debug!("the manager runs an older release that does not support resource usage reports");
                 std::future::pending().await
             }
             Ok(Err(status)) => tracing::debug!("failed to report resource usage: {status}"),

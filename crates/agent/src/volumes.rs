@@ -219,7 +219,8 @@ async fn pull(context: &crate::AgentContext, images: &[(String, Option<RegistryA
         }
         result.map_err(VolumeFailure::from)
     };
-    let too_slow = |_| VolumeFailure::permanent(format!("pulling service images took over {PULL_TIMEOUT:?}"));
+    let minutes = PULL_TIMEOUT.as_secs() / 60;
+    let too_slow = |_| VolumeFailure::permanent(format!("pulling service images took over {minutes} minutes"));
     tokio::time::timeout(PULL_TIMEOUT, pull_all).await.map_err(too_slow)?
 }
 
@@ -259,7 +260,7 @@ fn check_removable(node: &RequestContext, volume: &VolumeName, user: &VolumeUser
     };
     if user.is_running() || node.worker.task(&task).is_some_and(|task| task.status.state <= TaskState::Running) {
         return Err(VolumeFailure::transient(format!(
-            "cannot remove volume {volume}: the task of container {name} still uses it; try again when it has stopped"
+            "cannot remove volume {volume}: the task of container {name} still uses it and has to stop first"
         )));
     }
     Ok(())

@@ -72,7 +72,7 @@ fn normalize(name: &str) -> Option<String> {
 /// Encodes a name in canonical form: lowercase and uncompressed.
 pub(super) fn encode_name(name: &str) -> Result<Vec<u8>, String> {
     let name = normalize(name).ok_or_else(|| match name.trim_end_matches('.').len() {
-        0..=253 => format!("{name:?} is not a valid DNS name"),
+        0..=253 => format!("{name:?} is not a valid DNS name: each label must be 1 to 63 letters, digits, - or _"),
         _ => "the DNS name is longer than 253 characters".to_owned(),
     })?;
     Ok(name.split('.').chain([""]).flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes())).collect())

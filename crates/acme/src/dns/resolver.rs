@@ -141,7 +141,9 @@ impl Resolver {
                 Err(error) => reason = error,
             }
         }
-        Err(format!("failed to look up the {kind:?} record of {name}: {reason}; {RESOLVER_REMEDY}"))
+        // Other resolvers cannot help with an invalid name.
+        let reason = message::encode_name(name).err().unwrap_or_else(|| format!("{reason}; {RESOLVER_REMEDY}"));
+        Err(format!("failed to look up the {kind:?} record of {name}: {reason}"))
     }
 
     async fn query(&self, server: SocketAddr, name: &str, kind: TYPE) -> Result<DnsResponse, String> {

@@ -28,7 +28,7 @@ pub(super) async fn load(
         Err(error) if reusable > 0 && !error.is_unavailable() => {
             tracing::info!(
                 image = name,
-                "failed to load only the new layers of an image; retrying with all layers: {error}"
+                "failed to load only the new layers of a pushed image ({error}); retrying with all layers"
             );
             load_archive(engine, &mut downloader, &manifest, name, 0).await
         }

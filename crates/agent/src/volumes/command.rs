@@ -31,7 +31,9 @@ struct OutputTail {
 pub(super) async fn run(node: &RequestContext, task: &TaskId, command: String) -> Result<(), VolumeFailure> {
     let running = node.worker.task(task).filter(|task| task.status.state == TaskState::Running);
     let container = running.and_then(|task| task.status.container).ok_or_else(|| {
-        VolumeFailure::permanent(format!("cannot run the backup command: task {task} is not running on the node"))
+        VolumeFailure::permanent(format!(
+            "cannot run the service's backup command: task {task} is not running on the node"
+        ))
     })?;
     let mut tail = OutputTail::default();
     let execution = execute(&*node.context.engine, &container.id, command, &mut tail);

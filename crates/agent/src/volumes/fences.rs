@@ -41,7 +41,8 @@ impl Fences {
         done_bytes: Arc<AtomicU64>,
         request: impl FnOnce(VolumeWork) -> F,
     ) -> Result<T, VolumeFailure> {
-        let superseded = || VolumeFailure::transient("canceled by a newer request for the same volume operation");
+        let superseded =
+            || VolumeFailure::transient("canceled by a newer request from the leader for the same volume operation");
         let (cancel, canceled) = oneshot::channel();
         let turn = {
             let mut operations = self.0.lock();

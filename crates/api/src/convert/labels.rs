@@ -360,7 +360,7 @@ impl<'a> Labels<'a> {
 
     /// Parses a positive duration in Go's format.
     pub(super) fn duration(&self, label: &str) -> Result<Option<Duration>, Failure> {
-        self.parsed(label, "a duration such as 90s or 1h30m", |text| {
+        self.parsed(label, "a duration above zero, such as 90s or 1h30m", |text| {
             text.parse::<GoDuration>().ok().and_then(GoDuration::to_std).filter(|d| *d > Duration::ZERO)
         })
     }
@@ -478,7 +478,8 @@ mod tests {
         assert_eq!(
             read(&JOB, &[(BACKOFF_MAX, "5")]),
             invalid(
-                "invalid value \"5\" for the service label swarmlite.restart.backoff-max: expected a duration such as 90s or 1h30m"
+                "invalid value \"5\" for the service label swarmlite.restart.backoff-max: expected a duration above \
+                 zero, such as 90s or 1h30m"
             )
         );
         let unknown = read(&JOB, &[("swarmlite.cron.shedule", "@daily")]).expect_err("the label is misspelled");
