@@ -100,8 +100,7 @@ pub(crate) async fn export(
         return Err(CliError::text(format!("invalid image name {name:?}: expected NAME or NAME:TAG in lowercase")));
     }
     let (given, name) = (name, familiar_name(name));
-    let failed =
-        |error: io::Error| CliError::text(format!("cannot read image {name} from your Docker Engine: {error}"));
+    let failed = |error: io::Error| CliError::text(format!("cannot prepare image {name} for pushing: {error}"));
     let unnamed = || CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`"));
     // Reject an image ID. The export adds a temporary tag and later removes it. If the image has no other tag, that
     // removal would delete the image.

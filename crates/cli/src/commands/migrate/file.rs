@@ -173,8 +173,8 @@ fn match_nodes(
                     service.spec.name
                 )),
                 None if is_ambiguous => findings.differences.push(format!(
-                    "Docker node {name} matches several nodes of this swarm, so its labels are not imported: choose \
-                     one with --node {}=NEW-ID",
+                    "Docker node {name} matches several nodes of this swarm, so its labels are not imported: run the \
+                     command again with --node {}=NEW-ID (see `swarmlite node ls`)",
                     old.id
                 )),
                 None => findings
@@ -184,9 +184,12 @@ fn match_nodes(
         }
     }
     if ids.values().collect::<BTreeSet<_>>().len() < ids.len() {
-        findings.blockers.push(
-            "several Docker nodes map to one node of this swarm: give each its own node with --node OLD=NEW".into(),
-        );
+        let is_shared = |new: &String| ids.values().filter(|other| *other == new).count() > 1;
+        let names: Vec<&str> = ids.iter().filter(|(_, new)| is_shared(new)).map(|(id, _)| swarm.hostname(id)).collect();
+        findings.blockers.push(format!(
+            "several Docker nodes ({}) share a replacement in this swarm: give each its own with --node OLD=NEW",
+            names.join(", ")
+        ));
     }
     if ids.len() < nodes.len() && swarm.services.iter().any(|service| service.spec.mode.global_job.is_some()) {
         findings
@@ -211,7 +214,9 @@ async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Find
         existing.extend(objects.into_iter().map(|object| (kind, object.id, object.spec.name)));
     }
     for (kind, _, name) in existing.iter().filter(|(_, id, _)| !imported.contains(id)) {
-        findings.blockers.push(format!("this swarm already has {kind} {name}: remove it, or import into a new swarm"));
+        findings.blockers.push(format!(
+            "an import needs an empty swarm, but this one has {kind} {name}: remove it, or import into a new swarm"
+        ));
     }
     Ok(())
 }
@@ -230,7 +235,7 @@ async fn apply_settings(ctx: &Context, swarm: &DockerSwarm) -> Result<(), CliErr
 /// Runs `migrate save-tasks`. The saved copy of `tasks.db` has its tasks reset to `assigned`, so that Docker starts
 /// them again after `migrate --undo`.
 pub(super) async fn save_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
-    let key = ask_key("the encryption key for the copy of Docker's tasks.db", KeyFormat::Backup).await?;
+    let key = ask_key("the internal key that `swarmlite migrate` supplies", KeyFormat::Backup).await?;
     let mut database = Vec::from(read(ctx, &args.source).await?);
     migrate::task_db::rewind(&mut database).map_err(|error| cannot_read(&args.source, error))?;
     write(ctx, &args.target, key.seal(&seams::real::OsRand, TASK_DATABASE_CONTEXT, &database)).await
@@ -238,7 +243,7 @@ pub(super) async fn save_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result
 
 /// Runs `migrate restore-tasks`.
 pub(super) async fn restore_tasks(ctx: &Context, args: &TaskDatabaseArgs) -> Result<(), CliError> {
-    let key = ask_key("the encryption key for the copy of Docker's tasks.db", KeyFormat::Backup).await?;
+    let key = ask_key("the internal key that `swarmlite migrate` supplies", KeyFormat::Backup).await?;
     let database = key.open(TASK_DATABASE_CONTEXT, read(ctx, &args.source).await?);
     write(ctx, &args.target, database.map_err(|error| cannot_read(&args.source, error))?.into()).await
 }

@@ -107,7 +107,7 @@ impl Host<'_> {
                 return Ok(content);
             }
         }
-        Err(self.error(format!("failed to {purpose}: it is larger than {} MiB", MAX_FILE_BYTES >> 20)))
+        Err(self.error(format!("failed to {purpose}: it exceeds Swarmlite's limit of {} MiB", MAX_FILE_BYTES >> 20)))
     }
 
     /// Returns the engine's description, or fails if it is not a working manager.
@@ -174,9 +174,10 @@ impl Host<'_> {
     async fn read_credentials(self, directory: &str, unlock_key: Option<&Key>) -> Result<raft::Credentials, CliError> {
         let unreadable = |path: &str, error: ReadError| {
             let advice = if error == ReadError::UnsupportedCipher { "" } else { "; try again, or use another manager" };
-            self.error(format!("cannot read {path}: {error}{advice}"))
+            let key = if error == ReadError::WrongKey { " with the key in Docker's swarm-node.key" } else { "" };
+            self.error(format!("cannot read {path}{key}: {error}{advice}"))
         };
-        let headers = self.step("read the keys of the Raft log", &["data_keys", directory], b"").await?;
+        let headers = self.step("read Docker's Raft encryption keys", &["data_keys", directory], b"").await?;
         let mut reader = raft::Reader::new(DataKeys::parse(&headers, unlock_key).map_err(|error| match error {
             ReadError::WrongKey => self.error("the unlock key is wrong: see `docker swarm unlock-key`".into()),
             _ => unreadable("swarm-node.key", error),

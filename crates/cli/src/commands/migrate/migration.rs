@@ -87,8 +87,9 @@ impl Migration {
             Err(_) => (ask_unlock_key().await?, "the Docker unlock key that you entered".to_owned()),
         };
         let path = format!("{DIRECTORY}/record");
+        let needed = "the migration cannot be resumed or undone without this record";
         let record = migrate::decrypt(&host.read(&path).await?, &key)
-            .map_err(|error| manager.error(format!("cannot read {path} with {source}: {error}")))?;
+            .map_err(|error| manager.error(format!("cannot read {path} with {source}: {error}; {needed}")))?;
         Migration::connect(manager, args, record, key).await
     }
 
@@ -123,7 +124,12 @@ impl Migration {
             let mismatch = "this SSH address leads to the wrong host: its Docker node ID does not match";
             if id.trim() == member.node.id { Ok(machine) } else { Err(named(machine.error(mismatch))) }
         });
-        let advice = with_advice("Every node must be reachable. To use another address, pass --ssh NODE=DESTINATION.");
+        let advice = with_advice(if args.undo {
+            "To reach a node at another address, pass --ssh NODE=DESTINATION. If it is permanently lost, pass \
+             --skip-node NODE."
+        } else {
+            "Every node must be reachable. To use another address, pass --ssh NODE=DESTINATION."
+        });
         let others = run_all(parallel_logins(), logins).await.map_err(advice)?;
         Ok(Migration { record, machines: [manager].into_iter().chain(others).collect(), key })
     }
@@ -205,7 +211,7 @@ impl Migration {
             return Ok(());
         }
         Err(CliError::text(format!(
-            "the Docker swarm has changed since the migration was interrupted, so the saved state is out of date: to \
+            "the Docker swarm has changed since the migration saved its state, so that copy is out of date: to \
              start over, rename {DIRECTORY} on every node, and activate the paused nodes with `docker node update`"
         )))
     }

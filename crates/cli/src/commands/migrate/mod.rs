@@ -63,7 +63,7 @@ enum MigrateCommand {
     /// Write an encrypted copy of a Docker node's task database (run by `migrate`)
     #[command(hide = true)]
     SaveTasks(file::TaskDatabaseArgs),
-    /// Decrypt the copy of a task database (run by `migrate --undo`)
+    /// Restore a Docker node's task database from its encrypted copy (run by `migrate --undo`)
     #[command(hide = true)]
     RestoreTasks(file::TaskDatabaseArgs),
 }
@@ -170,7 +170,7 @@ fn find_node<'a>(nodes: &'a [docker_api::Node], name: &str, swarm: &str) -> Resu
         [] => Err(CliError::text(format!("node {name} not found in {swarm}: use a hostname or a full node ID"))),
         _ => {
             let ids = Vec::from_iter(found.iter().map(|node| format!("{} ({})", node.id, node.status.addr))).join(", ");
-            Err(CliError::text(format!("several nodes have the hostname {name}: use one of the IDs {ids}")))
+            Err(CliError::text(format!("several nodes in {swarm} have the hostname {name}: use one of the IDs {ids}")))
         }
     }
 }

@@ -23,8 +23,17 @@ pub(super) async fn run(
         migration.require_paused().await?;
         migration.everywhere("pass the checks", "check_undo", "").await.map_err(with_advice("Nothing was changed."))?;
         if !args.force {
-            let advice = "Nothing was changed. To undo anyway, add --force; tasks may then start with outdated data.";
-            check_locations(ctx, migration).await.map_err(with_advice(advice))?;
+            let problems = check_locations(ctx, migration).await.map_err(with_advice(
+                "Cannot check whether data has moved since the migration, so nothing was changed. Correct the \
+                 problem, or skip the check with --force; tasks whose data has moved then start with an outdated copy.",
+            ))?;
+            if !problems.is_empty() {
+                return Err(CliError::text(format!(
+                    "{}\nNothing was changed. To undo anyway, add --force; tasks whose data has moved then start with \
+                     an outdated copy.",
+                    problems.join("\n")
+                )));
+            }
         }
     }
     if args.plan.plan {
@@ -47,14 +56,14 @@ pub(super) async fn run(
     ctx.line("The Docker swarm has been restored.")
 }
 
-/// Fails if data is no longer on the nodes where Docker expects it. Also fails if a node joined after the migration,
-/// because the undo would not stop that node's tasks.
-async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), CliError> {
+/// Returns a line for each task or volume whose data may not be where Docker expects it. Also lists each node that
+/// joined after the migration, because the undo would not stop that node's tasks.
+async fn check_locations(ctx: &Context, migration: &Migration) -> Result<Vec<String>, CliError> {
     let swarm = &migration.record.swarm;
     let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
     let ids: NodeIds = migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect();
     if ids.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
     let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
@@ -89,7 +98,7 @@ async fn check_locations(ctx: &Context, migration: &Migration) -> Result<(), Cli
             node.description.hostname
         ));
     }
-    if problems.is_empty() { Ok(()) } else { Err(CliError::text(problems.join("\n"))) }
+    Ok(problems)
 }
 
 /// Restores the Docker swarm. If tasks could start without their data and `--force` is not set, leaves the nodes paused

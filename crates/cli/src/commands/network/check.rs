@@ -30,6 +30,7 @@ pub(crate) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> 
         Some("json") => true,
         Some(other) => return Err(CliError::text(format!("unknown format {other:?}: only 'json' is supported"))),
     };
+    let has_named_nodes = !args.nodes.is_empty();
     let path = "/swarmlite/networks/check";
     let raw = ctx.client.post(path, &[], &NetworkCheckRequest { nodes: args.nodes }).await?;
     let operation = format!("POST {path}");
@@ -37,12 +38,12 @@ pub(crate) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> 
     if is_json {
         ctx.line(json::compact(&decode(&operation, &raw)?))?;
     } else {
-        ctx.out(&format_report(&check))?;
+        ctx.out(&format_report(&check, has_named_nodes))?;
     }
     if check.faults.is_empty() { Ok(()) } else { Err(CliError::Silent(1)) }
 }
 
-fn format_report(check: &NetworkCheck) -> String {
+fn format_report(check: &NetworkCheck, has_named_nodes: bool) -> String {
     let at_fault = check.nodes.iter().filter(|n| !n.ok).count();
     let shown = check.nodes.len().min(at_fault.clamp(MAX_ROWS, 2 * MAX_ROWS));
     let rows: String = check.nodes[..shown].iter().map(format_row).collect();
@@ -54,17 +55,22 @@ fn format_report(check: &NetworkCheck) -> String {
         more => out.push_str(&format!("and {} (use --format json to see all)\n", count(more, "more node"))),
     }
     if check.left_out == 1 {
-        out.push_str("1 other node was not tested; pass its name as an argument to test it\n");
+        out.push_str("1 other node was not tested (too many for one check); to test a node, pass its name\n");
     } else if check.left_out > 1 {
         out.push_str(&format!(
-            "{} other nodes were not tested; pass their names as arguments to test them\n",
+            "{} other nodes were not tested (too many for one check); to test a node, pass its name\n",
             check.left_out
         ));
     }
     out.push('\n');
     if check.faults.is_empty() {
-        let alone = check.nodes.len() < 2;
-        out.push_str(if alone { "There is no other node to test.\n" } else { "All nodes can reach each other.\n" });
+        out.push_str(if check.nodes.len() < 2 {
+            "There is no other node to test.\n"
+        } else if has_named_nodes || check.left_out > 0 {
+            "All tested connections work.\n"
+        } else {
+            "All nodes can reach each other.\n"
+        });
     }
     check.faults.iter().take(MAX_FAULTS).for_each(|fault| out.push_str(&format!("- {fault}\n")));
     match check.faults.len().saturating_sub(MAX_FAULTS) {
@@ -127,16 +133,17 @@ h1     ok        ok       -           1450   ok
 
 - h2 receives no gossip from h1
 ";
-        assert_eq!(format_report(&check), want);
+        assert_eq!(format_report(&check, false), want);
         let many = NetworkCheck {
             nodes: (0..100).map(|n| node(&format!("h{n}"), 2, true)).collect(),
             faults: Vec::new(),
             left_out: 300,
         };
-        let shown = format_report(&many);
+        let shown = format_report(&many, false);
         assert_eq!(shown.lines().count(), 1 + MAX_ROWS + 4, "{shown}");
         assert!(shown.ends_with(
-            "and 85 more nodes without problems\n300 other nodes were not tested; pass their names as arguments to test them\n\nAll nodes can reach each other.\n"
+            "and 85 more nodes without problems\n300 other nodes were not tested (too many for one check); to test a \
+             node, pass its name\n\nAll tested connections work.\n"
         ));
     }
 }
