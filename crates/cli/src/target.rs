@@ -75,7 +75,8 @@ impl TargetArgs {
                 // Having several contexts and selecting none is not an error, because some commands need no daemon.
                 names => {
                     eprintln!(
-                        "No context is selected. Set --context or SWARMLITE_CONTEXT to one of: {}",
+                        "No context is selected, and this machine has no daemon at the default socket. Set --context \
+                         or SWARMLITE_CONTEXT to one of: {}",
                         names.join(", ")
                     );
                     return Ok(Endpoint::at(DEFAULT_HOST));

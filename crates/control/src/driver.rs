@@ -287,7 +287,7 @@ impl Driver {
                 tracing::warn!(
                     changes = error.changes,
                     bytes = error.bytes,
-                    "a batch of task changes was too large for the Raft log; retrying with fewer"
+                    "splitting a batch of task changes that was too large for the Raft log"
                 );
                 self.budget = self.budget.halved();
             }

@@ -61,7 +61,9 @@ pub(crate) enum AllocationError {
     #[error("network {0} not found")]
     NetworkNotFound(NetworkId),
     /// The service publishes ports, but there is no ingress network.
-    #[error("no ingress network is present: create one with `network create --driver overlay --ingress NAME`")]
+    #[error(
+        "no ingress network is present: create one with `swarmlite network create --driver overlay --ingress NAME`"
+    )]
     NoIngress,
 }
 

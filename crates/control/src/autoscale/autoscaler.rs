@@ -66,12 +66,14 @@ pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
 
 /// Returns the reason why a service with `min=0` must not sleep (scale to zero), if there is one. Sleeping is safe only
 /// if every request to the service can wake it.
-pub(crate) fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<&'static str> {
+pub(crate) fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<String> {
     if service.progress.is_authenticator {
-        return Some("a forwardauth middleware sends it authentication requests, which cannot wake a sleeping service");
+        return Some(
+            "a forwardauth middleware sends it authentication requests, which cannot wake a sleeping service".into(),
+        );
     }
     (!coverage.covers(service))
-        .then_some("only the built-in proxy can wake the service, and some of its routes are not served by that proxy")
+        .then(|| format!("only the built-in proxy can wake the service, and that proxy {}", coverage.gap(service)))
 }
 
 /// Returns the highest count that the service may grow to at `now`.
@@ -129,7 +131,7 @@ impl Autoscaler {
             let observation = &*observation.get_or_insert_with(|| Observation::new(snapshot, load, now));
             if current == 0 {
                 let obstacle = sleep_obstacle(observation.coverage, service);
-                transactions.extend(obstacle.map(|reason| scale(service, 1, reason.into(), now)));
+                transactions.extend(obstacle.map(|reason| scale(service, 1, reason, now)));
                 continue;
             }
             let mut history = earlier

@@ -78,11 +78,15 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     if policy.requests.is_some() && !spec.has_routes() {
         return Err("requests= counts the requests to HTTP routes; add a route, or use cpu=".into());
     }
+    let has_idle = text.split(',').any(|option| option.trim_start().starts_with("idle"));
+    let stay_awake = if has_idle { "use min=1 without idle=" } else { "use min=1" };
     if policy.min == 0 && !spec.has_routes() {
-        return Err("with min=0, only a request to an HTTP route can wake it; add a route, or use min=1".into());
+        return Err(format!("with min=0, only a request to an HTTP route can wake it; add a route, or {stay_awake}"));
     }
     if policy.min == 0 && spec.endpoint.as_ref().is_some_and(|endpoint| !endpoint.ports.is_empty()) {
-        return Err("with min=0, a connection to a published port cannot wake it; remove the port, or use min=1".into());
+        return Err(format!(
+            "with min=0, a connection to a published port cannot wake it; remove the port, or {stay_awake}"
+        ));
     }
     // With one replica, a writable local volume pins the task to the node that has the data. With more replicas, tasks
     // are pinned only if each slot has its own volume. If the slots share a volume name, reject a `min..=max` range

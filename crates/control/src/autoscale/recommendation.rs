@@ -84,6 +84,15 @@ impl ProxyCoverage {
         let spec = service.effective_spec();
         spec.has_routes() && if spec.has_traefik_routes { self.traefik_routes } else { self.native_routes }
     }
+
+    /// Says why [`Self::covers`] is false, in words that follow "the built-in proxy".
+    pub(super) fn gap(self, service: &Service) -> &'static str {
+        match (self.native_routes, service.effective_spec().has_traefik_routes) {
+            (false, _) => "is not enabled",
+            (true, true) => "does not serve the routes in the service's Traefik labels",
+            (true, false) => "has no route to the service",
+        }
+    }
 }
 
 // === impl Observation ===
@@ -181,10 +190,11 @@ impl<'a> Observation<'a> {
             return Recommendation { replicas, reason };
         }
         let gap = match self.coverage.covers(service) {
-            true => "the real number may be higher, because a node's built-in proxy is not reporting its requests",
-            false => "it cannot scale down, because the built-in proxy does not serve all of its routes",
+            true => "on at least one node is not reporting its requests",
+            false => self.coverage.gap(service),
         };
-        Recommendation { replicas: replicas.max(current), reason: format!("at least {reason}; {gap}") }
+        let reason = format!("at least {reason}; it cannot scale down on a partial count: the built-in proxy {gap}");
+        Recommendation { replicas: replicas.max(current), reason }
     }
 }
 

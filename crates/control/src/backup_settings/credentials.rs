@@ -60,7 +60,10 @@ impl Credentials {
             _ => None,
         };
         let payload = secret.and_then(|secret| snapshot.payload(&secret.payload_id())).ok_or_else(|| {
-            format!("the backup secret {name} does not exist: create it with `swarmlite secret create {name} FILE`")
+            format!(
+                "the backup secret {name} does not exist: create it with `swarmlite secret create {name} FILE`, where \
+                 FILE has a line {PASSWORD}=…"
+            )
         })?;
         Credentials::parse(&settings.location, payload.data.expose())
             .map_err(|reason| format!("invalid backup secret {name}: {reason}"))

@@ -28,6 +28,9 @@ pub enum ImageRejection {
         "cannot remove image {0}: {1} needs it; try again when nothing uses it, or use --force to remove only the tag"
     )]
     InUse(String, String),
+    /// Like [`Self::InUse`], but the image has no tag that `--force` could remove.
+    #[error("cannot remove image {0}: {1} needs it; try again when nothing uses it")]
+    UntaggedInUse(String, String),
     /// The named node runs an earlier release, which cannot store or download pushed images.
     #[error("node {0} runs an earlier release that does not support pushed images: upgrade that node first")]
     OldNode(String),
@@ -125,7 +128,10 @@ pub fn remove(state: &Snapshot, name: &str, force: bool, now: Timestamp) -> Resu
     }
     match (image.tags.is_empty(), needed(state).contains(image.id.as_str())) {
         (true, false) => tx.remove(&image.id, image.meta.version),
-        (true, true) if !force || found.tags.is_empty() => {
+        (true, true) if found.tags.is_empty() => {
+            return Err(ImageRejection::UntaggedInUse(name.to_owned(), describe_user(state, &image)));
+        }
+        (true, true) if !force => {
             return Err(ImageRejection::InUse(name.to_owned(), describe_user(state, &image)));
         }
         _ => tx.update(image),
@@ -137,7 +143,10 @@ fn describe_user(state: &Snapshot, image: &Image) -> String {
     let uses_image = |task: &TaskSpec| image_key(task.image_reference()) == image.id.as_str();
     match state.services().find(|service| service.specs().any(|spec| uses_image(&spec.task))) {
         Some(service) => format!("service {} (or its previous version, kept for rollback)", service.spec.name),
-        None => "a running task (or a stack's previous version, kept for rollback)".to_owned(),
+        None => match state.tasks().find(|task| task.is_active() && uses_image(&task.spec)) {
+            Some(task) => format!("a task of service {}", task.service_name),
+            None => "a stack's previous version (kept for rollback)".to_owned(),
+        },
     }
 }
 

@@ -130,6 +130,7 @@ pub(super) fn task(b: &TaskSpec, a: &TaskSpec) -> Vec<String> {
         ("resources", b.resources != a.resources),
         ("restart policy", b.restart != a.restart),
         ("placement", b.placement != a.placement),
+        ("networks", b.networks != a.networks),
         ("log driver", b.log_driver != a.log_driver),
         ("forced", b.force_update != a.force_update),
     ];

@@ -2,6 +2,7 @@
 //! state before the user's change, and `after` is the state after the step.
 
 use super::{StepAction, describe};
+use crate::allocator::endpoint::is_in_mesh;
 use crate::orchestrator::rebalance;
 use model::{Availability, Mode, NodeId, NodeState, Service, Task, TaskState, UpdateState};
 use std::collections::BTreeMap;
@@ -33,6 +34,10 @@ pub(super) fn placed(
     match service {
         Some(s) if is_outdated(s, before) => (StepAction::Restart, updated(s, before)),
         Some(s) if rebalance::is_requested(&s.progress) && moves => (StepAction::Move, REBALANCED.into()),
+        Some(s) if s.needs_ingress() && base.task(&before.id).is_some_and(|old| !is_in_mesh(after, s, old)) => {
+            let action = if moves { StepAction::Move } else { StepAction::Restart };
+            (action, "the task must join the ingress network".into())
+        }
         _ if moves => (StepAction::Move, unsuited(before, names)),
         _ => (StepAction::Restart, "a new task replaces the previous one on the same node".into()),
     }
@@ -99,7 +104,7 @@ fn node_unavailable(after: &Snapshot, task: &Task, names: &NodeNames) -> Option<
 
 fn ended(task: &Task) -> Option<String> {
     let how = match task.status.state {
-        TaskState::Failed => "failed",
+        TaskState::Failed => "has already failed",
         TaskState::Rejected => "was rejected",
         TaskState::Complete => "ended",
         _ => return None,

@@ -157,7 +157,9 @@ fn problems(parsed: &ParsedLabels) -> impl Iterator<Item = (&str, String)> {
             format!("authentication service {} is unknown or ambiguous: use the full name of a service", auth.host),
         ))
     }
-    let errors =
-        parsed.errors.iter().map(|error| (error.route.as_str(), format!("{}: {}", error.label, error.message)));
+    let errors = parsed.errors.iter().map(|error| {
+        let flag = if error.label == "swarmlite.route.middlewares" { " (--route-middlewares)" } else { "" };
+        (error.route.as_str(), format!("{}{flag}: {}", error.label, error.message))
+    });
     errors.chain(parsed.routes.iter().filter_map(unresolved))
 }

@@ -122,8 +122,8 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
             (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
         Some(match (is_redirect, by.1.is_active) {
             (true, _) => format!(
-                "some requests for {loser} are redirected to HTTPS, because they also match {winner}, which \
-                 restricts access: give both routes the same middlewares to serve these requests on port 80"
+                "some requests for {loser} are redirected to HTTPS, where they match {winner}, which restricts \
+                 access: to serve them on port 80, give the first route the same restrictions"
             ),
             (false, true) => format!(
                 "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: \
