@@ -57,11 +57,14 @@ pub struct InvalidRoot(pub(crate) String);
 /// An error from creating a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The clock is outside the range that a certificate can express.
-    #[error("cannot create a certificate: the system clock shows {0} seconds since 1970; correct the clock")]
+    /// The validity period is outside the range that a certificate can express. Holds the current Unix time.
+    #[error(
+        "cannot create a certificate: its validity period is out of range; check the requested lifetime and the system \
+         clock, which shows {0} seconds since 1970"
+    )]
     Clock(u64),
     /// The validity is too short.
-    #[error("a node certificate must be valid for at least 1h, not {} s", .0.as_secs())]
+    #[error("the swarm's node certificate lifetime (--cert-expiry) must be at least 1h, not {}s", .0.as_secs())]
     Expiry(Duration),
     /// Signing failed.
     #[error("cannot create a certificate: {0}")]
@@ -106,7 +109,8 @@ pub(crate) fn issuer_chain_pem(cluster: &Cluster) -> &str {
 pub(crate) fn root_from_der(der: Vec<u8>) -> Result<CertificateDer<'static>, InvalidRoot> {
     match X509Certificate::from_der(&der) {
         Ok(([], cert)) if cert.is_ca() => {}
-        Ok(_) => return Err(InvalidRoot("the certificate is not marked as a CA (CA:TRUE)".into())),
+        Ok(([], _)) => return Err(InvalidRoot("the certificate is not marked as a CA (CA:TRUE)".into())),
+        Ok(_) => return Err(InvalidRoot("the certificate has trailing data".into())),
         Err(_) => return Err(InvalidRoot("the certificate cannot be parsed".into())),
     }
     Ok(CertificateDer::from(der))
@@ -147,7 +151,8 @@ impl LocalCa {
                     .into(),
             ));
         }
-        let key = KeyPair::from_pem(&root.key_pem).map_err(|_| InvalidRoot("the key cannot be parsed".into()))?;
+        let key = KeyPair::from_pem(&root.key_pem)
+            .map_err(|_| InvalidRoot("its private key in the replicated swarm state cannot be parsed".into()))?;
         let (_, parsed) =
             X509Certificate::from_der(&cert).map_err(|_| InvalidRoot("the certificate cannot be parsed".into()))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.der_bytes() {

@@ -22,7 +22,7 @@ pub struct Csr {
 
 /// An error from validating a CSR.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid certificate request: {0}")]
+#[error("invalid certificate request: {0}; the daemon generates this request itself, so report this as a bug")]
 pub struct InvalidCsr(String);
 
 /// A node's private key, before it has a certificate. `Debug` omits the key.

@@ -12,10 +12,12 @@ const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 pub(crate) enum PemError {
     #[error("it has {0} bytes, more than {PEM_BYTES_MAX}")]
     TooLong(usize),
-    #[error("it is not PEM")]
+    #[error("it has no complete PEM block")]
     NotPem,
-    #[error("it has {found} PEM blocks, not {expected}")]
-    Blocks { found: usize, expected: &'static str },
+    #[error("it has a damaged PEM block")]
+    Damaged,
+    #[error("it has too many PEM blocks ({0})")]
+    TooManyBlocks(usize),
     #[error("it contains a PEM block of an unexpected type")]
     OtherKind,
     #[error("there is text before or after the PEM block")]
@@ -27,7 +29,7 @@ pub(crate) fn parse_blocks(text: &str, tag: &str) -> Result<Vec<Vec<u8>>, PemErr
     if text.len() > PEM_BYTES_MAX {
         return Err(PemError::TooLong(text.len()));
     }
-    let blocks = pem::parse_many(text).map_err(|_| PemError::NotPem)?;
+    let blocks = pem::parse_many(text).map_err(|_| PemError::Damaged)?;
     if blocks.iter().any(|b| b.tag() != tag) {
         return Err(PemError::OtherKind);
     }
@@ -38,8 +40,11 @@ pub(crate) fn parse_blocks(text: &str, tag: &str) -> Result<Vec<Vec<u8>>, PemErr
 pub(crate) fn parse_single_block(text: &str, tag: &str) -> Result<Vec<u8>, PemError> {
     let mut found = parse_blocks(text, tag)?;
     let trimmed = text.trim();
-    if found.len() != 1 {
-        return Err(PemError::Blocks { found: found.len(), expected: "1" });
+    if found.is_empty() {
+        return Err(PemError::NotPem);
+    }
+    if found.len() > 1 {
+        return Err(PemError::TooManyBlocks(found.len()));
     }
     if !trimmed.starts_with("-----BEGIN ") || !trimmed.ends_with(&format!("-----END {tag}-----")) {
         return Err(PemError::SurroundingText);
@@ -50,8 +55,11 @@ pub(crate) fn parse_single_block(text: &str, tag: &str) -> Result<Vec<u8>, PemEr
 /// Parses a non-empty certificate chain, leaf first.
 pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let found = parse_blocks(text, "CERTIFICATE")?;
-    if found.is_empty() || found.len() > 4 {
-        return Err(PemError::Blocks { found: found.len(), expected: "1 to 4" });
+    if found.is_empty() {
+        return Err(PemError::NotPem);
+    }
+    if found.len() > 4 {
+        return Err(PemError::TooManyBlocks(found.len()));
     }
     Ok(found.into_iter().map(CertificateDer::from).collect())
 }

@@ -217,7 +217,8 @@ impl ExternalSigner {
             attestation_key: attestation_key.ok_or_else(|| {
                 InvalidRoot(
                     "an external CA is configured, but the swarm's state lacks the attestation key, with which \
-                     managers approve certificate requests"
+                     managers approve certificate requests; to create it, run `swarm update --external-ca` again on a \
+                     manager"
                         .into(),
                 )
             })?,

@@ -83,6 +83,11 @@ impl PemFile {
         }
     }
 
+    /// Returns whether the file lacks a certificate or a key. An encrypted key counts as present.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.certificates.is_empty() || (self.key.is_none() && !self.has_encrypted_key)
+    }
+
     /// Pairs the certificates with the key in `other`, which may be the same file. The certificate that matches the key
     /// is moved to the front.
     ///
@@ -92,7 +97,7 @@ impl PemFile {
         let certificates = self.certificates()?;
         let key = other.key.as_ref().ok_or_else(|| {
             InvalidPemFile(match other.has_encrypted_key {
-                true => "its private key has a password; remove the password with `openssl pkey -in FILE`".into(),
+                true => "its private key has a password; decrypt it with `openssl pkey -in FILE -out NEW_FILE`".into(),
                 false => "it holds no private key in PEM (PKCS#8, PKCS#1 or SEC 1)".into(),
             })
         })?;

@@ -3,7 +3,7 @@
 use crate::authority::{CertificateGrant, InvalidRoot, IssueError, LocalCa, root_certificate, serial};
 use crate::csr::{Csr, InvalidCsr, KeyError, NodeKey};
 use crate::encoding::{certificates, parse_single_block, pem_text};
-use crate::external::{CfsslSignRequest, Extension, parse_response};
+use crate::external::{CfsslSignRequest, Extension, ExternalCaError, parse_response};
 use crate::peer::{parse, validity};
 use crate::root::root_certificates;
 use crate::times::format_utc;
@@ -65,6 +65,9 @@ pub enum RejectedRoot {
     /// A certificate that the root signed failed verification.
     #[error("nodes would reject certificates from the new root CA: {0}")]
     Unusable(String),
+    /// The external CA did not return a cross-signed certificate.
+    #[error(transparent)]
+    External(#[from] ExternalCaError),
     /// A certificate could not be created.
     #[error(transparent)]
     Issue(#[from] IssueError),
@@ -134,8 +137,9 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     (params.not_before, params.not_after) = (at(valid.not_before.timestamp())?, at(valid.not_after.timestamp())?);
 
     let old_der = root_certificate(&old.cert_pem)?;
-    let old_key = KeyPair::from_pem(&old.key_pem)
-        .map_err(|_| InvalidRoot("the swarm's current CA key cannot be parsed".into()))?;
+    let old_key = KeyPair::from_pem(&old.key_pem).map_err(|_| {
+        InvalidRoot("the swarm's current CA key, which must sign any new root, cannot be parsed".into())
+    })?;
     let issuer = Issuer::from_ca_cert_der(&old_der, old_key).map_err(|e| InvalidRoot(e.to_string()))?;
     let key = SubjectPublicKeyInfo::from_der(new_cert.public_key().raw).map_err(IssueError::Signing)?;
     let crossed = params.signed_by(&key, &issuer).map_err(IssueError::Signing)?;
@@ -185,7 +189,8 @@ pub fn parse_cross_sign_response(
     rand: &dyn Rand,
 ) -> Result<String, RejectedRoot> {
     let unusable = |e: &dyn std::fmt::Display| RejectedRoot::Unusable(e.to_string());
-    let returned = certificates(&parse_response(status, body).map_err(|e| unusable(&e))?).map_err(|e| unusable(&e))?;
+    let returned =
+        certificates(&parse_response(status, body)?).map_err(|e| ExternalCaError::Certificate(e.to_string()))?;
     let new_der = root_certificate(&new.cert_pem)?;
     let new_cert = parse(&new_der).map_err(|e| unusable(&e))?;
     let crossed = parse(&returned[0]).map_err(|e| unusable(&e))?;
@@ -229,7 +234,7 @@ fn verify_test_certificate(
         chain.extend(certificates(intermediate).map_err(|e| RejectedRoot::Unusable(e.to_string()))?);
     }
     verify_client_chain(&root_certificates(trusted_pem)?, &chain, now)?
-        .map_err(|e| RejectedRoot::Unusable(e.to_string()))
+        .map_err(|e| RejectedRoot::Unusable(format!("the chain of a test certificate failed verification: {e}")))
 }
 
 /// Copies a name. Returns `None` if the copy would be encoded differently.

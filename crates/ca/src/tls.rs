@@ -60,7 +60,7 @@ enum WrongServer {
     Node(NodeId),
     #[error(
         "the remote node's certificate is signed by the CA but lacks proof that a manager requested it (a valid \
-         swarm-grant-* subject alternative name)"
+         swarm-grant-* subject alternative name); it may have been obtained directly from the external CA"
     )]
     NotGranted,
     #[error("the remote node's certificate is {0}")]
@@ -210,7 +210,9 @@ fn finish_client(mut config: ClientConfig) -> Arc<ClientConfig> {
 }
 
 fn roots(roots_pem: &str) -> Result<Arc<RootCertStore>, TlsError> {
-    store_of(&root_certificates(roots_pem).map_err(|e| TlsError::Material(e.to_string()))?)
+    let certs = root_certificates(roots_pem)
+        .map_err(|e| TlsError::Material(format!("the swarm's root CA is invalid: {}", e.0)))?;
+    store_of(&certs)
 }
 
 fn store_of(certs: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, TlsError> {

@@ -33,7 +33,7 @@ pub enum InvalidToken {
     )]
     Malformed,
     /// The version is unsupported.
-    #[error("invalid join token: its version is not 1, the only version that this release supports")]
+    #[error("invalid join token: its version is not 1; get a token from a Swarmlite manager with `swarm join-token`")]
     Version,
     /// The digest is malformed.
     #[error("invalid join token: its digest is not {DIGEST_CHARS} characters of 0-9 and a-z")]

@@ -3,7 +3,7 @@
 use crate::authority::{IssueError, serial, validity as validity_from};
 use crate::peer::{parse, validity};
 use crate::pem_file::{PemFile, normalize_markers};
-use crate::tls::{ClockTime, provider};
+use crate::tls::{ClockTime, TlsError, provider};
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -23,6 +23,9 @@ pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 pub const ACME_PORT_SUFFIX: &str = ":443";
 /// The validity of a self-signed certificate. A long period is harmless, because no client trusts the certificate.
 const SELF_SIGNED_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// The advice for a file that lacks the certificate or the key.
+const BUNDLE_ADVICE: &str =
+    ": provide the certificate, its intermediate certificates and the private key in one PEM file";
 
 /// The AES-128 cipher suites, for processors with AES instructions.
 const AES_128: [CipherSuite; 3] = [
@@ -52,13 +55,16 @@ pub struct WebCertificate {
 
 /// An error from parsing a web site's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}: provide the certificate, its intermediate certificates and the private key in one PEM file")]
-pub struct InvalidWebCertificate(String);
+#[error("{reason}{advice}")]
+pub struct InvalidWebCertificate {
+    reason: String,
+    advice: &'static str,
+}
 
 impl InvalidWebCertificate {
     /// Returns the reason without the advice on PEM files.
     pub fn reason(&self) -> &str {
-        &self.0
+        &self.reason
     }
 }
 
@@ -117,12 +123,15 @@ impl WebServerConfigs {
 ///
 /// # Errors
 /// Fails if no root is usable.
-pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, rustls::Error> {
+pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, TlsError> {
     let mut roots = RootCertStore::empty();
     let roots_pem = normalize_markers(&String::from_utf8_lossy(roots_pem));
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(roots_pem.as_bytes()).flatten());
     if roots.is_empty() {
-        return Err(rustls::Error::General("the manager's trust store has no usable CA certificate".into()));
+        return Err(TlsError::Material(
+            "the manager's system trust store has no usable CA certificate: reinstall the package ca-certificates"
+                .into(),
+        ));
     }
     let config = ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(clock)))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?;
@@ -187,9 +196,10 @@ impl WebCertificate {
     /// # Errors
     /// Fails if a part is missing or the parts do not match.
     pub fn parse(pem: &[u8]) -> Result<WebCertificate, InvalidWebCertificate> {
-        let invalid = |reason: String| InvalidWebCertificate(reason);
-        let key = PemFile::parse(pem).and_then(|file| file.with_key(&file));
-        let key = key.map_err(|error| invalid(error.to_string()))?;
+        let invalid = |reason: String| InvalidWebCertificate { reason, advice: "" };
+        let file = PemFile::parse(pem).map_err(|error| invalid(error.to_string()))?;
+        let advice = if file.is_incomplete() { BUNDLE_ADVICE } else { "" };
+        let key = file.with_key(&file).map_err(|error| InvalidWebCertificate { reason: error.to_string(), advice })?;
         let leaf = key.end_entity_cert().map_err(|error| invalid(error.to_string()))?;
         let leaf = parse(leaf).map_err(|error| invalid(format!("its first certificate is {error}")))?;
         let names = leaf.subject_alternative_name().ok().flatten();

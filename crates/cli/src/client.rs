@@ -32,9 +32,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest response that the client buffers in memory.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// The advice for a TLS handshake that either side rejected.
-const MUTUAL_TLS_HINT: &str = "Mutual TLS is required: --tlscacert must be the CA that signed the daemon's \
-    certificate, and --tlscert (with --tlskey) must be signed by the CA in the daemon's --api-tls-ca";
 
 /// The address of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,9 +73,9 @@ pub(crate) enum InvalidHost {
 /// The error of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// No daemon is listening at the address.
-    #[error("Cannot connect to the Swarmlite daemon at {0}. Is the swarmlite daemon running?")]
-    NoDaemon(Host),
+    /// No daemon could be reached. Holds the address, followed by the cause or by advice.
+    #[error("Cannot connect to the Swarmlite daemon at {0}")]
+    NoDaemon(String),
     /// The user has no permission to use the socket.
     #[error(
         "permission denied while trying to connect to the Swarmlite daemon socket at {0}. Run the command as root, or as a \
@@ -207,11 +204,27 @@ fn timeout_note(operation: &str) -> &'static str {
     if operation.starts_with("GET ") { "" } else { "; the request may or may not have taken effect" }
 }
 
-/// Returns the TLS alert with which the server rejected this client, or `None` for any other error.
+/// Describes a failed TLS handshake, with advice for the side whose certificate was rejected.
+fn tls_failure(error: &std::io::Error) -> String {
+    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            format!("{error}; --tlscacert must be the CA that signed the daemon's certificate")
+        }
+        Some(rustls::Error::InvalidCertificate(_)) => format!("the daemon's certificate failed verification: {error}"),
+        Some(rustls::Error::AlertReceived(_)) => format!(
+            "the daemon rejected this client ({error}); --tlscert must be a valid client certificate signed by the CA \
+             in the daemon's --api-tls-ca"
+        ),
+        _ => format!("TLS handshake failed: {error}"),
+    }
+}
+
+/// Describes the TLS alert with which the server rejected this client. Returns `None` for any other error.
 fn tls_alert(error: &hyper::Error) -> Option<String> {
     let io = error.source()?.downcast_ref::<std::io::Error>()?;
-    match io.get_ref()?.downcast_ref()? {
-        alert @ rustls::Error::AlertReceived(_) => Some(alert.to_string()),
+    match io.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::AlertReceived(_) => Some(tls_failure(io)),
         _ => None,
     }
 }
@@ -383,7 +396,7 @@ impl Client {
                 // With socket activation, systemd accepts the connection even if the daemon fails to start.
                 if std::io::stderr().is_terminal() {
                     eprintln!(
-                        "Waiting for the daemon to respond. If it fails to start, check `journalctl -u swarmlite`."
+                        "Waiting for the daemon to respond. For its log, run `journalctl -u swarmlite` on its host."
                     );
                 }
                 work.await
@@ -429,7 +442,7 @@ impl Client {
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port requires TLS, use --tlsverify")),
             // The server verifies the client certificate only after the client has finished its side of the handshake.
             // A rejection therefore appears here and not in `connect`.
-            (_, Some(alert)) => ClientError::Tls { host: self.host(), reason: format!("{alert}. {MUTUAL_TLS_HINT}") },
+            (_, Some(reason)) => ClientError::Tls { host: self.host(), reason },
             _ => broken(e.to_string()),
         })?;
         if response.status().is_success() {
@@ -459,12 +472,16 @@ impl Client {
             connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
         let stream = connected.map_err(|e| match e.kind() {
             std::io::ErrorKind::PermissionDenied => ClientError::Denied(self.host.clone()),
-            _ => ClientError::NoDaemon(self.host.clone()),
+            // A DNS failure or a timeout says nothing about whether a remote daemon is running.
+            kind if kind != std::io::ErrorKind::ConnectionRefused && matches!(self.host, Host::Tls { .. }) => {
+                ClientError::NoDaemon(format!("{}: {e}", self.host))
+            }
+            _ => ClientError::NoDaemon(format!("{}. Is the swarmlite daemon running?", self.host)),
         })?;
         let (Host::Tls { name, .. }, Some(tls)) = (&self.host, &self.tls) else { return Ok(stream) };
         let no_tls = |reason: String| ClientError::Tls { host: self.host(), reason };
         match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect(name, stream)).await {
-            Ok(done) => done.map_err(|e| no_tls(format!("{e}. {MUTUAL_TLS_HINT}"))),
+            Ok(done) => done.map_err(|e| no_tls(tls_failure(&e))),
             Err(_) => Err(no_tls(format!("TLS handshake timed out after {CONNECT_TIMEOUT:?}"))),
         }
     }
@@ -522,8 +539,10 @@ impl ResponseStream {
 
 /// Decodes a JSON response. `operation` names the request in errors.
 pub(crate) fn decode<T: DeserializeOwned>(operation: &str, bytes: &[u8]) -> Result<T, ClientError> {
-    serde_json::from_slice(bytes)
-        .map_err(|e| ClientError::InvalidResponse { operation: operation.to_owned(), reason: e.to_string() })
+    serde_json::from_slice(bytes).map_err(|e| ClientError::InvalidResponse {
+        operation: operation.to_owned(),
+        reason: format!("cannot decode the JSON body: {e}"),
+    })
 }
 
 fn error_message(body: &[u8]) -> Option<String> {

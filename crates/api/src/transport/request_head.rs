@@ -181,7 +181,8 @@ fn body_length(headers: &[httparse::Header<'_>]) -> Result<BodyLength, Failure> 
         (Some(one), None) if one.eq_ignore_ascii_case(b"chunked") => {
             return Ok(BodyLength::Chunked(ChunkState::Size(0)));
         }
-        (Some(other), _) => {
+        (Some(_), Some(_)) => return Err(Failure::new(501, "too many Transfer-Encoding headers: send only one")),
+        (Some(other), None) => {
             let text = format_args!("unsupported transfer encoding {:?}: only chunked is supported", excerpt(other));
             return Err(Failure::new(501, text));
         }

@@ -51,7 +51,7 @@ impl TimeoutStream {
     pub(crate) fn check_expiry(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match self.expiry.as_mut().map(|expiry| expiry.as_mut().poll(cx)) {
             Some(Poll::Ready(())) => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "the client's certificate has expired"))
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the client's certificate expired during the connection"))
             }
             Some(Poll::Pending) | None => Ok(()),
         }

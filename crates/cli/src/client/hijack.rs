@@ -48,7 +48,9 @@ impl Client {
         }
         let body = self.collect(response.into_body(), operation).await?;
         if status.is_success() {
-            let reason = format!("expected HTTP 101 to open an interactive stream, got HTTP {status}");
+            let reason = format!(
+                "expected HTTP 101 to open an interactive stream, got HTTP {status}; the request may have taken effect"
+            );
             return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
         }
         let message = error_message(&body).unwrap_or_else(|| status.to_string());

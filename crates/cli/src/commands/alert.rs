@@ -95,7 +95,8 @@ async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
         )),
         None if !args.quiet && args.format.is_none() => {
             ctx.note(
-                "Alerts are not sent anywhere. Set a webhook with `swarmlite swarm update --alert-secret SECRET`.",
+                "Alerts are not sent anywhere. Store a webhook URL in a secret, then run \
+                 `swarmlite swarm update --alert-secret SECRET`.",
             );
         }
         _ => {}

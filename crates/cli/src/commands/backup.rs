@@ -7,8 +7,8 @@ use crate::error::CliError;
 use crate::format::count;
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
-use node::backup::{BACKUP_BYTES_MAX, Backup, BackupKey};
-use node::{DATA_PATH_PORT, GOSSIP_PORT, NodeConfig};
+use node::backup::{BACKUP_BYTES_MAX, Backup, BackupKey, RestoreError};
+use node::{AddrError, DATA_PATH_PORT, GOSSIP_PORT, NodeConfig};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -121,7 +121,7 @@ pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), Cli
         BackupCommand::Upload(flags) => volume::upload_state(ctx, flags).await,
         BackupCommand::Verify(args) => {
             let backup = open(ctx, &args.file, &args.key).await?;
-            ctx.line(describe(&backup))
+            ctx.line(format_args!("{} The backup is valid.", describe(&backup)))
         }
     }
 }
@@ -160,7 +160,10 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
         path.display(),
         written.len()
     ))?;
-    ctx.line("The backup contains the entire swarm state, including the root CA key, the join tokens, the unlock key and all secrets.")?;
+    ctx.line(
+        "The encrypted backup contains the entire swarm state, including the root CA key, the join tokens, the \
+         unlock key and all secrets.",
+    )?;
     if is_new {
         ctx.line(format_args!(
             "\nYou need this key to restore the backup. It is not stored anywhere and will not be shown again:\n\n    {}\n\nStore the key separately from the backup file.",
@@ -184,9 +187,9 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
     };
     let restored = node::backup::restore_on_host(&file, &key, &config).await;
     let restored = restored.map_err(|e| {
-        let text = e.to_string();
-        let hint = if text.contains("IP address to advertise") { " - specify one with --advertise-addr" } else { "" };
-        CliError::text(format!("{text}{hint}"))
+        let needs_address = matches!(e, RestoreError::Addr(AddrError::Ambiguous(_) | AddrError::NoAddress));
+        let hint = if needs_address { " - specify one with --advertise-addr" } else { "" };
+        CliError::text(format!("{e}{hint}"))
     })?;
     // Decrypt the file again to list the former managers. The restored state lists only the new manager.
     let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
