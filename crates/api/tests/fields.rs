@@ -142,9 +142,7 @@ async fn invalid_fields_return_docker_errors() {
         (
             generic(json!({"DiscreteResourceSpec": {"Kind": "GPU", "Value": -1}})),
             400,
-            format!(
-                "{INVALID}invalid generic-resource request `GPU=-1`: it requires a kind and a non-negative amount"
-            ),
+            format!("{INVALID}invalid generic-resource request `GPU=-1`: it requires a kind and a non-negative amount"),
         ),
         (
             with("/TaskTemplate/Resources", json!({"SwapBytes": 1})),
@@ -170,7 +168,7 @@ async fn invalid_fields_return_docker_errors() {
         (
             in_container("Privileges", json!({"Seccomp": {"Mode": "custom", "Profile": "eA=="}})),
             400,
-            "invalid Privileges.Seccomp: the mode custom needs a profile: set Profile to a base64-encoded seccomp profile in JSON"
+            "invalid Privileges.Seccomp: the mode custom requires Profile to be a valid JSON object, base64-encoded"
                 .into(),
         ),
         (

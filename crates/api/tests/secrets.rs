@@ -391,7 +391,7 @@ async fn invalid_references_return_docker_errors() {
         world.post("/services/create", &using("web", secrets, configs)).await.is(400, &format!("{RPC} {expected}"));
     }
     for (reference, expected) in [
-        (json!({"ConfigID": c, "ConfigName": "site"}), "either File or Runtime should be set"),
+        (json!({"ConfigID": c, "ConfigName": "site"}), "invalid Config: either File or Runtime should be set"),
         (
             edit(conf(), "/File/Mode", 1.into())
                 .as_object_mut()
@@ -400,7 +400,7 @@ async fn invalid_references_return_docker_errors() {
                     json!(o)
                 })
                 .expect("an object"),
-            "cannot specify both File and Runtime",
+            "invalid Config: cannot specify both File and Runtime",
         ),
     ] {
         world.post("/services/create", &using("web", json!([]), json!([reference]))).await.is(400, expected);

@@ -133,11 +133,7 @@ async fn long_stack_name_deploys_without_record() {
     let name = "s".repeat(49);
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", &name], FILE).await;
     assert_eq!(run.code, Some(0), "{}", run.stderr);
-    assert!(
-        run.stderr.contains("cannot be recorded for `stack rollback`: the stack name is too long"),
-        "{}",
-        run.stderr
-    );
+    assert!(run.stderr.contains("rollback` cannot undo this deployment: the stack name is too long"), "{}", run.stderr);
     assert!(daemon.requests().iter().any(|(line, _)| line.contains("/services/create")));
 }
 

@@ -416,7 +416,7 @@ fn extension_flags_become_labels() {
         (&["--restart-backoff", "x"], "invalid argument \"x\" for \"--restart-backoff\" flag: must be one of on, off"),
         (
             &["--gpus", "0"],
-            "invalid argument \"0\" for \"--gpus\" flag: invalid GPU request \"0\": expected all, a number, or device=ID,ID",
+            "invalid argument \"0\" for \"--gpus\" flag: invalid GPU request \"0\": expected all, a number from 1 to 1024, or device=ID,ID",
         ),
         (&["--shm-size", "x"], "invalid argument \"x\" for \"--shm-size\" flag: invalid size: 'x'"),
     ] {
