@@ -125,7 +125,11 @@ pub(crate) async fn run(
             tracing::warn!("{ended}");
             continue;
         }
-        tracing::info!("no session with a manager, reconnecting: {ended}");
+        match ended {
+            // Reconnecting may not help, for example if the assignments exceed a limit.
+            SessionEnd::InvalidUpdate(_) => tracing::warn!("no session with a manager, reconnecting: {ended}"),
+            _ => tracing::info!("no session with a manager, reconnecting: {ended}"),
+        }
         session.context.connector.failed(&ended.to_string());
         if open_since.is_some_and(|since| since.elapsed() > STABLE_SESSION_AGE) {
             failures = 0;

@@ -121,7 +121,9 @@ pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), Cli
         BackupCommand::Upload(flags) => volume::upload_state(ctx, flags).await,
         BackupCommand::Verify(args) => {
             let backup = open(ctx, &args.file, &args.key).await?;
-            ctx.line(format_args!("{} The backup is valid.", describe(&backup)))
+            ctx.line(describe(&backup))?;
+            ctx.note("The backup is valid.");
+            Ok(())
         }
     }
 }

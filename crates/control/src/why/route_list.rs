@@ -148,7 +148,7 @@ pub(super) fn redacted(error: &LabelError) -> String {
     let parts = message.split_once('`').and_then(|(before, rest)| Some((before, rest.rsplit_once('`')?)));
     let is_advice = |quoted: &str| quoted.starts_with("swarmlite swarm update --") && !quoted.contains('`');
     match parts.filter(|(_, (quoted, _))| !is_public && !is_advice(quoted) && !key.contains(quoted)) {
-        Some((before, (_, after))) => format!("label {}: {before}`...`{after}", error.label),
+        Some((before, (_, after))) => format!("label {}: {before}[redacted]{after}", error.label),
         None => format!("label {}: {message}", error.label),
     }
 }
