@@ -147,6 +147,10 @@ async fn report_success(ctx: &Context, operation: &VolumeOperation, quiet: bool)
         volumes.push(get_with_retries(ctx, &path(&volume.name), &[]).await?);
     }
     describe::success(operation, &volumes, ctx.now()).iter().try_for_each(|line| ctx.line(line))?;
+    if let Some(failure) = operation.last_failure.as_ref().filter(|_| operation.phase == "finished") {
+        let context = if operation.kind == "backup" { "old backups were not deleted: " } else { "" };
+        ctx.note(format_args!("Warning: {context}{}", failure.error));
+    }
     let Some(node) = node_of_tasks(operation) else { return Ok(()) };
     let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
     let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect();
