@@ -235,3 +235,13 @@ async fn empty_results_are_explained() {
     let run = daemon.run(&["volume", "rm", "--force", "row"]).await;
     assert_eq!(run.stdout, "Removed volume row, which had no known data on any node.\n");
 }
+
+#[tokio::test]
+async fn backup_warns_when_old_backups_were_kept() {
+    let mut finished = operation("backup", "finished", "succeeded");
+    finished["LastFailure"] = json!({"Error": "volume rows is much smaller"});
+    let daemon = daemon().on("POST /swarmlite/volumes/rows/backup", Reply::json(finished));
+    let run = daemon.run(&["volume", "backup", "rows"]).await;
+    let warning = "Warning: old backups were not deleted: volume rows is much smaller\n";
+    assert_eq!((run.stderr.as_str(), run.code), (warning, Some(0)));
+}

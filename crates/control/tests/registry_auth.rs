@@ -50,7 +50,7 @@ fn renewal_keeps_rollback_target_with_another_image() {
 fn renewal_does_not_rerun_completed_job() {
     let mut world = World::with_nodes(1);
     let id = world.create_service_with("migrate", 1, image("web:1"), |spec| spec.mode = Mode::GlobalJob);
-    world.settle();
+    world.run();
     let task = world.running(&id)[0].id.clone();
     world.set_status(&task, TaskState::Complete);
     world.settle();

@@ -131,7 +131,8 @@ pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
     let repository =
         if last.contains(':') { &name[..name.len() - last.len() + last.find(':').unwrap_or(last.len())] } else { name };
     let path = repository.split_once('/').filter(|(host, _)| host.contains(['.', ':']) || *host == "localhost");
-    if path.map_or(repository, |(_, path)| path).contains(|c: char| c.is_ascii_uppercase()) {
+    let has_uppercase = path.map_or(repository, |(_, path)| path).contains(|c: char| c.is_ascii_uppercase());
+    if has_uppercase && docker_api::is_reference(&image.to_ascii_lowercase()) {
         return Err(CliError::text(format!(
             "invalid reference format: repository name ({repository}) must be lowercase"
         )));
