@@ -15,7 +15,7 @@ const PATH: &str = "/swarmlite/rebalance";
 pub(crate) struct RebalanceArgs {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Services to rebalance (default all)
+    /// Services to rebalance (default: all replicated services)
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 }
@@ -27,11 +27,13 @@ pub(crate) async fn run(ctx: &Context, args: RebalanceArgs) -> Result<(), CliErr
         return plan::post(ctx, PATH, &[], &request, &[]).await;
     }
     let response = ctx.client.post(PATH, &[], &request).await?;
+    let names: String = request.services.iter().flat_map(|name| [" ", name.as_str()]).collect();
     let started: RebalanceRequest =
         if response.is_empty() { request } else { decode(&format!("POST {PATH}"), &response)? };
     match started.services.as_slice() {
+        [] if !response.is_empty() => ctx.line("There are no replicated services to rebalance.")?,
         [] => ctx.line("Rebalancing all services, one task per service at a time.")?,
         some => ctx.line(format!("Rebalancing {}, one task per service at a time.", some.join(", ")))?,
     }
-    ctx.line("Use `swarmlite node rebalance --plan` to see the remaining moves.")
+    ctx.line(format!("Use `swarmlite node rebalance --plan{names}` to see the remaining moves."))
 }

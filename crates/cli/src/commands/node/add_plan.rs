@@ -89,10 +89,11 @@ impl<'a> Setup<'a> {
         let member = facts.membership();
         if member.is_some_and(|member| !target.includes(member)) {
             let problem = if facts.is_migrating {
-                "it is already a member of a Swarmlite swarm: run `swarmlite swarm leave` on it"
+                "it is already a member of a Swarmlite swarm: run `swarmlite swarm leave` on it (if it is a manager, \
+                 demote it first or add --force)"
             } else {
                 "it is a member of another swarm: select that swarm with --context or -H, or run \
-                 `swarmlite swarm leave` on the machine"
+                 `swarmlite swarm leave` on the machine (if it is a manager, demote it first or add --force)"
             };
             problems.push(problem.into());
         }

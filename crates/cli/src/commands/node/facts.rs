@@ -153,7 +153,8 @@ impl Facts {
         if let Some((version, swarm_mode)) = &self.engine {
             if !matches!(swarm_mode.as_str(), "" | "inactive") {
                 problems.push(
-                    "its Docker Engine is in swarm mode: use `swarmlite migrate`, or run `docker swarm leave` on it"
+                    "its Docker Engine is in swarm mode: use `swarmlite migrate`, or run `docker swarm leave` on it \
+                     (if it is a manager, demote it first or add --force)"
                         .into(),
                 );
             }

@@ -58,7 +58,9 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
     let swarm: Value = ctx.client.get("/swarm", &[]).await?;
     let is_off = |label: &str| matches!(swarm["Spec"]["Labels"][label].as_str(), None | Some("" | "off"));
     if is_off("swarmlite.acme.server") {
-        ctx.note("To renew these certificates, set an ACME server: swarmlite swarm update --acme-server letsencrypt");
+        ctx.note(
+            "To obtain and renew certificates, set an ACME server: swarmlite swarm update --acme-server letsencrypt",
+        );
     }
     if has_wildcard && is_off("swarmlite.acme.dns-provider") {
         ctx.note(

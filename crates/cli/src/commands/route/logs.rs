@@ -24,7 +24,7 @@ pub(crate) struct LogsArgs {
     /// Format output: 'text', 'json' or a Go template
     #[arg(long, value_name = "string", default_value = "text")]
     format: String,
-    /// Only show the requests that this node received
+    /// Only show the requests that the given node received
     #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
     /// Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)

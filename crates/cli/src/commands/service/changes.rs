@@ -148,8 +148,8 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
             None => ports.push(new),
             Some(port) if new.host_ips.is_empty() && !port.host_ips.is_empty() => {
                 return Err(CliError::text(format!(
-                    "cannot add port {0}: the port is bound to {1}; to open it on all addresses, run the command again \
-                     and add --publish-rm {0}",
+                    "cannot add port {0}: the port is already bound to {1}; to replace it with one that is open on \
+                     all addresses, run the command again and add --publish-rm {0}",
                     opts::long_form(port),
                     opts::host_prefixes(port).join(", ")
                 )));

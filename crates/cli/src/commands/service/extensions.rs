@@ -79,10 +79,10 @@ pub(super) fn check(flags: &Flags, is_job: bool, spec: &ServiceSpec) -> Result<(
         return Err(CliError::text("cron-job mode needs a schedule, such as --schedule \"0 3 * * *\""));
     }
     if scheduled && !is_job && flags.given("schedule") {
-        return Err(CliError::text("schedule can only be used with cron-job, replicated-job or global-job mode"));
+        return Err(CliError::text("--schedule can only be used with cron-job, replicated-job or global-job mode"));
     }
     match SCHEDULE_FLAGS.iter().find(|flag| flags.given(flag) && !scheduled) {
-        Some(flag) => Err(CliError::text(format!("{flag} can only be used with a schedule"))),
+        Some(flag) => Err(CliError::text(format!("--{flag} can only be used with a schedule"))),
         None => Ok(()),
     }
 }
