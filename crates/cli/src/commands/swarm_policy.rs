@@ -44,9 +44,10 @@ pub(crate) struct PolicyFlags {
     label_rm: Vec<String>,
     /// Set a swarm policy; an empty value removes it. Extra container permissions (denied by default):
     /// privileged=allow|deny, devices=PATH,PATH or *, shm-size=MAX_BYTES, gpus=allow|deny. Which API a container
-    /// reaches through a mounted Docker socket: docker-socket=swarm|engine. Behavior of a task whose volume's node is
-    /// down or drained: volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL,
-    /// sftp:USER@HOST:PATH or an absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state:
+    /// reaches through a mounted Docker socket: docker-socket=swarm|engine (Swarmlite's, the default, or Docker
+    /// Engine's). Behavior of a task whose volume's node is down or drained:
+    /// volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an
+    /// absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state, not of volumes:
     /// backup-schedule=CRON, backup-keep=last=3,daily=7 or all. Disk space: image-cleanup=on|off|DURATION (how long
     /// nodes keep unused images), log-rotation=on|off
     #[arg(long, value_parser = policy, value_name = "key=value")]

@@ -162,7 +162,8 @@ impl UnpinnedImage {
         let name = &spec.name;
         Some(match self.is_unauthorized {
             true => format!(
-                "the registry rejected the credentials for image {image}: service {name} keeps its current digest; run `docker login` and try again"
+                "the registry rejected the credentials for image {image}: service {name} keeps its current \
+                 digest; run `docker login` and try again. Other changes to the service are not affected"
             ),
             false => format!(
                 "image {image} could not be accessed on a registry to check for a newer version: service {name} keeps \

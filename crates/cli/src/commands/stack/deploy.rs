@@ -550,7 +550,9 @@ impl<'a> Deployment<'a> {
         let changed = desired.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
         for name in changed.collect::<BTreeSet<_>>() {
             self.ctx.note(format_args!(
-                "Note: volume {name} differs from the Compose file and is not updated on nodes where it exists: rename it, or back up its data and remove it from those nodes"
+                "Note: volume {name} differs from the Compose file and is not updated on nodes where it exists: \
+                 rename it, or back up its data and remove it from those nodes. Once the change is deployed, this \
+                 note is not repeated"
             ));
         }
     }

@@ -50,7 +50,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     if errors.is_empty() {
         return Ok(());
     }
-    ctx.note(format_args!("Note: this Compose configuration cannot be deployed:\n{}", to_cli_error(errors)));
+    ctx.note(format_args!("this Compose configuration cannot be deployed:\n{}", to_cli_error(errors)));
     Err(CliError::Silent(1))
 }
 

@@ -90,7 +90,8 @@ fn convert(ctx: &Context, name: &str, request: &StackDeployRequest) -> Result<St
 
 impl FileSource for RequestVariables<'_> {
     fn read(&self, _path: &str) -> io::Result<Vec<u8>> {
-        let text = "pasted YAML cannot refer to files: put the content into the YAML, or use `swarmlite stack deploy`";
+        let text = "pasted YAML cannot refer to files: put the content into the YAML (under `content:` for a secret \
+                    or config), or use `swarmlite stack deploy`";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 

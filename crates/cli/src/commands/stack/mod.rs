@@ -99,7 +99,7 @@ fn stack_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     if text.is_empty() || !text.chars().all(is_allowed) || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Err(format!(
-            "invalid stack name: \"{text}\": use only letters, digits, '_', '-' and '.', starting with a letter or digit"
+            "invalid stack name: \"{text}\": use only letters, digits, '_' and '-', starting with a letter or digit"
         ));
     }
     Ok(text.to_owned())

@@ -64,8 +64,10 @@ pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFla
     match operation.outcome.as_str() {
         "" => {
             let id = operation.volumes.first().map_or(&operation.id, |volume| &volume.name);
+            // After a failed request, the state of the operation is unknown.
+            let verb = if matches!(followed, Err(CliError::Client(_))) { "may still be running" } else { "continues" };
             ctx.note(format_args!(
-                "The {name} continues in the background. To cancel it, run `swarmlite volume cancel {id}`."
+                "The {name} {verb} in the background. To cancel it, run `swarmlite volume cancel {id}`."
             ));
             followed
         }

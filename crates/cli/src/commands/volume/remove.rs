@@ -21,7 +21,7 @@ pub(crate) struct RmArgs {
     /// deleted)
     #[arg(short, long)]
     force: bool,
-    /// Delete only the copies on this node
+    /// Delete only the copies on the given node
     #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
     /// Delete only the stale copies, which a move, a restore or a failover left behind

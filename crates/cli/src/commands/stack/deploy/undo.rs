@@ -25,9 +25,17 @@ impl Deployment<'_> {
         if !is_first && !created.contains(&("config", DeploymentRecord::name(stack))) {
             return CliError::text(format!("{error}\nThe services of stack {stack} were not changed."));
         }
+        // The rollback is already recorded as the latest deployment.
+        if self.is_rollback && !is_first {
+            return CliError::text(format!(
+                "{error}\nStack {stack} may be partly rolled back: deploy the earlier Compose file to finish. \
+                 Another `swarmlite stack rollback` would undo this rollback."
+            ));
+        }
         if !is_first {
             return CliError::text(format!(
-                "{error}\nStack {stack} may be partly updated: deploy it again, or run `swarmlite stack rollback {stack}`."
+                "{error}\nStack {stack} may be partly updated: deploy it again, or run \
+                 `swarmlite stack rollback {stack}` if `swarmlite stack deploy` recorded the previous deployment."
             ));
         }
         let services = self.ids.iter().map(|(name, id)| ("service", name, id));
