@@ -58,7 +58,8 @@ pub(crate) enum InvalidUpdate {
     #[error("the manager sent invalid network data: {0}; check that both run the same release")]
     BadNetwork(String),
     #[error(
-        "the manager sent {0} network records (services, containers and nodes); the limit is {MAX_NETWORK_RECORDS}"
+        "the manager sent {0} network records (services, containers and nodes); the limit per node is \
+         {MAX_NETWORK_RECORDS}"
     )]
     TooManyRecords(usize),
     #[error("the manager sent this node's task assignments out of sequence")]

@@ -400,7 +400,7 @@ async fn create_if_missing(
         }
         NetworkAction::NameConflict => {
             return Err(EngineError::Rejected(format!(
-                "this node's engine already has a local network named {name}: remove it on that node with \
+                "this node's engine already has a local network named {name}: remove it there with \
                  `docker network rm {name}`, or give the swarm network another name"
             )));
         }

@@ -75,12 +75,16 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     let mut client = rpc::exec_client(node.channel.clone());
     let mut from_manager = match client.answer(ReceiverStream::new(message_rx)).await {
         Ok(from_manager) => from_manager.into_inner(),
-        Err(status) => return tracing::debug!(call = call.id, "failed to answer an exec or volume request: {status}"),
+        Err(status) => {
+            let reason = rpc::describe(&status);
+            return tracing::debug!(call = call.id, "failed to answer a manager's exec or volume request: {reason}");
+        }
     };
     let done = if let Some(What::Volume(request)) = &call.what {
         serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await
     } else if over_limit {
-        Err(call_error(503, &format!("the target node is already running {MAX_CALLS} exec commands; try again later")))
+        let reason = format!("the target node is busy with {MAX_CALLS} exec or other requests; try again later");
+        Err(call_error(503, &reason))
     } else {
         tokio::select! {
             biased;
@@ -218,8 +222,8 @@ async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>,
     let query = persisted::decode(query).map_err(|error| {
         call_error(400, &format!("the node cannot decode the query: {error}; check that it runs the managers' release"))
     })?;
-    let reader =
-        node.context.networks.node.access_log.get().ok_or_else(|| call_error(501, "the node has no HTTP proxy"))?;
+    let reader = node.context.networks.node.access_log.get();
+    let reader = reader.ok_or_else(|| call_error(501, "the node's embedded engine cannot run the HTTP proxy"))?;
     let page = reader
         .read(query)
         .await

@@ -185,7 +185,8 @@ pub(crate) async fn clean_up(
         let response = match timeout(CHECK_TIMEOUT, client.check_images(request)).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
-                tracing::debug!("skipping image cleanup: failed to ask the manager which images are needed: {status}");
+                let reason = rpc::describe(&status);
+                tracing::debug!("skipping image cleanup: failed to ask the manager which images are needed: {reason}");
                 continue;
             }
             Err(_) => {

@@ -294,7 +294,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
         let dir = file.parent().unwrap_or(file);
-        tracing::warn!("failed to delete the agent's state files in {}: {error}", dir.display());
+        tracing::warn!("failed to delete the agent's obsolete state files in {}: {error}", dir.display());
     }
     let mut first_error = None;
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);

@@ -81,7 +81,8 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
         () = read => send.await,
     };
     if let Err(status) = sent {
-        tracing::debug!(subscription = subscription.id, "the manager stopped accepting task logs: {status}");
+        let reason = rpc::describe(&status);
+        tracing::debug!(subscription = subscription.id, "the manager stopped accepting task logs: {reason}");
     }
 }
 

@@ -203,7 +203,10 @@ impl StandaloneContainers {
                         .parse()
                         .map_or(AddressReply::Rejected(response.refusal), AddressReply::Allocated);
                 }
-                Ok(Err(status)) => tracing::debug!("failed to get a container's IP from a manager, retrying: {status}"),
+                Ok(Err(status)) => {
+                    let reason = rpc::describe(&status);
+                    tracing::debug!("failed to get a container's IP from a manager, retrying: {reason}");
+                }
                 Err(_) => tracing::debug!("failed to get a container's IP from a manager, retrying: timed out"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -233,7 +236,7 @@ impl AddressAllocator for StandaloneContainers {
             AddressReply::Allocated(address) => address,
             AddressReply::Rejected(reason) => return Err(format!("Could not attach to network: {reason}")),
             AddressReply::Unavailable => fallback()
-                .ok_or_else(|| format!("{NO_MANAGER}: start the container again when a manager is reachable"))?,
+                .ok_or_else(|| format!("{NO_MANAGER}: start or connect the container when a manager is reachable"))?,
         };
         self.allocated_here.lock().insert((address_request.network.clone(), allocated.addr()), Instant::now());
         self.pending.lock().insert((address_request.network, allocated.addr()), Instant::now());
@@ -380,7 +383,7 @@ impl Reporter {
         let request = proto::ReportPlacesRequest { session_id, places: encoded };
         match timeout(RPC_TIMEOUT, client.report_places(request)).await {
             Ok(Ok(_)) => self.last_report = Some((Instant::now(), attachments)),
-            Ok(Err(status)) => return Err(status.to_string()),
+            Ok(Err(status)) => return Err(rpc::describe(&status)),
             Err(_) => return Err(format!("no response within {RPC_TIMEOUT:?}")),
         }
         Ok(is_complete)

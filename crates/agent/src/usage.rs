@@ -154,7 +154,7 @@ impl Reporter<'_> {
                 tracing::debug!("the manager runs an older release that does not support resource usage reports");
                 std::future::pending().await
             }
-            Ok(Err(status)) => tracing::debug!("failed to report resource usage: {status}"),
+            Ok(Err(status)) => tracing::debug!("failed to report resource usage: {}", rpc::describe(&status)),
             Err(_) => tracing::debug!("failed to report resource usage: the manager did not respond in time"),
         }
     }

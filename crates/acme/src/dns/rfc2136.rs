@@ -56,17 +56,18 @@ pub(super) async fn apply(
     let env = &solver.env;
     let update = encode_update(env.rand.next_u64() as u16, change, record, solver.credentials.ttl)?;
     let request = sign(update, config, env.clock.unix_now())?;
+    let unresolved = |reason: String| format!("failed to resolve RFC2136_NAMESERVER: {reason}");
+    let servers = addresses(env, &config.server).await.map_err(unresolved)?;
     let (mut rejection, mut unreachable) = (None, None);
     // Another address may work even after an error response (RFC 2136, 4.6).
-    for server in addresses(env, &config.server).await.unwrap_or_default().into_iter().take(ADDRESSES_MAX) {
+    for server in servers.into_iter().take(ADDRESSES_MAX) {
         match exchange(env, server, &request).await.map(|response| check_response(config, &request, &response)) {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(reason)) => rejection = Some(format!("the update of the zone {} on {server} {reason}", record.zone)),
             Err(error) => unreachable = Some(error),
         }
     }
-    let unresolved = || "failed to resolve RFC2136_NAMESERVER, which must be HOST or HOST:PORT".to_owned();
-    Err(rejection.or(unreachable).unwrap_or_else(unresolved))
+    Err(rejection.or(unreachable).unwrap_or_else(|| unresolved("it has no IP address".to_owned())))
 }
 
 /// Checks that a response reports success and has a valid signature (RFC 8945, 5.4).
@@ -98,13 +99,14 @@ pub(super) fn check_response(config: &Rfc2136Config, request: &[u8], response: &
     Err(format!("was rejected with {code}: {remedy}"))
 }
 
-async fn addresses(env: &Env, server: &str) -> Option<Vec<SocketAddr>> {
+async fn addresses(env: &Env, server: &str) -> Result<Vec<SocketAddr>, String> {
     let (host, port) = match (server_address(server), server.split_once(':')) {
-        (Some(address), _) => return Some(vec![address]),
-        (None, Some((host, port))) => (host, port.parse().ok()?),
+        (Some(address), _) => return Ok(vec![address]),
+        (None, Some((host, port))) => (host, port.parse::<u16>().map_err(|_| "it must be HOST or HOST:PORT")?),
         (None, None) => (server, DNS_PORT),
     };
-    tokio::time::timeout(RESOLVE_TIMEOUT, env.net.resolve(host, port)).await.ok()?.ok()
+    let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, env.net.resolve(host, port)).await;
+    resolved.map_err(|_| "the lookup timed out")?.map_err(|error| error.to_string())
 }
 
 /// Encodes an update that adds or deletes one record (RFC 2136, 2.5.1 and 2.5.4).

@@ -104,7 +104,8 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
         let found = files.find(|f| f.id.kind() == kind && f.target.path.as_str() == target);
         found.ok_or_else(|| {
             ContentError::Template(format!(
-                "the template refers to {target:?}, which is not a secret or config target of the task"
+                "the template refers to {target:?}, which is not a {} target of the task",
+                kind.as_str()
             ))
         })
     };
@@ -202,7 +203,8 @@ impl Runner {
             files.put(&set_id, &new).await?;
             for signal in signals(&before, &directive.task) {
                 let Some(id) = &self.container else { break };
-                tracing::info!(task = %directive.task.id, ?signal, "secrets or configs were updated in place");
+                tracing::info!(task = %directive.task.id, ?signal, "signaling the container \
+                    because its secrets or configs were updated in place");
                 match self.context.engine.signal(id, signal.as_str()).await {
                     // Do not retry: the engine would reject the signal for as long as the task runs, and the files have
                     // already been updated.

@@ -55,7 +55,10 @@ fn check_state_key(settings: &SwarmBackup, credentials: Credentials) -> Result<(
     let secret = &settings.secret;
     match credentials.state_key {
         Some(key) => drop(Key::parse(KeyFormat::Backup, &key).map_err(|reason| {
-            Failure::invalid(format_args!("invalid SWARM_BACKUP_KEY in the backup secret {secret}: {reason}"))
+            Failure::invalid(format_args!(
+                "invalid SWARM_BACKUP_KEY in the backup secret {secret}: {reason}; use a key from \
+                 `swarmlite backup generate-key`"
+            ))
         })?),
         None if settings.schedule.is_some() => {
             return Err(Failure::invalid(format_args!(

@@ -13,8 +13,8 @@ pub(crate) fn diagnosis(w: ServiceExplanation) -> docker_api::Diagnosis {
     let mut lines = w.lines;
     match more {
         0 => {}
-        1 => lines.push("and 1 more task has not reached its desired state".into()),
-        _ => lines.push(format!("and {more} more tasks have not reached their desired state")),
+        1 => lines.push("1 unlisted task also has not reached its desired state".into()),
+        _ => lines.push(format!("{more} unlisted tasks also have not reached their desired state")),
     }
     docker_api::Diagnosis {
         service: DiagnosedService { id: w.service.to_string(), name: w.name },

@@ -202,7 +202,8 @@ fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Fail
     let Some(text) = labels.get(ROUTE_LABEL) else { return Ok(Vec::new()) };
     if mode.is_job() {
         return Err(Failure::invalid(format_args!(
-            "a job cannot have an HTTP route: remove the service label {ROUTE_LABEL}, or use the mode replicated or global"
+            "a job cannot have an HTTP route: remove the route (--route or the label {ROUTE_LABEL}), or use the mode \
+             replicated or global"
         )));
     }
     let invalid =
@@ -313,6 +314,8 @@ impl<'a> Labels<'a> {
             None => Ok(()),
             Some(unknown) => {
                 let unknown: String = unknown.chars().take(64).collect();
+                let mut known = known.to_vec();
+                known.sort_unstable();
                 Err(Failure::invalid(format_args!(
                     "unknown {} label {unknown}: the supported labels that start with {PREFIX} are {}",
                     self.kind,
