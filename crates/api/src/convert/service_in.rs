@@ -89,7 +89,8 @@ pub(crate) fn service_spec(
     }
     if spec.task.networks.iter().any(is_host_or_none) && !spec.routes.is_empty() {
         return Err(Failure::invalid(
-            "an HTTP route cannot be used with the network host or none: remove either that network or the label swarmlite.route",
+            "an HTTP route cannot be used with the network host or none: remove either that network or the route \
+             (--route or the label swarmlite.route)",
         )
         .into());
     }

@@ -23,7 +23,8 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
 pub(crate) async fn test(api: &Api, request: Request) -> Result<Reply, Failure> {
     let snapshot = api.read(&request).await?;
     let webhook = AlertSettings::of(&snapshot).webhook(&snapshot).ok_or_else(|| {
-        Failure::new(400, "the swarm has no webhook: set one with `swarmlite swarm update --alert-secret SECRET`")
+        let advice = "store its URL in a secret, and run `swarmlite swarm update --alert-secret SECRET`";
+        Failure::new(400, format_args!("the swarm has no webhook: {advice}"))
     })?;
     let sent = api.deps().swarm.send_test_alert(&webhook).await;
     sent.map(|()| empty()).map_err(|reason| Failure::new(502, format_args!("failed to send a test alert: {reason}")))

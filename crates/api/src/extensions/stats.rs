@@ -45,7 +45,7 @@ pub(crate) async fn history(api: &Api, request: &Request) -> Result<Reply, Failu
             Subject::Route(lookup::service(&snapshot, service)?.id.clone(), route.to_owned())
         }
         _ => {
-            let message = "invalid query for the usage history: specify a node, a service, or a service and a route";
+            let message = "invalid usage history query: specify node alone, service alone, or service and route";
             return Err(Failure::bad_request(message));
         }
     };

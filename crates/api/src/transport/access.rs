@@ -25,8 +25,9 @@ pub(crate) fn authorize(
         return Err(Failure::new(
             403,
             format_args!(
-                "permission denied: {method} {} requires administrator access, but the client certificate or login is read-only",
-                route.path
+                "permission denied: {method} {:.256} requires administrator access, but the client certificate or \
+                 login is read-only",
+                path.rest
             ),
         ));
     }

@@ -37,7 +37,9 @@ pub(super) async fn call(
     limit: Duration,
 ) -> Result<VolumeResponse, String> {
     if !state.node(id).is_some_and(|node| is_available(node)) {
-        return Err("the node is not ready, or runs an older release without volume backups and moves".into());
+        let is_ready = state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+        let reason = if is_ready { "runs an older release without volume backups and moves" } else { "is not ready" };
+        return Err(format!("the node {reason}"));
     }
     match timeout(limit, api.deps().swarm.call_volume(id, request)).await {
         Ok(result) => result.map_err(|failure| failure.message),

@@ -95,8 +95,8 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
 /// Describes the volumes that the source cannot send.
 fn obstacles(names: &[VolumeName], usage: &BTreeMap<VolumeName, VolumeUsage>, source: &str) -> Vec<String> {
     let obstacle = |name: &VolumeName| match usage.get(name) {
-        None => Some(format!("Volume {name} cannot be moved: it does not exist on node {source}.")),
-        Some(usage) => usage.unsupported.as_ref().map(|reason| format!("Volume {name} cannot be moved: {reason}.")),
+        None => Some(format!("Volume {name} cannot be moved: it does not exist on the source node {source}.")),
+        Some(usage) => usage.unsupported.as_ref().map(|reason| format!("The move would fail: {reason}.")),
     };
     names.iter().filter_map(obstacle).collect()
 }
