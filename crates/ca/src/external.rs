@@ -65,7 +65,10 @@ pub enum ExternalCaError {
     #[error("it rejected the request: {0}")]
     Rejected(String),
     /// The response does not follow the cfssl protocol.
-    #[error("its response (HTTP status {status}) is not from a cfssl signing service: {reason}; check the URL")]
+    #[error(
+        "its response (HTTP status {status}) is not from a cfssl signing service: {reason}; check the URL and that the \
+         CA is running"
+    )]
     InvalidResponse {
         /// The HTTP status.
         status: u16,
@@ -313,8 +316,8 @@ impl SigningRequest<'_> {
         let all = alt_names(&cert).map_err(|e| unusable(e.to_string()))?.len();
         if all != self.names.len() || !self.names.iter().all(|name| dns.contains(&name.as_str())) {
             return Err(unusable(format!(
-                "its names differ from the requested ones ({}); configure the external CA to issue exactly these \
-                 subject alternative names",
+                "its names differ from the requested ones ({}); configure the external CA to keep each request's \
+                 subject alternative names unchanged",
                 self.names.join(", ")
             )));
         }

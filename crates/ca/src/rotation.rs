@@ -2,7 +2,7 @@
 
 use crate::authority::{CertificateGrant, InvalidRoot, IssueError, LocalCa, root_certificate, serial};
 use crate::csr::{Csr, InvalidCsr, KeyError, NodeKey};
-use crate::encoding::{certificates, parse_single_block, pem_text};
+use crate::encoding::{PemError, certificates, parse_single_block, pem_text};
 use crate::external::{CfsslSignRequest, Extension, ExternalCaError, parse_response};
 use crate::peer::{parse, validity};
 use crate::root::root_certificates;
@@ -39,8 +39,9 @@ pub enum RejectedRoot {
     Certificate(String),
     /// The key cannot be read.
     #[error(
-        "the CA key cannot be used: it must be one unencrypted PKCS#8 key (`-----BEGIN PRIVATE KEY-----`), ECDSA P-256 or \
-         P-384, Ed25519 or RSA; `openssl pkcs8 -topk8 -nocrypt -in KEY` converts other formats"
+        "the CA key cannot be used: it must be one unencrypted PKCS#8 key (`-----BEGIN PRIVATE KEY-----`) with no \
+         text around it, ECDSA P-256 or P-384, Ed25519 or RSA; `openssl pkcs8 -topk8 -nocrypt -in KEY` converts \
+         other formats"
     )]
     Key,
     /// The certificate expires within a year.
@@ -78,12 +79,12 @@ pub enum RejectedRoot {
     #[error(transparent)]
     TrialCsr(#[from] InvalidCsr),
     /// TLS could not be set up to verify the test certificate.
-    #[error(transparent)]
+    #[error("cannot test the new root CA: {0}")]
     TrialTls(#[from] TlsError),
 }
 
 /// Validates a user-provided PEM root certificate and key. It signs a test certificate to check that nodes will accept
-/// certificates from this root. Text around the PEM blocks is dropped.
+/// certificates from this root. Text around the certificate is dropped, but text around the key is an error.
 ///
 /// # Errors
 /// Fails if the root is unusable.
@@ -102,7 +103,10 @@ pub fn validate_root(cert_pem: &str, key_pem: &str, now: Duration, rand: &dyn Ra
 /// # Errors
 /// Fails if the certificate is unusable.
 pub fn validate_root_certificate(cert_pem: &str, now: Duration) -> Result<String, RejectedRoot> {
-    let found = certificates(cert_pem).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
+    let found = certificates(cert_pem).map_err(|e| match e {
+        PemError::TooManyBlocks(_) => RejectedRoot::MultipleCertificates,
+        _ => RejectedRoot::Certificate(e.to_string()),
+    })?;
     if found.len() > 1 {
         return Err(RejectedRoot::MultipleCertificates);
     }
@@ -233,8 +237,13 @@ fn verify_test_certificate(
     if let Some(intermediate) = intermediate_pem {
         chain.extend(certificates(intermediate).map_err(|e| RejectedRoot::Unusable(e.to_string()))?);
     }
-    verify_client_chain(&root_certificates(trusted_pem)?, &chain, now)?
-        .map_err(|e| RejectedRoot::Unusable(format!("the chain of a test certificate failed verification: {e}")))
+    verify_client_chain(&root_certificates(trusted_pem)?, &chain, now)?.map_err(|e| match e {
+        // The root signed the leaf directly, so the leaf's issuer name must be an inexact copy of the root's subject.
+        rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer) if intermediate_pem.is_none() => {
+            RejectedRoot::Unusable(RejectedRoot::Subject.to_string())
+        }
+        _ => RejectedRoot::Unusable(format!("the chain of a test certificate failed verification: {e}")),
+    })
 }
 
 /// Copies a name. Returns `None` if the copy would be encoded differently.

@@ -46,7 +46,8 @@ pub enum InvalidToken {
 /// The manager's root certificate does not match the token. Nothing was sent to the manager.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "remote CA does not match fingerprint. Expected: {expected}, got: {got}. The token belongs to another cluster, or the connection to the manager is being intercepted; nothing was sent"
+    "remote CA does not match fingerprint. Expected: {expected}, got: {got}. The token belongs to another cluster or \
+     predates a root CA rotation, or the connection to the manager is being intercepted; nothing was sent"
 )]
 pub struct RootMismatch {
     /// The digest in the token.

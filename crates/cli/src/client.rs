@@ -78,8 +78,8 @@ pub(crate) enum ClientError {
     NoDaemon(String),
     /// The user has no permission to use the socket.
     #[error(
-        "permission denied while trying to connect to the Swarmlite daemon socket at {0}. Run the command as root, or as a \
-         user who may write to that socket"
+        "permission denied while trying to connect to the Swarmlite daemon socket at {0}{advice}",
+        advice = denied_advice(.0)
     )]
     Denied(Host),
     /// The daemon could not be reached over SSH, so the request was not sent.
@@ -199,19 +199,31 @@ impl fmt::Display for Host {
     }
 }
 
-/// Returns the end of a timeout message. Only a write has an unknown outcome.
+/// Returns the advice for a denied connection. Only a Unix socket has file permissions.
+fn denied_advice(host: &Host) -> &'static str {
+    match host {
+        Host::Unix(_) => ". Run the command as root, or as a user who may write to that socket",
+        _ => "",
+    }
+}
+
+/// Returns the end of the message for an unanswered request. Only a write has an unknown outcome.
 fn timeout_note(operation: &str) -> &'static str {
     if operation.starts_with("GET ") { "" } else { "; the request may or may not have taken effect" }
 }
 
 /// Describes a failed TLS handshake, with advice for the side whose certificate was rejected.
 fn tls_failure(error: &std::io::Error) -> String {
+    use rustls::AlertDescription::{InternalError, NoApplicationProtocol, ProtocolVersion, UnrecognisedName};
     use rustls::CertificateError::{BadSignature, UnknownIssuer};
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
             format!("{error}; --tlscacert must be the CA that signed the daemon's certificate")
         }
         Some(rustls::Error::InvalidCertificate(_)) => format!("the daemon's certificate failed verification: {error}"),
+        Some(rustls::Error::AlertReceived(
+            InternalError | NoApplicationProtocol | ProtocolVersion | UnrecognisedName,
+        )) => format!("TLS handshake failed: {error}"),
         Some(rustls::Error::AlertReceived(_)) => format!(
             "the daemon rejected this client ({error}); --tlscert must be a valid client certificate signed by the CA \
              in the daemon's --api-tls-ca"
@@ -443,7 +455,7 @@ impl Client {
             // The server verifies the client certificate only after the client has finished its side of the handshake.
             // A rejection therefore appears here and not in `connect`.
             (_, Some(reason)) => ClientError::Tls { host: self.host(), reason },
-            _ => broken(e.to_string()),
+            _ => broken(format!("{e}{}", timeout_note(&operation))),
         })?;
         if response.status().is_success() {
             return Ok(response);
@@ -504,7 +516,7 @@ impl Client {
             let broken = |e: hyper::Error| ClientError::Connection {
                 host: self.host(),
                 operation: operation.to_owned(),
-                reason: e.to_string(),
+                reason: format!("{e}{}", timeout_note(operation)),
             };
             if let Ok(data) = frame.map_err(broken)?.into_data() {
                 if bytes.len() + data.len() > MAX_RESPONSE_BYTES {

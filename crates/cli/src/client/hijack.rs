@@ -33,7 +33,7 @@ impl Client {
         let broken = |e: hyper::Error| ClientError::Connection {
             host: self.host(),
             operation: operation.to_owned(),
-            reason: e.to_string(),
+            reason: format!("{e}{}", super::timeout_note(operation)),
         };
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.map_err(broken)?;

@@ -196,12 +196,17 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
     // Decrypt the file again to list the former managers. The restored state lists only the new manager.
     let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
     ctx.line(describe(&backup))?;
+    let start = if data_dir == Path::new("/var/lib/swarmlite") {
+        format!("systemctl start swarmlite     # or swarmlite daemon --data-dir {}", data_dir.display())
+    } else {
+        format!("swarmlite daemon --data-dir {}", data_dir.display())
+    };
     ctx.line(format_args!(
-        "Restored into {}: node {} is the swarm's only manager, at {}.\n\nStart the daemon on that directory:\n\n    systemctl start swarmlite     # or swarmlite daemon --data-dir {}\n",
+        "Restored into {}: node {} is the swarm's only manager, at {}.\n\n\
+         Start the daemon on that directory:\n\n    {start}\n",
         data_dir.display(),
         restored.node_id,
-        restored.advertise_addr,
-        data_dir.display()
+        restored.advertise_addr
     ))?;
     if backup.state.volumes().next().is_some() {
         ctx.err_bytes(
