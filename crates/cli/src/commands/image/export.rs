@@ -97,7 +97,9 @@ pub(crate) async fn export(
     earlier: &[ExportedImage],
 ) -> Result<ExportedImage, CliError> {
     if !docker_api::is_reference(name) || name.contains('@') {
-        return Err(CliError::text(format!("invalid image name {name:?}: expected NAME or NAME:TAG in lowercase")));
+        return Err(CliError::text(format!(
+            "invalid image name {name:?}: expected NAME[:TAG], with NAME in lowercase"
+        )));
     }
     let (given, name) = (name, familiar_name(name));
     let failed = |error: io::Error| CliError::text(format!("cannot prepare image {name} for pushing: {error}"));

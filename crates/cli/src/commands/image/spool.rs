@@ -27,7 +27,7 @@ pub(super) struct SpooledBlob {
 pub(super) fn cannot_write(error: io::Error) -> io::Error {
     let dir = std::env::temp_dir();
     io::Error::other(format!(
-        "cannot write a temporary file in {}: {error}; free some space or set TMPDIR",
+        "cannot write a temporary file in {}: {error}; set TMPDIR to a writable directory with enough space",
         dir.display()
     ))
 }

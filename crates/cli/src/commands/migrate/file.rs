@@ -255,7 +255,7 @@ async fn read_key(ctx: &Context, path: &Path) -> Result<Key, CliError> {
 async fn open(ctx: &Context, path: &Path, key: &Key) -> Result<DockerSwarm, CliError> {
     migrate::decrypt(&read(ctx, path).await?, key).map_err(|error| {
         let check_key = if error == migrate::ReadError::WrongKey { "check the key, or " } else { "" };
-        cannot_read(path, format_args!("{error}; {check_key}export the swarm again"))
+        cannot_read(path, format_args!("{error}; {check_key}export the swarm to a new file with this release"))
     })
 }
 

@@ -116,6 +116,9 @@ impl Host<'_> {
         let problem = match info.swarm.local_node_state.as_str() {
             "active" if info.swarm.control_available => return Ok(info),
             "active" => "Docker Engine is a worker: use a manager".into(),
+            "inactive" if matches!(self, Host::Local) => {
+                "Docker Engine is not in a swarm: run the command on a manager of the Docker swarm".into()
+            }
             "inactive" => "Docker Engine is not in a swarm: use a manager of the Docker swarm, or the manager on \
                            which an earlier migration started"
                 .into(),

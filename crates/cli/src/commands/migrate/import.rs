@@ -65,7 +65,10 @@ pub(super) fn require_started(problems: &[String]) -> Result<(), CliError> {
     if problems.is_empty() {
         return Ok(());
     }
-    Err(CliError::text(format!("check these services with `swarmlite service why`:\n  {}", problems.join("\n  "))))
+    Err(CliError::text(format!(
+        "the migration is complete, but some services have problems; check them with `swarmlite service why`:\n  {}",
+        problems.join("\n  ")
+    )))
 }
 
 async fn send(ctx: &Context, request: &ImportRequest) -> Result<(), CliError> {

@@ -197,7 +197,7 @@ impl Migration {
         // the swarm is not in service.
         let Ok(Some(cluster)) = host.request::<ClusterInfo>("/swarm").await? else { return Ok(()) };
         if cluster.id != saved.cluster.id {
-            let advice = format!("run `docker swarm leave --force` on that node, and do not delete {DIRECTORY}");
+            let advice = format!("run `docker swarm leave --force` on that node and retry; do not delete {DIRECTORY}");
             return Err(self.manager().error(format!("Docker Engine is now in a different Docker swarm: {advice}")));
         }
         let nodes: Vec<Node> = host.get("/nodes").await?;

@@ -30,7 +30,7 @@ pub(super) async fn run(
             if !problems.is_empty() {
                 return Err(CliError::text(format!(
                     "{}\nNothing was changed. To undo anyway, add --force; tasks whose data has moved then start with \
-                     an outdated copy.",
+                     an outdated copy, and any nodes that joined later keep running their tasks.",
                     problems.join("\n")
                 )));
             }
