@@ -76,7 +76,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
     // Before this leader decides anything, it must apply everything that earlier leaders committed. Applying the log up
     // to a read index is enough: that index covers this term's first entry, and therefore all entries of earlier terms.
     while let Err(reason) = catch_up(leader).await {
-        tracing::debug!(reason, "this manager was elected leader and is waiting for a majority to confirm it");
+        tracing::debug!(reason, "this manager was elected leader but is not ready to lead; retrying");
         tokio::time::sleep(STEP_RETRY_DELAY).await;
     }
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));
@@ -139,14 +139,32 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
             }
             continue;
         };
-        tracing::info!(?step, "changing the managers' Raft membership");
+        let text = describe_step(&step, &leader.raft.view());
+        tracing::info!(step = text, "changing the managers' Raft membership");
         if let Err(reason) = apply_step(leader, store, term, &step).await {
-            tracing::warn!(?step, reason, "failed to change the managers' Raft membership; retrying");
+            tracing::warn!(step = text, reason, "failed to change the managers' Raft membership; retrying");
             if let MembershipChange::Promote { raft_id } = step {
                 deferred.insert(raft_id);
             }
             tokio::time::sleep(STEP_RETRY_DELAY).await;
         }
+    }
+}
+
+/// Describes a membership change for the log.
+fn describe_step(step: &MembershipChange, view: &RaftView) -> String {
+    let name = |raft_id: &u64| match view.nodes.get(raft_id) {
+        Some(member) => format!("node {} ({})", member.node_id, member.addr),
+        None => format!("the manager with Raft id {raft_id}"),
+    };
+    match step {
+        MembershipChange::TransferLeadership => "transfer leadership".to_owned(),
+        MembershipChange::Remove { raft_id } => format!("remove {}", name(raft_id)),
+        MembershipChange::AddLearner { raft_id, addr, node_id } => {
+            format!("add node {node_id} ({addr}) as a non-voter with Raft id {raft_id}")
+        }
+        MembershipChange::Promote { raft_id } => format!("make {} a voter", name(raft_id)),
+        MembershipChange::ClearManager { node_id } => format!("clear the manager status of node {node_id}"),
     }
 }
 

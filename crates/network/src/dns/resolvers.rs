@@ -111,7 +111,7 @@ impl Resolvers {
             match self.env.net.resolve(&format!("{address}%{zone}"), DNS_PORT).await.as_deref() {
                 Ok([found, ..]) => return *found,
                 found => {
-                    tracing::debug!(%address, zone, ?found, "ignoring a nameserver's unknown interface in resolv.conf")
+                    tracing::debug!(%address, zone, ?found, "using a resolv.conf nameserver without its unknown zone")
                 }
             }
         }

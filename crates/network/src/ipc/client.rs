@@ -131,7 +131,9 @@ impl DataPathLauncher {
             };
             if since.elapsed() >= START_TIMEOUT {
                 let socket = self.socket.display();
-                return Err(format!("cannot connect to the `swarmlite data-path` process at {socket}: {reason}"));
+                return Err(format!(
+                    "cannot connect to the automatically started `swarmlite data-path` process at {socket}: {reason}"
+                ));
             }
             // An exiting data path closes its connections first, and removes its socket once its tunnels are down. If
             // the socket is gone and no service manager will restart the process, start it without delay.
@@ -194,7 +196,10 @@ impl DataPathClient {
                 match replaces {
                     true => tracing::info!("restarting the data path process: its build differs from the daemon's"),
                     false => {
-                        tracing::warn!(%error, "lost the connection to the network data path process; restarting it")
+                        tracing::warn!(
+                            %error,
+                            "lost the connection to the network data path process; reconnecting or restarting it"
+                        )
                     }
                 }
             }

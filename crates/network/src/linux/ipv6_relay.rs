@@ -83,7 +83,7 @@ impl Ipv6Relay {
                     _ => tcp::serve(socket, backends, slots, tasks).await,
                 };
                 if let Err(error) = served {
-                    tracing::warn!(%error, "failed to serve published port {at}");
+                    tracing::warn!(%error, "failed to serve published port {at} over IPv6; not retrying");
                 }
             });
             self.listeners.insert((protocol, at), Listener { upstream, task });

@@ -195,7 +195,7 @@ pub async fn run_data_path(
     if let Ok(data_path) = &backend
         && let Err(error) = data_path.reconcile().await
     {
-        tracing::warn!(%error, "the data path process failed to apply network changes; retrying at its next start");
+        tracing::warn!(%error, "the data path process is exiting with network changes left for its next start");
     }
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
         tracing::warn!("some of the data path's background tasks did not stop in time");
@@ -259,7 +259,7 @@ async fn listen(path: &Path) -> Result<UnixListener, String> {
             path.display()
         )),
         Err(DaemonError::Socket { path, source }) => Err(format!(
-            "the daemon cannot listen on the network driver socket {}: {source}{}",
+            "cannot listen on the network driver socket {}: {source}{}",
             path.display(),
             if source.kind() == io::ErrorKind::PermissionDenied { "; run the daemon as root" } else { "" }
         )),

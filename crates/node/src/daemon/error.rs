@@ -120,8 +120,7 @@ pub enum DaemonError {
     },
     /// Raft has stopped.
     #[error(
-        "this manager cannot continue: Raft failed: {0}.{advice} Once the cause is fixed, restart the daemon \
-         unless systemd does; its containers keep running in the meantime",
+        "this manager cannot continue: {0}.{advice} Containers keep running; restart the daemon unless systemd does",
         advice = disk_advice(.0)
     )]
     Raft(String),
@@ -141,8 +140,9 @@ fn route_port_advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Returns advice if Raft stopped because of the disk, or an empty string otherwise.
+/// Returns advice if Raft stopped because of a full disk or damaged data, or an empty string otherwise.
 fn disk_advice(reason: &str) -> &'static str {
-    let is_disk_error = ["os error", "No space left", "damaged"].into_iter().any(|text| reason.contains(text));
-    if is_disk_error { " Free up space if its disk is full, or repair the disk." } else { "" }
+    let is_disk_error = ["No space left", "damaged"].into_iter().any(|text| reason.contains(text));
+    let advice = " Free up space if its disk is full; otherwise, see \"Full or damaged disks\" in the manual.";
+    if is_disk_error { advice } else { "" }
 }

@@ -3,6 +3,7 @@
 
 use crate::keys::gossip_keys::reported_keys;
 use crate::leader::task_runner::{DEFAULT_MIN_INTERVAL, LeaderTask, TaskAction, TaskInputs};
+use control::autopilot::AutopilotAction;
 use control::change::{attachment, network};
 use control::key_ring::RotationStep;
 use control::{autopilot, gossip_keys, tunnel_keys};
@@ -159,9 +160,23 @@ fn replace_managers(state: &Snapshot, inputs: &TaskInputs<'_>, now: Timestamp) -
         Some((change, step)) => TaskAction::Propose {
             change,
             done: "autopilot is changing the set of managers",
-            step: Some(format!("{step:?}")),
+            step: Some(describe_autopilot_step(state, &step)),
         },
         None => TaskAction::Idle(AUTOPILOT_INTERVAL),
+    }
+}
+
+/// Describes an autopilot step for the log.
+fn describe_autopilot_step(state: &Snapshot, step: &AutopilotAction) -> String {
+    let name = |id: &NodeId| match state.node(id).and_then(|node| node.description.as_ref()) {
+        Some(description) => format!("{} ({id})", description.hostname),
+        None => id.to_string(),
+    };
+    match step {
+        AutopilotAction::Promote { spare, lost } => format!("promote {} to replace {}", name(spare), name(lost)),
+        AutopilotAction::Demote { lost, spare } => format!("demote {}, replaced by {}", name(lost), name(spare)),
+        AutopilotAction::Revert { spare } => format!("demote the replacement {}", name(spare)),
+        AutopilotAction::Finish { spare } => format!("stop tracking {} as a replacement", name(spare)),
     }
 }
 

@@ -296,7 +296,8 @@ async fn forward(batch: watch::Sender<Batch>, peers: Peers, tasks: Tasks) {
             let request = request.clone();
             tasks.spawn("usage batch", async move {
                 if let Ok(Err(status)) = timeout(FORWARD_TIMEOUT, rpc::usage_client(channel).forward(request)).await {
-                    tracing::debug!(%node, "failed to forward resource usage reports to another manager: {status}");
+                    let reason = rpc::describe(&status);
+                    tracing::debug!(%node, "failed to forward resource usage reports to another manager: {reason}");
                 }
             });
         }
