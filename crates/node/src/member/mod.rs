@@ -21,7 +21,7 @@ use crate::storage::state::{Layout, Membership};
 use agent::{Agent, AgentConfig, NodeNetworks, SessionInfo, StateFileError};
 use api::{LocalState, LocalView, SwarmError};
 use ca::Identity;
-use control::change::network;
+use control::change::{Rejection, network};
 use gossip::{Gossip, GossipConfig, GossipError, GossipTimings, metadata_key};
 use model::{NodeDescription, NodeId, NodeState, RaftTicks, Role, Timestamp};
 use raft::RaftConfig;
@@ -359,9 +359,13 @@ impl Member {
         let id = self.context.env.rand.id25().parse().expect("id25 returns a valid ID");
         let created = network::initial_ingress(&new_cluster.cluster, id);
         let (cluster, ingress) = created.map_or_else(
-            |reason| {
+            |rejection| {
+                let reason = match rejection {
+                    Rejection::NoSubnet(error) => error.to_string(),
+                    other => format!("{other:?}"),
+                };
                 tracing::warn!(
-                    ?reason,
+                    reason,
                     "failed to create the ingress network, so services can publish ports only in host mode; create \
                      it with `swarmlite network create --driver overlay --ingress --subnet SUBNET ingress`"
                 );

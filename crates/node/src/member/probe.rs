@@ -130,7 +130,9 @@ impl Prober {
                     self.networks.fabric_error.as_ref().and_then(|t| t.borrow().as_ref().map(ToString::to_string));
                 DataPathReport::Probed { mtu, from, error: trouble }
             }
-            Err(error) => DataPathReport::Unavailable(format!("cannot open probe sockets on {data_path}: {error}")),
+            Err(error) => DataPathReport::Unavailable(format!(
+                "unconfirmed, because the check cannot open its probe sockets on {data_path}: {error}"
+            )),
         }
     }
 

@@ -74,7 +74,11 @@ impl Member {
             }
         });
         if let Err(e) = saved.await {
-            tracing::error!(error = %e, "failed to save this node's swarm membership because of an internal error");
+            tracing::error!(
+                error = %e,
+                "internal error while saving this node's swarm membership; a restart would use the last saved \
+                 manager addresses"
+            );
         }
     }
 }

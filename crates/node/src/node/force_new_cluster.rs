@@ -62,7 +62,8 @@ impl Node {
                 format!("failed to create a new cluster: {failed}; this manager is unchanged")
             }
             Err(reason) => self.mark_broken(format!(
-                "failed to create a new cluster: {failed}; this manager also failed to restart ({reason}): restart its daemon"
+                "failed to create a new cluster: {failed}; this manager also failed to restart ({reason}): fix the \
+                 cause and restart its daemon"
             )),
         };
         Err(SwarmError::Internal(text))

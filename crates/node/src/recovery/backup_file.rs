@@ -208,7 +208,7 @@ impl BackupHeader {
             return Err(BackupError::NotABackup);
         }
         if file.len() > BACKUP_BYTES_MAX {
-            return Err(damaged(format_args!("it is too large ({} bytes)", file.len())));
+            return Err(damaged(format_args!("it is larger than any valid backup ({} bytes)", file.len())));
         }
         let cut_off = || damaged("the file is truncated");
         let length = file[MAGIC.len()..].first_chunk::<4>().ok_or_else(cut_off)?;

@@ -34,7 +34,7 @@ fn end(operation: &VolumeOperation, is_restored: bool, now: Timestamp) -> Option
     let has_staging = matches!(operation.kind, OperationKind::Move | OperationKind::Restore { .. })
         && operation.phase != OperationPhase::Queued;
     let reason = match is_restored {
-        true => "the swarm state was restored to a point in time during this operation; check the volume's data",
+        true => "the swarm state was restored from a backup made during this operation; check the volume's data",
         false => "the swarm was re-created with --force-new-cluster during this operation; retry the operation",
     };
     Some(VolumeOperation {

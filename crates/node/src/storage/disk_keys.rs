@@ -55,7 +55,7 @@ pub enum RetireError {
     #[error("this node is being promoted or demoted")]
     RoleChanging,
     /// The node is stopping.
-    #[error("the node is stopping, so the rotation resumes at its next start")]
+    #[error("the node is stopping, so the retry waits until its next start")]
     Stopped,
     /// The key file could not be updated.
     #[error(transparent)]

@@ -358,6 +358,7 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // A peer's rejection is also `Unreachable` (see `status_error`), so log only the cause.
             let cause = match error {
                 RPCError::Unreachable(unreachable) => std::error::Error::source(unreachable),
+                RPCError::Network(network) => std::error::Error::source(network),
                 _ => None,
             };
             let error = cause.map_or_else(|| error.to_string(), |cause| cause.to_string());

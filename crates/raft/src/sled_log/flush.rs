@@ -192,8 +192,8 @@ impl Flusher {
             return;
         }
         if let Err(e) = self.write_fence(self.durable) {
-            tracing::warn!(error = %e, "failed to update the Raft log's integrity check file (FENCE); retrying at the next change");
-            // Treat the fence as up to date, so that the write is not retried until the next change.
+            tracing::warn!(error = %e, "failed to update the Raft log's integrity check file (FENCE); retrying later");
+            // Treat the fence as up to date, so that the write is not retried after every batch.
             self.fence = self.durable;
         }
     }
