@@ -56,7 +56,7 @@ export async function pin(task, input) {
     if (isUnchanged && !digest) task.ForceUpdate = (task.ForceUpdate ?? 0) + 1;
     return [
       `The registry denied access to ${tagged}. Each node will resolve the tag itself, so nodes may run different versions.`,
-      "For a private image, give the service credentials with --with-registry-auth.",
+      "For a private image, run docker login, then swarmlite service update --with-registry-auth SERVICE.",
     ];
   }
   if (!found?.Descriptor?.digest) {

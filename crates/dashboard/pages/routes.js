@@ -54,7 +54,7 @@ export function routes(main) {
   }
   draw();
   const stopRoutes = api.poll("/swarmlite/routes?stale=1", INTERVAL_MS, (found) => {
-    [all, emptyText] = [found, "No routes yet. Create a service with --route HOST, or with Traefik labels."];
+    [all, emptyText] = [found, "No routes yet. Use swarmlite service create --route HOST, or Traefik labels."];
     all.sort((a, b) => Number(b.Problems.length > 0) - Number(a.Problems.length > 0));
     draw();
   }, (error) => {

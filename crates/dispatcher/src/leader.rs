@@ -333,12 +333,13 @@ impl LeaderReports {
                 tracing::warn!(
                     silent = unresponsive,
                     ready,
-                    "more than half of the nodes became unresponsive at the same time: until they return, a node is marked down only after {MASS_FAILURE_PERIODS} missed heartbeats; check this manager's network"
+                    "more than half of the ready nodes went silent at the same time: until they return, a node is \
+                     marked down only after {MASS_FAILURE_PERIODS} missed heartbeats; check this manager's network"
                 )
             }
             None if self.has_warned.swap(false, Ordering::Relaxed) => {
                 tracing::info!(
-                    "enough of the unresponsive nodes have returned or are down; the normal heartbeat timeout \
+                    "enough of the silent nodes have returned or are down; the normal heartbeat timeout \
                      applies again"
                 )
             }

@@ -53,7 +53,7 @@ impl StatusQueue {
     pub(crate) async fn commit(&self, reports: Vec<ReportedStatus>) -> Result<(), Status> {
         let full = || {
             Status::resource_exhausted(format!(
-                "{MAX_PENDING_STATUSES} task statuses are already waiting for the leader; try again"
+                "{MAX_PENDING_STATUSES} task statuses are already waiting for the leader"
             ))
         };
         if self.pending.load(Ordering::Relaxed) + reports.len() > MAX_PENDING_STATUSES {
@@ -69,7 +69,7 @@ impl StatusQueue {
         match outcome.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
-            Err(_stopped) => Err(Status::unavailable("this manager is stopping")),
+            Err(_stopped) => Err(Status::unavailable("the manager is stopping")),
         }
     }
 }

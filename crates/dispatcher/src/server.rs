@@ -373,7 +373,7 @@ impl Shared {
                 }
                 changed = wake.changed() => match changed {
                     Ok(()) => is_woken = true,
-                    Err(_) => return Err(Status::unavailable("this manager is stopping")),
+                    Err(_) => return Err(Status::unavailable("the manager is stopping")),
                 },
                 () = tokio::time::sleep_until(deadline) => {
                     if deadline.elapsed() > period / 4 && deadline != extended_until {
@@ -444,7 +444,9 @@ impl Shared {
                 biased;
                 () = ended.cancelled() => return session_invalid(),
                 () = sender.closed() => return Status::cancelled("the agent disconnected"),
-                changed = wake.changed() => if changed.is_err() { return Status::unavailable("this manager is stopping") },
+                changed = wake.changed() => if changed.is_err() {
+                    return Status::unavailable("the manager is stopping");
+                },
                 () = sleep_until(due) => {}
             }
         }

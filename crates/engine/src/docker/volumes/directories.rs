@@ -62,7 +62,7 @@ pub(super) fn disk_space(dir: &Path) -> Option<crate::DiskSpace> {
 
 /// Returns a data directory's ID and whether it is empty. Fails if the directory cannot be exchanged.
 pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
-    let metadata = fs::symlink_metadata(data).map_err(failed("access the target node's existing copy in", data))?;
+    let metadata = fs::symlink_metadata(data).map_err(failed("access the target node's volume data in", data))?;
     let volumes = data.ancestors().nth(2).unwrap_or(data);
     if !metadata.is_dir() || metadata.dev() != fs::metadata(volumes).map_err(failed("access", volumes))?.dev() {
         return Err(VolumeFailure::permanent(format!(
