@@ -200,7 +200,7 @@ pub fn check_volume_name(name: &VolumeName) -> Result<(), VolumeFailure> {
 /// Returns the error for a volume that must exist but does not.
 pub(crate) fn no_such_volume(name: &VolumeName) -> VolumeFailure {
     VolumeFailure::permanent(format!(
-        "volume {name} does not exist in the node's engine; if it was removed, restore it from a backup"
+        "volume {name} does not exist in the node's engine; if it was removed and has a backup, restore it"
     ))
 }
 

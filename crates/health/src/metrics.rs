@@ -135,7 +135,7 @@ impl VolumeMetrics {
         let help = "Volumes of the swarm, by the health of their backups.";
         text.family("swarmlite_volumes", "gauge", help, labeled("backup", &self.by_backup_health));
         if let Some(age) = self.oldest_backup_age {
-            let help = "Longest time since the last backup, among the volumes with a backup schedule.";
+            let help = "Longest time since the last backup, among scheduled volumes with at least one backup.";
             text.single("swarmlite_volume_oldest_backup_age_seconds", "gauge", help, age.as_secs());
         }
         let help = "Copies of volumes that a failover, a move or a restore left behind.";

@@ -23,7 +23,7 @@ pub fn progress(state: &Snapshot) -> RolloutProgress {
     }
     describe_pending_nodes(state).map_or(RolloutProgress::Idle, |nodes| {
         RolloutProgress::Waiting(format!(
-            "external CA setup is incomplete: node certificates without proof of a manager's approval (attestation) \
+            "external CA setup is in progress: node certificates without proof of a manager's approval (attestation) \
              are still accepted; waiting for automatic certificate renewal on {nodes}"
         ))
     })

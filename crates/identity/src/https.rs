@@ -90,7 +90,8 @@ async fn system_roots(env: &Env) -> Result<Bytes, String> {
         }
     }
     Err(format!(
-        "this manager has no trusted CA certificates, because {} does not exist: install the package ca-certificates",
+        "this manager has no trusted CA certificates, because {} is missing or unreadable: install the package \
+         ca-certificates",
         TRUST_STORE_PATHS[0]
     ))
 }

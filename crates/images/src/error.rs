@@ -29,5 +29,5 @@ fn describe_unavailable(errors: &str) -> String {
     if errors.is_empty() {
         return "there is no other manager to supply the image: push the image again".to_owned();
     }
-    format!("no manager could supply the image ({errors}): push the image again, or start any manager that is down")
+    format!("no manager could supply the image ({errors}): push the image again, or if a manager is down, start it")
 }

@@ -99,5 +99,5 @@ pub fn decrypt<T: DeserializeOwned>(file: &[u8], key: &Key) -> Result<T, ReadErr
     let sealed = file.strip_prefix(MAGIC).ok_or(ReadError::Malformed("not written by `swarmlite migrate`"))?;
     let json = key.open(MAGIC, Bytes::copy_from_slice(sealed)).map_err(|_| ReadError::WrongKey)?;
     // Discard the parser's error, because it may quote a secret.
-    serde_json::from_slice(&json).map_err(|_| ReadError::Malformed("written by another Swarmlite version"))
+    serde_json::from_slice(&json).map_err(|_| ReadError::Malformed("the same Swarmlite version must write and read it"))
 }

@@ -132,17 +132,20 @@ pub enum HostAccessDenied {
     Privileged,
     /// A device.
     #[error(
-        "the swarm's policy does not allow the device {0}; to allow it, add it to the swarm label swarmlite.policy.devices"
+        "the swarm's policy does not allow the device {0}; to allow it, add it to the swarm label \
+         swarmlite.policy.devices with `swarmlite swarm update --policy devices=PATH,...` (replaces the list)"
     )]
     Device(String),
     /// A custom `/dev/shm` size.
     #[error(
-        "the swarm's policy does not allow setting the size of /dev/shm; to allow it, set the swarm label swarmlite.policy.shm-size to the maximum size"
+        "the swarm's policy does not allow setting the size of /dev/shm; to allow it, set the swarm label \
+         swarmlite.policy.shm-size with `swarmlite swarm update --policy shm-size=MAX_SIZE`"
     )]
     ShmSize,
     /// A `/dev/shm` size above the maximum.
     #[error(
-        "the swarm's policy limits /dev/shm to at most {max} bytes, but the service requests {requested}; to allow more, raise the swarm label swarmlite.policy.shm-size"
+        "the swarm's policy limits /dev/shm to at most {max} bytes, but the service requests {requested}; to allow \
+         more, raise the swarm label swarmlite.policy.shm-size with `swarmlite swarm update --policy shm-size=SIZE`"
     )]
     ShmSizeTooLarge {
         /// The requested size in bytes.
@@ -151,7 +154,10 @@ pub enum HostAccessDenied {
         max: u64,
     },
     /// GPUs.
-    #[error("the swarm's policy does not allow GPUs; to allow them, set the swarm label swarmlite.policy.gpus=allow")]
+    #[error(
+        "the swarm's policy does not allow GPUs; to allow them, set the swarm label swarmlite.policy.gpus=allow \
+         with `swarmlite swarm update --policy gpus=allow`"
+    )]
     Gpus,
 }
 

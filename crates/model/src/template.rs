@@ -79,8 +79,8 @@ pub enum InvalidTemplate {
     #[error(
         "the template uses {{{{{action}}}}} in line {line}, which is not supported: use .Service.ID, .Service.Name, \
          index .Service.Labels \"KEY\", .Node.ID, .Node.Hostname, .Node.Platform.OS, .Node.Platform.Architecture, .Task.ID, \
-         .Task.Name, .Task.Slot and \"strings\"; if, else and end; eq, ne, and, or, not, join, print and printf with %s; in \
-         secrets and configs also env \"NAME\", secret \"TARGET\" and config \"TARGET\""
+         .Task.Name, .Task.Slot and quoted strings; if, else and end; eq, ne, and, or, not, join, print and printf \
+         with %s; in secrets and configs also env \"NAME\", secret \"TARGET\" and config \"TARGET\""
     )]
     Unsupported {
         /// The action, truncated to a readable length.
