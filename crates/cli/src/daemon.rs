@@ -87,7 +87,7 @@ struct Settings {
     /// CA certificate (PEM) for verifying API clients; separate from the swarm's CA
     #[arg(long, env = "SWARMLITE_API_TLS_CA", value_name = "FILE")]
     api_tls_ca: Option<PathBuf>,
-    /// TLS certificate (PEM) for the API's TCP port
+    /// TLS certificate (PEM) for --api-addr and --dashboard-addr
     #[arg(long, env = "SWARMLITE_API_TLS_CERT", value_name = "FILE")]
     api_tls_cert: Option<PathBuf>,
     /// Private key (PEM) for --api-tls-cert

@@ -12,7 +12,10 @@ pub(crate) enum DevError {
     Io { path: PathBuf, source: io::Error },
     #[error("another `swarmlite dev` command is running in {0}; try again when it has finished")]
     Busy(PathBuf),
-    #[error("invalid or incompatible cluster file {0} ({1}); remove its directory and start over")]
+    #[error(
+        "invalid or incompatible cluster file {0} ({1}); to start over, kill the cluster's `swarmlite daemon` \
+         processes, and remove its containers and this file"
+    )]
     InvalidClusterFile(PathBuf, serde_json::Error),
     #[error(
         "a cluster already exists in {dir} ({running} of {nodes} nodes running); start any stopped nodes with \
@@ -32,7 +35,8 @@ pub(crate) enum DevError {
     #[error("the socket path {0} is {1} bytes long, but Unix sockets allow at most 107; choose a shorter --dir")]
     LongPath(PathBuf, usize),
     #[error(
-        "no free loopback network: port 2377 or 7946 is in use in every network from 127.0.77.0 to 127.0.99.0; stop another dev cluster"
+        "no free loopback network: cannot listen on ports 2377 and 7946 in any network from 127.0.77.0 to \
+         127.0.99.0; check whether a Swarmlite daemon, Docker Swarm or other dev clusters use these ports"
     )]
     NoAddress,
     #[error(

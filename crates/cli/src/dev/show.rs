@@ -95,14 +95,17 @@ fn aligned(rows: &[Vec<String>]) -> String {
 
 /// Prints example commands for a new cluster.
 pub(super) fn print_next_steps(cluster_dir: &ClusterDir, cluster: &Cluster) {
-    let program = cluster.program.display();
-    let socket = cluster.nodes[0].socket();
-    let socket = socket.display();
-    let dir = cluster_dir.dir().display();
+    let quote = |path: String| {
+        let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+        if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    };
+    let program = quote(cluster.program.display().to_string());
+    let socket = quote(cluster.nodes[0].socket().display().to_string());
+    let dir = quote(cluster_dir.dir().display().to_string());
     // Do not suggest DOCKER_HOST, because the next `dev up` would then mistake this node's socket for the Docker
     // Engine.
     println!("\nTry:\n  export SWARMLITE_HOST=unix://{socket}");
-    println!("  {program} node ls                   (or: docker -H $SWARMLITE_HOST node ls)");
+    println!("  {program} node ls                   (or: docker -H \"$SWARMLITE_HOST\" node ls)");
     println!("  {program} service create --name web --replicas 3 IMAGE");
     println!("  {program} dev --dir {dir} kill leader");
     println!("  {program} dev --dir {dir} start");

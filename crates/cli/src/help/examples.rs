@@ -81,7 +81,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("node ls", "List only the managers", "--filter role=manager"),
     example(
         "node update",
-        "Move all tasks and their volumes off a node before maintenance",
+        "Move all tasks off a node before maintenance; check with 'swarmlite volume ls' that their volumes follow",
         "--availability drain node2",
     ),
     example("node update", "Add a label for use in placement constraints", "--label-add zone=east node2"),

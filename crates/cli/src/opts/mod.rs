@@ -125,6 +125,9 @@ pub(crate) fn health_duration(text: &str) -> Result<GoDuration, String> {
 
 /// Parses a number of CPUs into nano-CPUs.
 pub(crate) fn cpus(text: &str) -> Result<i64, String> {
+    if text.parse::<f64>().is_ok_and(|cpus| cpus < 0.0) {
+        return Err("the number of CPUs must not be negative".to_owned());
+    }
     let rational = || format!("failed to parse {text} as a rational number");
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
