@@ -161,6 +161,8 @@ fn expected_arguments(command: &Command) -> String {
         (min, Some(max)) if min == max => format!("requires {min} {}", arguments(min)),
         (min @ 1.., Some(max)) => format!("requires at least {min} and at most {max} arguments"),
         (0, Some(max)) => format!("requires at most {max} {}", arguments(max)),
+        // The arguments are optional in general, but not with the given flags.
+        (0, None) => "requires at least 1 argument".to_owned(),
         (min, _) => format!("requires at least {min} {}", arguments(min)),
     }
 }

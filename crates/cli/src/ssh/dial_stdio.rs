@@ -61,7 +61,7 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
     if let Some(expected) = &args.swarm_id {
         match ctx.client.get::<docker_api::ClusterInfo>("/swarm", &[("stale", "1".to_owned())]).await {
             Ok(swarm) if swarm.id != *expected => {
-                return fail(EXIT_UNAVAILABLE, "it now manages a different swarm than the one in the context");
+                return fail(EXIT_UNAVAILABLE, "it now manages a different swarm, so the context is out of date");
             }
             // A node responds with 503 if it is locked or outside a swarm. Accept that status, so that the user can
             // still run `swarm unlock` and `init`.

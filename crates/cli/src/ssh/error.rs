@@ -49,7 +49,7 @@ impl SshError {
                  ~/.ssh/authorized_keys"
             )
         } else if mentions(&["Could not resolve", "connect to host", "timed out"]) {
-            format!("the host is unreachable ({detail}); check its address, its firewall, and that sshd is running")
+            format!("the connection failed ({detail}); check the address, the firewall, and that sshd is running")
         } else {
             format!("{detail}; check that `{login} true` succeeds")
         };
@@ -75,7 +75,7 @@ mod tests {
             (255, "Welcome\nann@one: Permission denied (publickey).\r\n", "refused (ann@one: Permission denied"),
             (255, "Host key verification failed.", "unknown; run `ssh -p 2222 ann@one`"),
             (255, "REMOTE HOST IDENTIFICATION HAS CHANGED!\nHost key verification failed.", "key has changed"),
-            (255, "ssh: connect to host one port 2222: Connection refused", "unreachable"),
+            (255, "ssh: connect to host one port 2222: Connection refused", "the connection failed"),
             (255, "2: Too many authentication failures\nDisconnected from one", "IdentitiesOnly"),
             (1, "", "ended early (no error message)"),
         ] {

@@ -81,7 +81,7 @@ impl Session {
         let read = async {
             let count = stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
             if count as u64 == MAX_OUTPUT_BYTES {
-                return Err(std::io::Error::other("its output exceeds the limit of 64 MiB"));
+                return Err(std::io::Error::other("its output, including that of login scripts, exceeds 64 MiB"));
             }
             child.wait().await
         };

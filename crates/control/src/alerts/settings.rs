@@ -98,7 +98,10 @@ impl AlertSettings {
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<AlertSettings, String> {
         let get = |label: &str| labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
         // The error omits the label's value, because a user may have set it to the secret URL by mistake.
-        let invalid = |label: &str, expected: &str| format!("invalid swarm label {label}: expected {expected}");
+        let invalid = |label: &str, expected: &str| {
+            let flag = label.replace("swarmlite.alert.", "--alert-");
+            format!("invalid swarm label {label} ({flag}): expected {expected}")
+        };
         let mut settings = AlertSettings::default();
         if let Some(secret) = get(SECRET) {
             if secret.parse::<model::DependencyName>().is_err() {

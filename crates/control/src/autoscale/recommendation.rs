@@ -88,8 +88,11 @@ impl ProxyCoverage {
     /// Says why [`Self::covers`] is false, in words that follow "the built-in proxy".
     pub(super) fn gap(self, service: &Service) -> &'static str {
         match (self.native_routes, service.effective_spec().has_traefik_routes) {
-            (false, _) => "is not enabled",
-            (true, true) => "does not serve the routes in the service's Traefik labels",
+            (false, _) => "is not enabled; enable it with `swarmlite swarm update --route-nodes managers`",
+            (true, true) => {
+                "does not serve the routes in the service's Traefik labels (--route-traefik-labels is off, or a \
+                 service publishes port 80 or 443)"
+            }
             (true, false) => "has no route to the service",
         }
     }

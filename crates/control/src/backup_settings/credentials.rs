@@ -74,9 +74,12 @@ impl Credentials {
     /// # Errors
     /// Fails with the reason if the data is invalid. The reason contains none of the data.
     pub fn parse(location: &str, data: &[u8]) -> Result<Credentials, String> {
-        let text = std::str::from_utf8(data).ok().filter(|text| !text.contains('\0'));
+        let text = std::str::from_utf8(data).map_err(|_| "it is not UTF-8 text")?;
+        if text.contains('\0') {
+            return Err("it contains a NUL byte; expected UTF-8 text".to_owned());
+        }
         let mut values = BTreeMap::new();
-        for env_file::Entry { line, key, value } in env_file::parse(text.ok_or("it is not UTF-8 text")?)? {
+        for env_file::Entry { line, key, value } in env_file::parse(text)? {
             if !KEYS.contains(&key) {
                 return Err(format!("line {line} has an unknown key; the supported keys are {}", KEYS.join(", ")));
             }

@@ -188,7 +188,9 @@ impl SwarmBackup {
             return match SWARM_LABELS.into_iter().find(|label| labels.contains_key(*label)) {
                 None => Ok(None),
                 Some(label) => Err(format!(
-                    "the swarm label {label} requires a repository: also set {REPOSITORY_LABEL}, or remove the label"
+                    "the swarm label {label} requires a repository: add `--policy backup-repository=LOCATION`, or \
+                     remove the label with `--policy {}=`",
+                    label.trim_start_matches("swarmlite.policy.")
                 )),
             };
         };

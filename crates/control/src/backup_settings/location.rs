@@ -5,8 +5,8 @@ const LOCATION_BYTES_MAX: usize = 1024;
 
 const PASSWORD_IN_LOCATION: &str = "the location must not contain credentials, because everyone who can inspect the \
                                     swarm can read it; put them in the backup secret";
-const SFTP_PASSWORD: &str = "the location must not contain credentials, and SFTP passwords are not supported; set \
-                             SSH_PRIVATE_KEY in the backup secret";
+const SFTP_PASSWORD: &str = "the location must not contain credentials other than the user name, and SFTP \
+                             passwords are not supported; set SSH_PRIVATE_KEY in the backup secret";
 
 /// Checks that the text is an S3, SFTP or directory location in restic's syntax. The error never repeats the text,
 /// which may contain a password.

@@ -24,7 +24,10 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     }
     let unsupported = |reason: String| Err(CanaryError::Unsupported(spec.name.clone(), reason));
     let (Some(container), Some(_)) = (spec.task.container(), spec.replicas()) else {
-        return unsupported("canaries require a replicated service that runs containers".into());
+        return unsupported(match spec.replicas() {
+            None => format!("its mode is {}, and canaries require a replicated service", spec.mode.as_str()),
+            Some(_) => "canaries require a service that runs containers".into(),
+        });
     };
     if let Some(mount) = container.mounts.iter().find(|mount| mount.is_local_volume() && !mount.read_only) {
         return unsupported(format!("canaries and old tasks would both write to the local volume {}", mount.source));

@@ -60,7 +60,7 @@ pub enum TimeoutAction {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CanaryError {
     /// A label, and the reason why its value is invalid.
-    #[error("invalid service label {0}: {1}")]
+    #[error("invalid service label {0} ({flag}): {1}", flag = flag_of(.0))]
     InvalidLabel(&'static str, String),
     /// A service, and the reason why it cannot run canaries.
     #[error(
@@ -70,6 +70,11 @@ pub enum CanaryError {
     /// A service, and the reason why it cannot be promoted now.
     #[error("cannot promote service {0}: {1}; see `swarmlite service why {0}`")]
     NotPromotable(ServiceName, &'static str),
+}
+
+/// Returns the flag that sets a canary label.
+fn flag_of(label: &str) -> String {
+    label.replace("swarmlite.update.", "--update-")
 }
 
 /// Quotes the start of an invalid value.
@@ -109,12 +114,15 @@ impl CanaryPolicy {
         let needs_requests = |auto: &AutoPromotion| auto.min_requests > 0 && auto.on_timeout != TimeoutAction::Promote;
         let can_compare = spec.has_routes() && !matches!(traffic, Some(0 | 100));
         if auto_promotion.as_ref().is_some_and(needs_requests) && !can_compare {
-            return Err(invalid(
+            let remedy = match (spec.has_routes(), traffic) {
+                (true, _) => "set --update-canary-traffic between 1 and 99",
+                (false, Some(0 | 100)) => "add a route and set --update-canary-traffic between 1 and 99",
+                (false, _) => "add a route",
+            };
+            return Err(invalid(format!(
                 "automatic promotion needs an HTTP route that sends requests to both the canaries and the old tasks; \
-                 add a route and set --update-canary-traffic between 1 and 99, or set requests=0 to promote after a \
-                 fixed time"
-                    .into(),
-            ));
+                 {remedy}, or promote after a fixed time with --update-canary-auto-promote requests=0,after=5m"
+            )));
         }
         let replicas = spec.replicas().unwrap_or(0);
         let count = requested.min(replicas);

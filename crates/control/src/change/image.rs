@@ -25,7 +25,8 @@ pub enum ImageRejection {
     NotFound(String),
     /// The swarm still needs the image. The second field describes what uses it.
     #[error(
-        "cannot remove image {0}: {1} needs it; try again when nothing uses it, or use --force to remove only the tag"
+        "cannot remove image {0}: {1} needs it; try again when nothing uses it, or use --force to remove only the \
+         tag and keep the image"
     )]
     InUse(String, String),
     /// Like [`Self::InUse`], but the image has no tag that `--force` could remove.
@@ -142,10 +143,12 @@ pub fn remove(state: &Snapshot, name: &str, force: bool, now: Timestamp) -> Resu
 fn describe_user(state: &Snapshot, image: &Image) -> String {
     let uses_image = |task: &TaskSpec| image_key(task.image_reference()) == image.id.as_str();
     match state.services().find(|service| service.specs().any(|spec| uses_image(&spec.task))) {
-        Some(service) => format!("service {} (or its previous version, kept for rollback)", service.spec.name),
+        Some(service) => {
+            format!("service {} (or its previous version, kept for rollback until the next update)", service.spec.name)
+        }
         None => match state.tasks().find(|task| task.is_active() && uses_image(&task.spec)) {
             Some(task) => format!("a task of service {}", task.service_name),
-            None => "a stack's previous version (kept for rollback)".to_owned(),
+            None => "a stack's recorded deployment (the last two are kept for rollback)".to_owned(),
         },
     }
 }
@@ -246,7 +249,7 @@ mod tests {
             rm("web:1", false),
             Err(ImageRejection::InUse(
                 "web:1".into(),
-                "service web (or its previous version, kept for rollback)".into()
+                "service web (or its previous version, kept for rollback until the next update)".into()
             ))
         );
         assert_eq!(rm("web:1", true), Ok(()));

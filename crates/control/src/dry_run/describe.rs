@@ -108,7 +108,7 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     out.extend(differing(&others));
     let (b, a) = (&before.progress, &after.progress);
     if let Some(run) = a.job.filter(|run| b.job.is_some_and(|b| b.iteration != run.iteration)) {
-        out.push(format!("run {} of the job", run.iteration + 1));
+        out.push(format!("run #{} of the job", run.iteration + 1));
     }
     if b.canary.is_some() && a.canary.is_none() {
         out.push("canaries promoted".into());

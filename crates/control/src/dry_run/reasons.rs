@@ -74,7 +74,7 @@ const REBALANCED: &str = "the service is rebalanced";
 fn created(base: &Snapshot, service: Option<&Service>, task: &Task) -> String {
     let Some(service) = service else { return String::new() };
     if let Some(run) = task.job_iteration {
-        return format!("run {} of the job", run.saturating_add(1));
+        return format!("run #{} of the job", run.saturating_add(1));
     }
     if base.service(&service.id).is_none() {
         return "the service is new".into();

@@ -266,7 +266,8 @@ impl Notes {
         if left < up(base) && left < needed {
             let (all, needed) = (pluralize(all, "manager", "managers"), pluralize(needed, "is", "are"));
             self.0.push(format!(
-                "{left} of {all} would remain and {needed} needed for quorum: none of these steps would happen until enough managers are back"
+                "{left} of {all} would remain and {needed} needed for quorum: no task would be scheduled \
+                 or moved until enough managers are back"
             ));
         }
     }

@@ -122,8 +122,8 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
             (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
         Some(match (is_redirect, by.1.is_active) {
             (true, _) => format!(
-                "some requests for {loser} are redirected to HTTPS, where they match {winner}, which restricts \
-                 access: to serve them on port 80, give the first route the same restrictions"
+                "requests for {loser} that also match {winner} are redirected to HTTPS, so that they cannot bypass \
+                 its access restrictions: to serve them on port 80, give the first route the same restrictions"
             ),
             (false, true) => format!(
                 "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: \
@@ -151,10 +151,14 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
         parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
     let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.to_string());
     let ports = others.iter().find(|(_, parsed)| !parsed.routes.is_empty()).into_iter().flat_map(|(other, _)| {
-        let taken = WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));
+        let taken =
+            WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));
         taken.map(|port| {
             let name = &other.spec.name;
-            format!("the service receives all requests on port {port}, including those for the routes of other services, such as {name}")
+            format!(
+                "the service receives all requests on port {port}, including those for the routes of other services, \
+                 such as {name}; to avoid this, publish another port"
+            )
         })
     });
     // Warn if another service publishes port 80 or 443. Skip this for routes from Traefik labels: the other service is
@@ -264,7 +268,8 @@ mod tests {
         tx.create(web);
         tx.create(alone);
         store.apply(1, &tx).unwrap();
-        let warning = "the service receives all requests on port 443, including those for the routes of other services, such as web";
+        let warning = "the service receives all requests on port 443, including those for the routes of other \
+                       services, such as web; to avoid this, publish another port";
         let hidden =
             "requests on port 443 do not reach the service's routes, because service alone publishes that port";
         assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [[hidden], [warning]]);
