@@ -71,7 +71,7 @@ impl AcmeSettings {
         })?;
         let wildcard = |text: &str| text.parse::<Host>().ok().filter(Host::is_wildcard);
         let wildcards = list(get(WILDCARDS_LABEL), WILDCARDS_MAX, wildcard).ok_or_else(|| {
-            invalid(WILDCARDS_LABEL, &format!("at most {WILDCARDS_MAX} wildcards, such as *.example.org,*.example.com"))
+            invalid(WILDCARDS_LABEL, &format!("names such as *.example.org,*.example.com (at most {WILDCARDS_MAX})"))
         })?;
         if dns.is_none() && !wildcards.is_empty() {
             return Err("wildcards require a DNS provider: set --acme-dns-provider, or clear --acme-wildcards".into());
@@ -149,7 +149,7 @@ mod tests {
         for (label, value, expected) in [
             (PROVIDER_LABEL, "gandi", "expected cloudflare, route53"),
             (PROVIDER_LABEL, "route53", "--acme-dns-secret"),
-            (RESOLVERS_LABEL, "dns.example.org", "at most 4 addresses"),
+            (RESOLVERS_LABEL, "dns.example.org", "at most 4 IP addresses"),
             (WILDCARDS_LABEL, "example.org", "such as *.example.org"),
             (WILDCARDS_LABEL, "*.example.org", "require a DNS provider"),
         ] {

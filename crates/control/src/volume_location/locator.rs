@@ -241,8 +241,8 @@ fn restore_notice(service: &Service, volume: &VolumeName) -> String {
     let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
     let wait = service.spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default);
     format!(
-        "once the node has been lost for {wait}, the volume will be restored on another node from its latest backup; \
-         to restore it now, run `swarmlite volume restore {volume}`"
+        "once the node has been down or removed for {wait}, the volume will be restored on another node from its \
+         latest backup; to restore it now, run `swarmlite volume restore {volume}`"
     )
 }
 
@@ -289,7 +289,7 @@ fn start_empty_remedy(services: &[ServiceName], data: &str) -> String {
     match names[..] {
         [] => String::new(),
         [name] => format!(", or start without {data}: `{command} {name}`"),
-        _ => format!(", or start without {data}: `{command} SERVICE` for each of {}", names.join(", ")),
+        _ => format!(", or start without {data}: `{command} SERVICE` for each of {}, which share it", names.join(", ")),
     }
 }
 

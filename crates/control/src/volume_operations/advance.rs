@@ -127,7 +127,10 @@ pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: T
             let reason = match node.filter(|&id| is_lost(id)) {
                 Some(id) if snapshot.node(id).is_none() => format!("node {id} was removed from the swarm"),
                 Some(id) => format!("node {} is down", node_name(snapshot, id)),
-                None => format!("timed out after {} minutes", timeout(operation).as_secs() / 60),
+                None => {
+                    let place = node.map(|id| format!(" on node {}", node_name(snapshot, id))).unwrap_or_default();
+                    format!("timed out after {} minutes{place}", timeout(operation).as_secs() / 60)
+                }
             };
             return Step::Commit(abandon_cleanup(snapshot, operation, &reason, now));
         }
@@ -472,12 +475,12 @@ fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &st
     let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect(), ..PhaseResult::default() };
     let message = match operation.kind {
         OperationKind::Move | OperationKind::Restore { .. } => {
-            let target = operation.target.as_ref().map_or("", |id| node_name(snapshot, id));
-            format!("temporary volumes may remain on node {target}: {reason}")
+            format!("temporary volumes may remain on the target node: {reason}")
         }
         // Old backups may have been kept on purpose, and `service why` already says that they were not deleted.
         OperationKind::Backup(_) => reason.to_owned(),
-        OperationKind::StateBackup | OperationKind::Remove { .. } => format!("the cleanup is incomplete: {reason}"),
+        OperationKind::StateBackup => format!("old backups were not deleted: {reason}"),
+        OperationKind::Remove { .. } => format!("the cleanup is incomplete: {reason}"),
     };
     let last_failure = Some((now, message));
     let finished = VolumeOperation { last_failure, ..enter(operation.clone(), Finished, now) };

@@ -60,7 +60,7 @@ pub fn start_move(
     require_idle(snapshot, &group.volumes)?;
     require_reachable(snapshot, &source.node, host(source)).map_err(|reason| {
         Conflict(format!(
-            "cannot move volume {name}: {reason}, or restore a backup with `swarmlite volume restore {name}`"
+            "cannot move volume {name}: {reason}, or run `swarmlite volume restore {name}` if the volume has a backup"
         ))
     })?;
     if target == Some(&source.node) {
@@ -181,7 +181,7 @@ pub(super) fn plan_state_backup(
 pub(super) fn state_key(key: Option<String>) -> Result<String, String> {
     key.ok_or_else(|| {
         "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; create a key with \
-         `swarmlite backup generate-key` and add it to the secret"
+         `swarmlite backup generate-key` and add it with `swarmlite secret update`"
             .into()
     })
 }

@@ -131,8 +131,8 @@ impl Affinity {
             (!is_last_resort).then(|| {
                 format!(
                     "node {} {} {volume}, and no other node can run the task; see `swarmlite volume inspect {volume}` \
-                     for its copies, or delete all stale copies and start with an empty volume: \
-                     `swarmlite volume rm --stale {volume}`",
+                     for its copies, or, if that node is otherwise suitable, delete all stale copies and start with an \
+                     empty volume: `swarmlite volume rm --stale {volume}`",
                     host(copy),
                     Self::STALE_COPY
                 )

@@ -230,7 +230,8 @@ impl Diagnosis<'_> {
             };
             let (name, reason) = (self.names.node(manager), failures[0].1);
             let line = format!(
-                "{subject} {verb} the control port of {name}, {addr}/tcp ({reason}): open that port for all nodes"
+                "{subject} {verb} the control port of {name}, {addr}/tcp ({reason}): check that its daemon is running \
+                 and the port is open to all nodes"
             );
             let nodes: Vec<&NodeId> =
                 if all { vec![manager] } else { failures.iter().map(|(from, _)| *from).chain([manager]).collect() };
@@ -294,7 +295,7 @@ impl Diagnosis<'_> {
         if blocked == tried && nodes.len() > 2 {
             let remedy = match *traffic {
                 "gossip" => "choose another with the daemon's --gossip-port",
-                _ => "a new swarm can use another (`swarm init --data-path-port`)",
+                _ => "a new swarm can use another (`swarmlite swarm init --data-path-port`)",
             };
             let line = format!(
                 "no node receives {traffic} from any other: open {port} between all nodes. If your platform reserves \
@@ -327,7 +328,8 @@ impl Diagnosis<'_> {
         }
         for (to, from) in rest {
             let (name, others) = (self.names.node(to), self.named(from.iter().copied(), "or"));
-            let line = format!("{name} receives no {traffic} from {others}: allow it to reach {port} on {name}");
+            let line =
+                format!("{name} receives no {traffic} from {others}: allow that traffic to reach {port} on {name}");
             self.fault(from.into_iter().chain([to]), line);
         }
     }

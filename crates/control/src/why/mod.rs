@@ -263,6 +263,7 @@ impl<'a> Explainer<'a> {
             Mode::Replicated { replicas: 0 } if crate::autoscale::can_sleep(&self.service.spec) => {
                 "it is asleep until the next request".into()
             }
+            Mode::Replicated { replicas: 0 } if running == 0 => "it is scaled to 0".into(),
             Mode::Replicated { replicas: 1 } if running == 1 => "its task runs".into(),
             Mode::Replicated { replicas } if running as u64 == replicas => format!("all {replicas} tasks run"),
             Mode::Replicated { replicas } => {

@@ -126,7 +126,7 @@ pub fn trace_to_container(state: &Snapshot, from: &Service, name: &str) -> Optio
             format!("{container} is on node {node}; run `swarmlite network check` to test the paths to it"),
         ),
     ];
-    let end = format!("the connection reaches {container}{end}");
+    let end = format!("the connection should reach {container}{end}");
     Some(ConnectionTrace { from: from.spec.name.to_string(), to: container, steps, end, is_open: true })
 }
 
@@ -150,7 +150,7 @@ impl<'a> Tracer<'a> {
         let clients = self.started(self.from);
         step(TraceStage::Nodes, self.nodes(&clients, &ready, network))?;
         let ends: Vec<String> = ready.iter().map(|t| self.names.task(t)).collect();
-        Ok(format!("the connection reaches {}", join_list(&ends, "or", MAX_NAMED)))
+        Ok(format!("the connection should reach {}", join_list(&ends, "or", MAX_NAMED)))
     }
 
     /// Returns the networks that both services are on, starting with the one on which the name resolves.
@@ -200,8 +200,8 @@ impl<'a> Tracer<'a> {
             network.map(|n| n.spec.name.clone())
         };
         let remedy = match (first(self.to), first(self.from)) {
-            (Some(network), _) => format!("`swarmlite service update --network-add {network} {from}`"),
-            (None, Some(network)) => format!("`swarmlite service update --network-add {network} {to}`"),
+            (Some(network), _) => format!("run `swarmlite service update --network-add {network} {from}`"),
+            (None, Some(network)) => format!("run `swarmlite service update --network-add {network} {to}`"),
             (None, None) => "create a network with `swarmlite network create -d overlay`, and add it to both".into(),
         };
         format!("{from} is on {}; {to} is on {}: {remedy}", on(self.from), on(self.to))
@@ -273,11 +273,11 @@ impl<'a> Tracer<'a> {
             format!("{} ({at} on node {node})", self.names.task(task))
         };
         let backends: Vec<String> = ready.iter().map(describe).collect();
-        let verb = if ready.len() == 1 { "accepts" } else { "accept" };
+        let verb = if ready.len() == 1 { "is" } else { "are" };
         let problem = problem.map(|why| format!("; {why}")).unwrap_or_default();
         let is_starting = ready.iter().all(|task| task.status.state == TaskState::Starting);
-        let starting = if is_starting { " while starting, as no task is healthy yet" } else { "" };
-        Ok(format!("{} {verb} connections{starting}{problem}", join_list(&backends, "and", MAX_NAMED)))
+        let state = if is_starting { "used while starting, as no task is healthy yet" } else { "ready" };
+        Ok(format!("{} {verb} {state}{problem}", join_list(&backends, "and", MAX_NAMED)))
     }
 
     fn nodes(&self, clients: &[&Arc<Task>], ready: &[&Arc<Task>], network: &Network) -> Result<String, String> {
