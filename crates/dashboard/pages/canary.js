@@ -59,7 +59,8 @@ export function canarySection(id, onTasks) {
     promoteButton.toggleAttribute("disabled", !["waiting", "analyzing"].includes(report.State));
     patch(state, element(`span.badge.${report.State === "paused" ? "bad" : "busy"}`, {}, report.State));
     patch(message, element("p", {}, sentence(report.Message.replace(/^canary: /, ""))), report.PromoteAfter &&
-      element("p.quiet", {}, `Automatic promotion at ${formatShortTime(report.PromoteAfter)} at the earliest, after ${plural(report.MinRequests, "request")} to each version.`));
+      element("p.quiet", {}, `Automatic promotion at ${formatShortTime(report.PromoteAfter)} at the earliest, ` +
+        `after ${plural(report.MinRequests, "request")} to each version, if the canary passes the analysis.`));
     patch(body, releaseRow("Stable", report.Stable, 100 - report.TrafficPercent), releaseRow("Canary", report.Canary, report.TrafficPercent));
   }
   const stop = api.poll(`/swarmlite/services/${id}/canary?stale=1`, INTERVAL_MS, draw, (error) =>

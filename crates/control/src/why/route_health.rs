@@ -138,7 +138,7 @@ fn describe_closed_port(port: Option<u16>, listeners: &Listeners) -> String {
     let open: Vec<String> = listeners.ports.iter().map(ToString::to_string).collect();
     let advice = match [number].into_iter().chain(exposed).find(|port| listeners.loopback_ports.contains(port)) {
         Some(port) => format!("port {port} is bound to localhost only; make the application listen on 0.0.0.0"),
-        None if open.is_empty() => "no TCP port is open; check `swarmlite service logs`".to_owned(),
+        None if open.is_empty() => "no TCP port is open to the network; check `swarmlite service logs`".to_owned(),
         None => format!(
             "found a listener on {} instead; set the route's port (HOST=PORT, or Traefik's loadbalancer.server.port)",
             join_list(&open, "and", NAMED_MAX)
@@ -152,10 +152,12 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     let (down, up): (Vec<_>, Vec<_>) =
         snapshot.nodes().filter(|node| is_route_node(node)).partition(|node| node.status.state == NodeState::Down);
     if up.is_empty() {
-        let cause =
-            if down.is_empty() { "no node matches --route-nodes" } else { "all nodes in --route-nodes are down" };
+        let (cause, remedy) = match down.is_empty() {
+            true => ("no node matches --route-nodes", "choose other nodes"),
+            false => ("all nodes in --route-nodes are down", "bring one back, or choose others"),
+        };
         return vec![format!(
-            "no node serves its routes, because {cause}: choose other nodes with `swarmlite swarm update --route-nodes`"
+            "no node serves its routes, because {cause}: {remedy} with `swarmlite swarm update --route-nodes`"
         )];
     }
     let mut by_error = BTreeMap::<&str, Vec<String>>::new();

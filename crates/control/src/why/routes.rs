@@ -46,7 +46,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     if !service.spec.has_routes() {
         lines.push(match service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()) {
-            true => "requests cannot reach the service, because it uses the `host` or `none` network".into(),
+            true => "the proxy cannot reach the service, because it uses the `host` or `none` network".into(),
             false => format!(
                 "its Traefik labels are inactive, because they predate the swarm's built-in routing: run \
                  `swarmlite service update --force {}` to activate them",

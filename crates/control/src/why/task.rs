@@ -242,7 +242,7 @@ fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
         Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
             "its replacement failed and is retried periodically"
         }
-        _ => "the update has not reached it yet",
+        _ => "the update has not replaced it yet",
     };
     format!("is running on node {node} with the previous spec; {waits}")
 }
@@ -323,9 +323,9 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
                 None => "it is about to be replaced".into(),
             }
         }
-        (RestartCondition::None, _) => "its restart condition is none".into(),
+        (RestartCondition::None, _) => "it will not restart (condition: none)".into(),
         (RestartCondition::OnFailure, _) if task.status.state == TaskState::Complete => {
-            "its restart condition is on-failure".into()
+            "it will not restart (condition: on-failure)".into()
         }
         _ if task.status.state == TaskState::Complete && task.job_iteration.is_some() => "no restart is needed".into(),
         _ => match policy.max_attempts.filter(|n| *n > 0 && newest.is_some()) {

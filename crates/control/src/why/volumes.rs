@@ -25,7 +25,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
     let on_loss = match on_node_loss(snapshot, service) {
         OnNodeLoss::Wait => "down, the task waits for it; if it is drained, the volume moves",
         OnNodeLoss::Restore => {
-            "lost, the volume is restored from its latest backup; if it is drained, the volume moves"
+            "down or removed, the volume is restored from its latest backup after a delay; if it is drained, the \
+             volume moves"
         }
         OnNodeLoss::StartEmpty => "down or drained, the task starts on another node without the data",
     };
@@ -117,7 +118,7 @@ fn backups(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> impl Iterato
     let last = last.map(|backup| format!("the last backup of volume {id} was taken {} ago", ago(backup.time)));
     let problem = match backup_health::of_volume(snapshot, volume, now) {
         BackupHealth::NotConfigured | BackupHealth::Ok => None,
-        BackupHealth::Pending => Some(format!("volume {id} is waiting for its first scheduled backup")),
+        BackupHealth::Pending => Some(format!("volume {id} has not had its first scheduled backup yet")),
         BackupHealth::Overdue { due } => Some(format!(
             "the backup of volume {id} is overdue: it was scheduled {} ago; to take one now, run `swarmlite volume backup {id}`",
             ago(due)
@@ -133,7 +134,7 @@ fn failed_expiry(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
         matches!(operation.kind, OperationKind::Backup(_)) && operation.outcome == Some(OperationOutcome::Succeeded)
     });
     let (_, error) = backups.max_by_key(|operation| operation.meta.created_at)?.last_failure.as_ref()?;
-    Some(format!("old backups of volume {volume} were not deleted ({error}); the next backup tries again"))
+    Some(format!("old backups of volume {volume} were not deleted: {error}"))
 }
 
 fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
@@ -145,7 +146,8 @@ fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
     });
     let replaced = volume.replaced.iter().map(|copy| {
         format!(
-            "volume {} on node {} has the data that volume {id} had before a move or restore; {remedy}",
+            "volume {} on node {} is left over from a move or restore of volume {id}, and may have its earlier data; \
+             {remedy}",
             copy.name, copy.hostname
         )
     });

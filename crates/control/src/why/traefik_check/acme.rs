@@ -47,7 +47,11 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
         let command = |provider| format!("`{} --acme-dns-secret SECRET`", swarm_update("acme-dns-provider", provider));
         let fix = match DNS_PROVIDERS.contains(&provider) {
             true => format!("store the provider's environment variables in a secret, then run {}", command(provider)),
-            false => format!("{provider} is not supported: set up an HTTP hook, then run {}", command("httpreq")),
+            false => format!(
+                "{provider} is not supported: set up an HTTP hook, store its URL in a secret as HTTPREQ_ENDPOINT, \
+                 then run {}",
+                command("httpreq")
+            ),
         };
         let message = "without an ACME DNS provider, certificates for wildcards and private hosts cannot be renewed";
         findings.push(Finding::new(Broken, &format!("{}.dnschallenge", main.section), message, fix));

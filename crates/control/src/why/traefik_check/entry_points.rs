@@ -154,7 +154,9 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
     let wildcards: Vec<String> = names.filter(|name| name.starts_with("*.")).collect();
     if !wildcards.is_empty() && comparison.cluster.spec.labels.get(WILDCARDS_LABEL).is_none_or(String::is_empty) {
         let fix = swarm_update("acme-wildcards", &wildcards.join(","));
-        comparison.report(Note, &key, "the swarm orders one certificate for each host instead of a wildcard", fix);
+        let message =
+            "the swarm orders one certificate for each host instead of a wildcard (the fix needs --acme-dns-provider)";
+        comparison.report(Note, &key, message, fix);
     }
     let has_tls = comparison.options.take_section(&entry.key("http.tls")) || options.is_some() || !domains.is_empty();
     comparison.has_default_tls |= has_tls && entry.role == Some("https");
@@ -175,7 +177,7 @@ fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_ser
     if let Some(role) = served_as(&comparison.settings, name) {
         let port = if role == "https" { 443 } else { 80 };
         let message = format!(
-            "Traefik serves this entry point on a separate port, but the proxy would serve its routers on port \
+            "Traefik serves this entry point on another port, but the proxy would serve its routers on port \
              {port} because it is named {name}"
         );
         let fix = "rename the entry point, in Traefik and in its routers, so that the proxy ignores those routers";

@@ -68,8 +68,7 @@ fn compare_file(comparison: &mut Comparison<'_>, traefik: Option<&Service>, path
     let files: Vec<_> =
         container.iter().flat_map(|c| c.dependency_files()).filter(|f| is_within(&f.path, path)).collect();
     let message = format!("the proxy does not load the middlewares and TLS options from Traefik's {path}");
-    let from_copy =
-        "run `swarmlite config create routes FILE` and `swarmlite swarm update --route-traefik-config routes`";
+    let from_copy = "run `swarmlite config create NAME FILE` and `swarmlite swarm update --route-traefik-config NAME`";
     let only = files.first().filter(|_| files.len() == 1);
     let mounted = only.and_then(|file| Some((file.name, config_text(comparison.snapshot, file)?)));
     if let Some(own) = &comparison.settings.config {

@@ -136,15 +136,15 @@ fn label_fix(error: &LabelError, service: &Service, traefik: Option<&Service>) -
     match traefik.filter(defines) {
         Some(owner) => {
             let name = &owner.spec.name;
-            format!("the middleware goes away with Traefik: copy the labels {prefix}* from service {name} to another")
+            format!("the middleware goes away with service {name}: copy its labels {prefix}* to another service")
         }
         None if service.spec.labels.contains_key(&error.label) => {
             format!(
-                "change the label in the stack file, or with `swarmlite service update --label-add` on {}",
+                "edit the labels in the stack file, or with `swarmlite service update --label-add` on {}",
                 subject(service)
             )
         }
-        None => format!("correct {} in the service or dynamic configuration that defines it", error.label),
+        None => format!("correct {} in the service or dynamic configuration that sets that option", error.label),
     }
 }
 
@@ -181,7 +181,7 @@ fn compare_certificates(comparison: &mut Comparison<'_>, uncovered: &[String]) {
     if uncovered.is_empty() {
         return;
     }
-    let message = format!("the swarm has no certificate for {}", join_list(uncovered, "and", NAMED_MAX));
+    let message = format!("the swarm has no valid certificate for {}", join_list(uncovered, "and", NAMED_MAX));
     let (severity, fix) = match &comparison.acme_storage {
         Some(path) => {
             let import = format!("copy {path} from Traefik's container, then run `swarmlite route import-acme FILE`");

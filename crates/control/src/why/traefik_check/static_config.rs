@@ -31,7 +31,7 @@ pub(super) fn load(
         (None, Some(container)) => from_container(snapshot, container)?,
         (None, None) => {
             let message = "no service runs a traefik image, so only the labels were checked";
-            let fix = "if you still use Traefik, specify its service or --static-config";
+            let fix = "if you still use Traefik, run `swarmlite route check` with its service or --static-config";
             (StaticConfig::default(), Some(Finding::new(Severity::Note, SUBJECT, message, fix)))
         }
     };
@@ -69,12 +69,12 @@ fn from_container(snapshot: &Snapshot, container: &ContainerSpec) -> Result<(Sta
             return Ok((from_file(&text)?, None));
         }
         if file.is_some() || named.is_some() || container.mounts.iter().any(|mount| mount.target == path) {
-            return unreadable(&format!("{path} is not a swarm config"));
+            return unreadable(&format!("{path} is not mounted from a swarm config"));
         }
     }
     let options = if flags.0.is_empty() { from_environment(container) } else { flags };
     if options.0.is_empty() {
-        return unreadable("the service has no flags, TRAEFIK_* variables or config with Traefik's options");
+        return unreadable("Traefik's service has no flags, TRAEFIK_* variables or config with static options");
     }
     let caveat = container.mounts.iter().any(|mount| is_within(DIRECTORIES[0], &mount.target)).then(|| {
         let message = "if a mount provides /etc/traefik/traefik.yml, .yaml or .toml, Traefik uses only that file";
