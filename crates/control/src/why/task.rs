@@ -267,7 +267,7 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
             )
         }
         Some(_) if task.status.stop_reason() == Some(StopReason::NodeUnsuitable) => {
-            format!("is leaving node {name}, which no longer meets its constraints")
+            format!("is leaving node {name}, which no longer meets its constraints or resource reservations")
         }
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {
