@@ -73,19 +73,22 @@ impl SnapshotFiles {
         let mut files = self.files().await?;
         let Some(path) = files.pop() else { return Ok(None) };
         let damaged = |reason: String| unusable(&path, &files, &format!("is damaged: {reason}. To recover"));
-        let damaged_or = |alternative: &str, reason: String| {
+        let incompatible = |reason: String| {
             let upgrade = "If a newer release wrote it, upgrade Swarmlite";
-            unusable(&path, &files, &format!("is damaged or {alternative}: {reason}. {upgrade}. Otherwise"))
+            unusable(&path, &files, &format!("is damaged or incompatible: {reason}. {upgrade}. Otherwise"))
         };
         let read = self.disk.read(&path).await.map_err(|e| match e.kind() {
             // The encrypted disk failed to authenticate the file.
-            io::ErrorKind::InvalidData => damaged_or("cannot be decrypted", e.to_string()),
+            io::ErrorKind::InvalidData => match e.get_ref().and_then(|e| e.downcast_ref::<seal::DecryptError>()) {
+                Some(seal::DecryptError::Version(_)) => incompatible(e.to_string()),
+                _ => unusable(&path, &files, &format!("is damaged or unusable: {e}. To recover")),
+            },
             _ => e,
         });
         let Some(bytes) = read? else { return Ok(None) };
         let is_unknown_format = bytes.len() >= PREFIX_BYTES && !bytes.starts_with(MAGIC);
         let (header, state) =
-            unpack(bytes).map_err(|e| if is_unknown_format { damaged_or("incompatible", e) } else { damaged(e) })?;
+            unpack(bytes).map_err(|e| if is_unknown_format { incompatible(e) } else { damaged(e) })?;
         let meta = decode("the snapshot's header", &header).map_err(|e| damaged(e.to_string()))?;
         Ok(Some(Snapshot::<RT> { meta, snapshot: state }))
     }
@@ -114,7 +117,7 @@ fn unusable(path: &Path, old: &[PathBuf], problem: &str) -> io::Error {
     let mut text = format!(
         "the Raft snapshot {} {problem}, use another manager to remove this node from the swarm \
          (node demote, node rm), then reset this host and join again as a new node \
-         (see \"Starting over\" in the manual). If it is the only manager, restore a copy of the affected file, or \
+         (see \"Starting over\" in the manual). If this is the only manager, restore a copy of the affected file, or \
          reset the host and restore a backup with `swarmlite restore`",
         path.display()
     );

@@ -169,7 +169,8 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for SnapshotBuilder<R
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<RT>, io::Error> {
         let encode = self.encode.get_mut().take();
-        let encode = encode.ok_or_else(|| io::Error::other("internal error: tried to build a Raft snapshot twice"))?;
+        let text = "internal error: tried to build a Raft snapshot twice; report this bug";
+        let encode = encode.ok_or_else(|| io::Error::other(text))?;
         let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
         let build = async move {
             // Nothing awaits the enclosing task, so an uncaught panic would silently prevent all future snapshots.

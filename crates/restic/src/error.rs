@@ -158,7 +158,7 @@ impl Error {
             ),
             Cause::Certificate => format!(
                 "the TLS certificate of {at} is not trusted ({detail}); for a private CA, set CA_CERTIFICATE in the \
-                 backup secret"
+                 backup secret to its PEM text"
             ),
             Cause::LocalDiskFull => format!("the node's disk is full ({detail}); free some space and try again"),
             Cause::RepositoryFull => format!("{at} is full ({detail}); add space or keep fewer backups, and try again"),

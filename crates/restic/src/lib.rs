@@ -324,7 +324,8 @@ async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU
         }
     }
     let snapshot = snapshot.ok_or_else(|| {
-        Error::new(Cause::Other, format!("backup {id:?} was not found; choose one from `swarmlite volume backups`"))
+        let detail = format!("backup {id:?} was not found; choose one from `swarmlite volume backups`");
+        Error::outside_restic(Cause::Other, detail)
     })?;
     if !snapshot.has(EMPTY) {
         let mut args = vec!["restore", "--json", "--no-lock", "--target=.", snapshot.id.as_str()];

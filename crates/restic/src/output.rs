@@ -3,7 +3,9 @@
 use crate::error::{Cause, Error};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::io::Errno;
+use rustix::process::Signal;
 use serde_json::Value;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -102,10 +104,11 @@ impl Output {
                 Ok(self.result)
             }
             (Some(_), Some(error)) => Err(error),
-            _ => Err(Error::new(
-                Cause::Other,
-                format!("it ended with {status}; check whether the node is out of memory"),
-            )),
+            _ => {
+                let is_killed = status.signal() == Some(Signal::KILL.as_raw());
+                let advice = if is_killed { "; check whether the node is out of memory" } else { "" };
+                Err(Error::new(Cause::Other, format!("it ended with {status}{advice}")))
+            }
         }
     }
 

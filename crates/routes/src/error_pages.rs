@@ -58,7 +58,7 @@ impl ErrorPages {
             ("query", "") if value.bytes().all(|byte| byte.is_ascii_graphic()) => self.query = value.to_owned(),
             ("query", "") => return Err(format!("`{value}` is not a valid path: use one such as /{{status}}.html")),
             ("statusrewrites", range) => self.rewrites.push((parse_range(range)?, parse_status(value)?)),
-            _ => return Err("this label is not supported".to_owned()),
+            _ => return Err("this option is not supported: use status, service, query or statusrewrites".to_owned()),
         }
         Ok(())
     }

@@ -191,7 +191,7 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
         {
             let text = format!(
                 "the config set with `swarmlite swarm update --route-traefik-config` has a fallback router (one \
-                 without a backend) whose priority is at least this route's: remove that router, or set this label to \
+                 without a backend) that could block this route in Traefik: remove that router, or set this label to \
                  a priority above {priority}"
             );
             route.is_open = false;

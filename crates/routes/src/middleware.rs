@@ -224,7 +224,8 @@ impl<'a> MiddlewareScope<'a> {
         if to.cors().is_some() && middleware.cors != Cors::default() {
             return fail(format!("a router can have only one `{}` middleware with CORS options", middleware.kind));
         }
-        let mut steps = middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?;
+        let mut steps =
+            middleware.steps().map_err(|text| vec![(label.to_owned(), format!("{text} (in middleware {name})"))])?;
         if let Some(secret) = &middleware.users_file {
             let users = self.all.users_files.users(secret).map_err(|text| vec![(label.to_owned(), text)])?;
             match steps.first_mut() {
@@ -446,6 +447,10 @@ impl Middleware {
                 self.to_https = Some(Redirect::Permanent);
                 return Ok(());
             }
+            ("framedeny" | "contenttypenosniff" | "browserxssfilter" | "sslredirect", None)
+            | ("forcestsheader" | "ssltemporaryredirect" | "sslforcehost" | "isdevelopment", None) => {
+                return Err("the value must be true or false".to_owned());
+            }
             ("featurepolicy", _) => ("Feature-Policy", value),
             ("permissionspolicy", _) => ("Permissions-Policy", value),
             ("referrerpolicy", _) => ("Referrer-Policy", value),
@@ -496,7 +501,8 @@ pub(crate) fn unsupported_option(kind: &str, option: &str, value: &str) -> Strin
 /// Normalizes a path and adds the leading slash if it is missing.
 fn absolute_path(text: &str) -> Result<String, String> {
     let path = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
-    normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(|| format!("`{text}` is not a valid path"))
+    let invalid = || format!("`{text}` is not a valid path: it is empty, or has a % without two hex digits");
+    normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(invalid)
 }
 
 fn parse_number<T: FromStr>(value: &str) -> Result<T, String> {

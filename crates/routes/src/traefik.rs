@@ -206,9 +206,9 @@ impl HttpLabels<'_> {
             protocol: traefik_service.protocol,
             middlewares: chain,
         };
+        let sides = if rule_text.contains("||") { " to each side of `||`" } else { "" };
         if errors.iter().all(|(label, _)| label != rule_label)
-            && let Err(text) =
-                route.check_rule("Host(`app.example.org`) (to each side of any `||`)", settings.allows_any_host)
+            && let Err(text) = route.check_rule(&format!("Host(`app.example.org`){sides}"), settings.allows_any_host)
         {
             errors.push((rule_label.to_owned(), text));
         }
@@ -270,6 +270,7 @@ impl<'a> Router<'a> {
             // An empty `tls` label enables TLS. The swarm selects the certificate itself.
             "tls" if value.is_empty() => self.tls = Some(true),
             "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
+            "tls" => fail("the value must be true or false".to_owned()),
             _ if self.tls_labels.set(option, label, value) => self.tls = Some(true),
             "entrypoints" => match parse_entry_points(value) {
                 Ok(entry_points) => self.entry_points = Some(entry_points),
@@ -329,7 +330,13 @@ impl TraefikService {
             _ if option.starts_with("loadbalancer.healthcheck.") => {}
             // Responses are always streamed without buffering.
             _ if option.starts_with("loadbalancer.responseforwarding.") => {}
-            "loadbalancer.port" => fail("this label is not supported: use `loadbalancer.server.port`".to_owned()),
+            "loadbalancer.port" | "loadbalancer.server.url" => {
+                fail("this label is not supported: use loadbalancer.server.port".to_owned());
+            }
+            "loadbalancer.sticky" | "loadbalancer.sticky.cookie" | "loadbalancer.passhostheader" => {
+                fail("the value must be true or false".to_owned());
+            }
+            "loadbalancer.strategy" => fail("the value must be wrr, p2c or leasttime".to_owned()),
             _ => fail("this label is not supported".to_owned()),
         }
     }

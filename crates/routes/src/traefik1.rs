@@ -67,7 +67,8 @@ fn segment_of(key: &str) -> (&str, &str) {
 fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
         let text = "this label is missing: set it to a rule such as Host:app.example.org".to_owned();
-        return (None, vec![("traefik.frontend.rule".to_owned(), text)]);
+        let prefix = if name == "frontend" { String::new() } else { format!("{name}.") };
+        return (None, vec![(format!("traefik.{prefix}frontend.rule"), text)]);
     };
     let entry_points = segment.get("frontend.entryPoints").filter(|(_, names)| !names.trim().is_empty());
     if let Some((label, names)) = entry_points
@@ -220,6 +221,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         "frontend.passHostHeader" if parse_bool(value).is_some() => {
             middlewares.replaces_host = parse_bool(value) == Some(false);
         }
+        "frontend.passHostHeader" => return Err("the value must be true or false".to_owned()),
         "port" => route.port = Some(parse_port(value)?),
         "protocol" => route.protocol = parse_protocol(value)?,
         // The swarm does its own load balancing.

@@ -60,9 +60,10 @@ pub(crate) fn read(
     settings: &SharedSettings,
     parsed: &mut ParsedLabels,
 ) {
-    for name in section(labels, "traefik.udp.routers.").keys() {
+    for (name, options) in &section(labels, "traefik.udp.routers.") {
+        let option = options.keys().next().map_or("entrypoints", String::as_str);
         let text = "UDP routers are not supported: publish the port with `--publish PORT:PORT/udp` instead";
-        parsed.add_errors(vec![(format!("traefik.udp.routers.{name}.entrypoints"), text.to_owned())], name, true);
+        parsed.add_errors(vec![(format!("traefik.udp.routers.{name}.{option}"), text.to_owned())], name, true);
     }
     let services = section(labels, "traefik.tcp.services.");
     for (name, options) in section(labels, "traefik.tcp.routers.") {

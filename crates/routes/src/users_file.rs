@@ -87,11 +87,11 @@ impl UsersFiles {
 pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
     let users: Vec<String> = split_list(text).map(str::to_owned).collect();
     if let Some(cost) = users.iter().find_map(|user| excessive_cost(user)) {
-        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with `htpasswd -B -C 10`"));
+        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with htpasswd -B -C 10"));
     }
     if users.is_empty() || !users.iter().all(|user| is_entry(user)) {
-        let text =
-            "expected a list of `name:hash` entries from `htpasswd -B`; in a Compose file, write each `$` as `$$`";
+        // No backticks, because redaction would mistake the quoted advice for a part of the value.
+        let text = "expected a list of name:hash entries from htpasswd -B; in a Compose file, write each $ as $$";
         return Err(text.to_owned());
     }
     Ok(users)

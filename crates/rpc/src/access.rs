@@ -117,7 +117,7 @@ pub enum AccessDenied {
     #[error("permission denied: the connecting node presented no certificate")]
     NoCertificate,
     /// The certificate expired while the connection was open. The text gives the expiry time and the current time.
-    #[error("permission denied: the manager reports, by its own clock: {0}")]
+    #[error("permission denied: {0}")]
     Expired(String),
     /// The certificate chains to a root CA that is no longer trusted.
     #[error(

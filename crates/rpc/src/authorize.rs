@@ -122,9 +122,13 @@ impl Connection {
         {
             let now = self.clock.unix_now();
             if now > client_cert.expires_at {
-                let subject = format!("node {}", client_cert.peer.node_id);
-                let why = ca::validity_error(&subject, (Duration::ZERO, client_cert.expires_at), now);
-                return Err(AccessDenied::Expired(why.unwrap_or_default()));
+                return Err(AccessDenied::Expired(format!(
+                    "the certificate of node {} has expired at {}; the manager's clock shows {} (check that it is \
+                     correct)",
+                    client_cert.peer.node_id,
+                    ca::format_utc(client_cert.expires_at),
+                    ca::format_utc(now)
+                )));
             }
             let identity = self.identity.borrow();
             if identity.as_ref().is_some_and(|identity| !client_cert.is_trusted(identity, now)) {

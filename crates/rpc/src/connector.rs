@@ -108,7 +108,7 @@ impl EstablishedStream {
         if tls.read_buf(&mut first).await? == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "the server closed the connection without sending any data",
+                "the server closed the connection right after the TLS handshake",
             ));
         }
         Ok(EstablishedStream { first: first.freeze(), tls })

@@ -155,7 +155,7 @@ struct StreamExecutor(Tasks);
 /// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 enum AcceptError {
-    #[error("this node has no certificate")]
+    #[error("the local node has no certificate")]
     NoIdentity,
     #[error(transparent)]
     TlsConfig(#[from] ca::TlsError),

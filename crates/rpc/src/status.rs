@@ -17,7 +17,7 @@ pub struct RemoteAddr(pub SocketAddr);
 #[allow(clippy::result_large_err)] // tonic's own error type
 pub fn caller<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
-    peer.ok_or_else(|| Status::permission_denied("internal error: the manager did not authenticate the calling node"))
+    peer.ok_or_else(|| Status::permission_denied("internal error: the manager skipped authentication; report this bug"))
 }
 
 /// Returns the remote address of a request.

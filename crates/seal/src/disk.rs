@@ -79,7 +79,7 @@ impl EncryptedDisk {
         }
         let ciphertext = file.split_off(MAGIC.len());
         drop(file);
-        self.keyring.open(context, ciphertext).map_err(|e| bad(e.to_string()))
+        self.keyring.open(context, ciphertext).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
     }
 
     /// Re-encrypts every file below the root that uses an older key, except below the paths in `skip`. Afterward, no
@@ -104,7 +104,10 @@ impl EncryptedDisk {
                 }
                 match self.reencrypt_file(&path, current).await {
                     Err(ReencryptError::Unreadable(error)) if backups.contains(&path) => {
-                        tracing::warn!(file = %path.display(), %error, "an old Raft snapshot, kept only as a fallback, is corrupt; you can delete this file");
+                        tracing::warn!(
+                            file = %path.display(), %error,
+                            "an old Raft snapshot, kept only as a fallback, is unreadable; you can delete this file"
+                        );
                     }
                     Err(ReencryptError::Unreadable(e) | ReencryptError::Disk(e)) => return Err(e),
                     Ok(Some(done)) => reencrypted += usize::from(done),

@@ -69,7 +69,8 @@ impl Writer {
     pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {
-            let text = format!("internal error: a Raft metadata record of {} bytes is too large", row.len());
+            let size = row.len();
+            let text = format!("internal error: a Raft metadata record of {size} bytes is too large; report this bug");
             return Err(io::Error::other(text));
         }
         self.reserve(row.len())?;

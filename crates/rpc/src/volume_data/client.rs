@@ -111,7 +111,7 @@ async fn receive(mut responses: Streaming<DataMessage>, received: &mpsc::Sender<
                 return "the other node sent an unknown message; check that all nodes run the same release".into();
             }
             Ok(None) => return PEER_CLOSED.into(),
-            Err(status) => return format!("the relay stopped: {}", describe(&status)),
+            Err(status) => return format!("the transfer through the manager stopped: {}", describe(&status)),
         }
     }
 }

@@ -83,10 +83,10 @@ impl VolumeData for DataRelay {
         let node = caller(&request)?.node_id;
         let mut messages = request.into_inner();
         let first = timeout(TICKET_TIMEOUT, messages.message()).await;
-        let first = first
-            .map_err(|_elapsed| Status::deadline_exceeded("the calling node did not start the transfer in time"))??;
+        let first =
+            first.map_err(|_elapsed| Status::deadline_exceeded("this node did not start the transfer in time"))??;
         let Some(DataMessage { body: Some(Body::Ticket(ticket)) }) = first else {
-            return Err(Status::invalid_argument("protocol error: the calling node did not identify the transfer"));
+            return Err(Status::invalid_argument("protocol error: this node did not identify the transfer"));
         };
         let (side, revoked) = self.claim(&ticket, &node).ok_or_else(|| {
             Status::permission_denied("the transfer's access token expired, was already used, or is for another node")
