@@ -88,7 +88,8 @@ impl ExtendsResolver<'_, '_> {
             self.loader.note_unknown_keys(&extends, &key, &["service", "file"]);
         }
         let Some((base_file, base_name)) = target(&extends) else {
-            let text = "missing service name; use `extends: {service: name}`, and add `file: other.yml` if the service is in another file";
+            let text = "missing service name or invalid `file`; use `extends: {service: name}`, and add \
+                        `file: other.yml` if the service is in another file";
             self.loader.fail(&extends.location, key, text.to_string());
             return None;
         };

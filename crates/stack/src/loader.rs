@@ -140,7 +140,7 @@ impl<'a> Loader<'a> {
     pub(crate) fn decode(&mut self, name: &Arc<str>, bytes: &[u8]) -> Option<String> {
         let at = |line| Location { file: name.clone(), line };
         if bytes.len() > MAX_FILE_BYTES {
-            let text = "the file is larger than 4 MiB; move large content into configs with their own files";
+            let text = "the file is larger than 4 MiB; move large content into separate files";
             self.fail(&at(1), String::new(), text.to_string());
             return None;
         }

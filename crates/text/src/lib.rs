@@ -42,11 +42,9 @@ fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let (valid, rest) = bytes.split_at(error.valid_up_to());
         let byte = rest.first().copied().unwrap_or_default();
-        // Below 0xA0, Windows-1252 differs from Unicode, which has control characters there.
-        let meaning = if byte < 0xA0 { String::new() } else { format!(", where it is `{}`", char::from(byte)) };
-        let reason = format!(
-            "the byte 0x{byte:02X} is not UTF-8: the file seems to be Latin-1 (Windows-1252){meaning}; save the file as UTF-8"
-        );
+        // Below 0xA0, the non-ASCII bytes of Latin-1 are control characters.
+        let meaning = if byte < 0xA0 { String::new() } else { format!(" (in Latin-1, it is `{}`)", char::from(byte)) };
+        let reason = format!("the byte 0x{byte:02X} is not UTF-8{meaning}; save the file as UTF-8");
         error_after(&String::from_utf8_lossy(valid), reason)
     })
 }
@@ -97,10 +95,7 @@ mod tests {
     #[test]
     fn decode_error_reports_the_line() {
         for (bytes, want) in [
-            (
-                &b"A=1\nB=2\nC=\xfc\n"[..],
-                "line 3: the byte 0xFC is not UTF-8: the file seems to be Latin-1 (Windows-1252), where it is `ü`",
-            ),
+            (&b"A=1\nB=2\nC=\xfc\n"[..], "line 3: the byte 0xFC is not UTF-8 (in Latin-1, it is `ü`)"),
             (b"A=1\nB=\0\n", "line 2: unexpected NUL character"),
             (b"\xff\xfeA\0\n\0\0\xd8A\0", "line 2: invalid UTF-16"),
             (b"\xff\xfeA\0\n\0B", "line 2: invalid UTF-16"),

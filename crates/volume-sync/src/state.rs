@@ -137,11 +137,13 @@ impl State {
             } else if stat.metadata.is_file() && links.find(&stat).is_none() {
                 links.insert(&stat, 0)?;
                 (record.kind, record.blocks) = (Kind::File, self.new_list());
-                let handle = Handle::pin(walk.dir(), &name).cannot("open a transferred file on the target node")?;
+                let handle = Handle::pin(walk.dir(), &name)
+                    .cannot("open a transferred file on the target node")
+                    .map_err(|error| error.at(&walk.path(&name)))?;
                 if Stat::of(&handle.file)?.fingerprint() != record.fingerprint {
                     return Err(SyncError::copy_differs().at(&walk.path(&name)));
                 }
-                let handle = handle.open(OFlags::RDONLY)?;
+                let handle = handle.open(OFlags::RDONLY).map_err(|error| error.at(&walk.path(&name)))?;
                 let mut reader = DataReader::new(&handle.file, stat.metadata.size);
                 while let Some(first) = reader.read(&mut buffer).map_err(|error| error.at(&walk.path(&name)))? {
                     count_step()?;

@@ -70,7 +70,8 @@ fn data(
 ) -> Vec<u8> {
     let data = match (object.take("file"), object.take("content"), object.take("environment")) {
         (Some(file), None, None) => file.parse(|path| {
-            variables.file_source.read(&scope.directory.absolute(path)).map_err(|error| error.to_string())
+            let path = scope.directory.absolute(path);
+            variables.file_source.read(&path).map_err(|error| format!("cannot read `{path}`: {error}"))
         }),
         (None, Some(content), None) => content.text().map(String::into_bytes),
         (None, None, Some(variable)) => variable.parse(|name| {

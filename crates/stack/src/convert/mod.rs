@@ -158,7 +158,7 @@ fn check_dependencies(scope: StackScope<'_>, all: &mut [StackService], entries: 
                     "depends on undefined service `{key}`: check its name and profile, or set `required: false`"
                 )),
                 Some(false) if *condition == DependencyCondition::Completed => field.error(format_args!(
-                    "waits for `{key}` to complete, but only jobs complete: set `deploy: {{mode: replicated-job}}` \
+                    "needs `{key}` to complete, but only jobs complete: set `deploy: {{mode: replicated-job}}` \
                      on that service"
                 )),
                 Some(_) => {}

@@ -75,7 +75,7 @@ fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
     port.ignore(&[("app_protocol", "the routing mesh forwards any application protocol")]);
     port.end();
     if one.target_port == 0 {
-        field.error("a port requires a `target` port in the container");
+        field.error("a port requires a valid `target` port in the container");
     }
     if !field.spend(|| published.clone().count() * (one.name.len() + one.protocol.len() + one.publish_mode.len())) {
         return Vec::new();

@@ -103,7 +103,8 @@ pub(super) fn service(
         field.error("a service requires an `image` or a `build` section");
     } else if !is_reference(&container.image) {
         field.error(format_args!(
-            "invalid image reference `{}`: expected NAME, NAME:TAG or HOST/NAME:TAG in lowercase; check for an empty variable",
+            "invalid image reference `{}`: expected NAME, NAME:TAG or HOST/NAME:TAG, with NAME in lowercase; \
+             check for an empty variable",
             container.image
         ));
     }
