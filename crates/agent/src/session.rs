@@ -53,7 +53,7 @@ enum SessionEnd {
     Connect(#[from] crate::ManagerUnreachable),
     #[error("the manager did not {0} within {RPC_TIMEOUT:?}")]
     Timeout(&'static str),
-    #[error("the manager failed to {0}: {reason}", reason = rpc::describe(.1))]
+    #[error("the request for the manager to {0} failed: {reason}", reason = rpc::describe(.1))]
     Rpc(&'static str, #[source] Box<tonic::Status>),
     #[error("the manager closed the {0} stream")]
     Closed(&'static str),

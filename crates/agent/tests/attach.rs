@@ -79,7 +79,7 @@ async fn network_creation_failure_rejects_the_task() {
     for (n, expected) in [
         (
             1,
-            "this node's engine already has a local network named taken: remove it on that node with `docker network rm taken`",
+            "this node's engine already has a local network named taken: remove it there with `docker network rm taken`",
         ),
         (2, "failed to create network odd on this node's engine: plugin \"swarmlite\" not found"),
     ] {

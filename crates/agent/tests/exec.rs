@@ -241,7 +241,7 @@ async fn exec_outlives_session_and_keeps_its_permit() {
         }
     }
     let full = first_response(&fixture, What::Inspect(Inspect { container_id: container.clone() })).await;
-    assert_eq!(failure_of(&full), (503, "the target node is already running 64 exec commands; try again later"));
+    assert_eq!(failure_of(&full), (503, "the target node is busy with 64 exec or other requests; try again later"));
     for ExecCall { input: to, output: replies } in &mut open {
         to.send(input(b"x")).await.expect("the call is open");
         assert!(matches!(replies.recv().await, Some(Body::Output(bytes)) if bytes == b"x"));

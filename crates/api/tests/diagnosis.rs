@@ -101,5 +101,5 @@ async fn diagnosis_limits_tasks_and_counts_the_rest() {
     let diagnosis = world.get("/swarmlite/services/web/why").await.ok(200).json();
     assert_eq!(diagnosis["Tasks"].as_array().expect("a list").len(), 200);
     let last = diagnosis["Lines"].as_array().and_then(|l| l.last()).and_then(Value::as_str).expect("a line");
-    assert_eq!(last, "and 50 more tasks have not reached their desired state");
+    assert_eq!(last, "50 unlisted tasks also have not reached their desired state");
 }

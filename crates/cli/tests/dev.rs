@@ -213,7 +213,7 @@ fn network_check_and_why_diagnose_problems() {
         assert_eq!(created.2, Some(0), "{created:?}");
     }
     let (trace, err, code) = dev.swarmlite(&["network", "why", "shop", "store"]);
-    assert!(trace.ends_with("\nthe connection reaches db.1\n") && code == Some(0), "{trace}{err}");
+    assert!(trace.ends_with("\nthe connection should reach db.1\n") && code == Some(0), "{trace}{err}");
     let (trace, _, code) = dev.swarmlite(&["network", "why", "shop", "alone"]);
     assert!(trace.contains("`swarmlite service update --network-add front alone`") && code == Some(1), "{trace}");
     let names = ["network", "ls", "--format", "{{.Name}} {{.Driver}}"];

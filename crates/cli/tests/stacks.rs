@@ -186,7 +186,7 @@ async fn changed_volume_options_print_a_note() {
     let mut web = service(7, 1);
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"] =
         json!([{"Type": "volume", "Source": "shop_data", "Target": "/data", "VolumeOptions": options}]);
-    let note = "Note: volume shop_data differs from the Compose file and is not updated on nodes where it exists: rename it, or back up its data and remove it from those nodes\n";
+    let note = "Note: volume shop_data differs from the Compose file and is not updated on nodes where it exists: rename it, or back up its data and remove it from those nodes. Once the change is deployed, this note is not repeated\n";
     for (volume, expected) in [
         ("{driver_opts: {o: size=2m}}", note),
         ("{}", note),

@@ -72,12 +72,12 @@ fn trace_reaches_destination_tasks() {
     swarm.world.settle();
     let trace = swarm.trace(&shop, &db, "db");
     assert!(trace.is_open);
-    assert_eq!(trace.end, "the connection reaches stack_db.1 or stack_db.2");
+    assert_eq!(trace.end, "the connection should reach stack_db.1 or stack_db.2");
     let lines: Vec<&str> = trace.steps.iter().map(|s| s.line.as_str()).collect();
     assert_eq!(lines[0], "both are on back (10.0.6.0/29)");
     let address = swarm.world.service(&db).endpoint.addresses[0].address.addr();
     assert_eq!(lines[1], format!("db (an alias of stack_db on back) resolves to {address}, its virtual IP"));
-    assert!(lines[2].starts_with("stack_db.1 (10.0.6.") && lines[2].ends_with("accept connections"), "{lines:?}");
+    assert!(lines[2].starts_with("stack_db.1 (10.0.6.") && lines[2].ends_with("are ready"), "{lines:?}");
     assert!(lines[3].contains("over 4789/udp; run `swarmlite network check`"), "{lines:?}");
 
     // Another service with the same alias gets some of the connections. This often surprises users, so the trace
@@ -103,13 +103,13 @@ fn trace_reports_failure_and_remedy() {
     let db = swarm.world.create_service("db", 1, on(&[(&back, "")]));
     let alone = swarm.world.create_service("alone", 1, image("x"));
     swarm.world.settle();
-    let apart = "shop is on front; db is on back: `swarmlite service update --network-add back shop`";
+    let apart = "shop is on front; db is on back: run `swarmlite service update --network-add back shop`";
     let no_network = "the connection fails: the services share no network";
     assert_eq!(swarm.failure(&shop, &db, "db"), (TraceStage::Network, apart.into(), no_network.into()));
     let (_, line, _) = swarm.failure(&shop, &alone, "alone");
     assert_eq!(
         line,
-        "shop is on front; alone is on no swarm network: `swarmlite service update --network-add front alone`"
+        "shop is on front; alone is on no swarm network: run `swarmlite service update --network-add front alone`"
     );
 
     // The destination has no tasks.
@@ -207,7 +207,7 @@ fn why_reports_connections_between_starting_tasks() {
     report_starting(&mut swarm.world, &two, 200);
     let trace = swarm.trace(&one, &two, "two");
     assert!(
-        trace.is_open && trace.steps[2].line.contains("accepts connections while starting, as no task is healthy yet"),
+        trace.is_open && trace.steps[2].line.contains("is used while starting, as no task is healthy yet"),
         "{trace:#?}"
     );
 }

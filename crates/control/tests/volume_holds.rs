@@ -244,7 +244,7 @@ fn restore_policy_waits_and_explains_what_it_needs() {
     assert_pending(&world, &db, "cannot be restored automatically: it has no backup");
     record_backup(&mut world);
     world.settle();
-    assert_pending(&world, &db, "once the node has been lost for 5m");
+    assert_pending(&world, &db, "once the node has been down or removed for 5m");
     assert_explains(&world, &db, "will be restored on another node in 5 min");
 }
 

@@ -221,7 +221,7 @@ fn oom_kill_is_reported() {
     });
     world.run();
     let why = explain(&world, &id);
-    assert_eq!(why.lines, [format!("0 of 1 task runs; web.1: failed: {err}; its restart condition is none")]);
+    assert_eq!(why.lines, [format!("0 of 1 task runs; web.1: failed: {err}; it will not restart (condition: none)")]);
 }
 
 #[test]
@@ -234,8 +234,8 @@ fn finished_slot_explains_restart_policy() {
     };
     use RestartCondition::{Any, OnFailure};
     for (image_name, policy, line) in [
-        ("done", policy(RestartCondition::None, 0), "completed; its restart condition is none"),
-        ("done", policy(OnFailure, 0), "completed; its restart condition is on-failure"),
+        ("done", policy(RestartCondition::None, 0), "completed; it will not restart (condition: none)"),
+        ("done", policy(OnFailure, 0), "completed; it will not restart (condition: on-failure)"),
         ("crash", policy(Any, 2), "failed; its 2 restart attempts are used up"),
         ("crash", policy(Any, 7), "failed; its 7 restart attempts are used up"),
     ] {
@@ -286,7 +286,7 @@ fn eviction_and_down_node_are_explained() {
     world.control();
     let output: Vec<String> = lines(&explain(&world, &id)).iter().map(|l| mask_ids(l)).collect();
     assert!(
-        output.iter().any(|l| l.ends_with("is leaving node a, which no longer meets its constraints")),
+        output.iter().any(|l| l.contains("is leaving node a, which no longer meets its constraints")),
         "{output:?}"
     );
     assert!(output.iter().any(|l| l.contains("(..) on node a to stop (meanwhile assigned on b)")), "{output:?}");
@@ -315,7 +315,7 @@ fn update_reports_what_it_waits_for() {
     world.control();
     let why = explain(&world, &id);
     assert_eq!(mask_ids(&why.update), "update: 0 of 3 tasks updated; waiting for web.1 (..) to start (assigned)");
-    assert!(why.tasks.iter().any(|t| t.line.ends_with("the update has not reached it yet")), "{:?}", lines(&why));
+    assert!(why.tasks.iter().any(|t| t.line.ends_with("the update has not replaced it yet")), "{:?}", lines(&why));
     world.run();
     world.pass(SECOND * 8);
     assert_eq!(explain(&world, &id).update, "update: 1 of 3 tasks updated; 12 s left of the update delay");

@@ -418,7 +418,7 @@ fn unsupported_labels_close_the_route() {
             "middlewares.m.ipallowlist.ipstrategy.depth",
             "--route-trusted-proxies",
         ),
-        (&format!("{middleware}.basicauth.users=ann:secret"), "middlewares.m.basicauth.users", "each `$` as `$$`"),
+        (&format!("{middleware}.basicauth.users=ann:secret"), "middlewares.m.basicauth.users", "each $ as $$"),
         (
             &format!("{middleware}.headers.customrequestheaders.X-A=a\u{7}b"),
             "middlewares.m.headers.customrequestheaders.X-A",

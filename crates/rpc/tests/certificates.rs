@@ -130,7 +130,7 @@ async fn attack_08_expiry_ends_open_streams() {
     let mut fixture = setup().await;
     let streams = fixture.streams().await;
     fixture.world.clock.set(START + 25 * HOUR);
-    let message = "the certificate of node wwwwwwwwwwwwwwwwwwwwwwwww has expired at 2027-01-16T08:00:00Z; this node's clock shows 2027-01-16T09:00:00Z";
+    let message = "the certificate of node wwwwwwwwwwwwwwwwwwwwwwwww has expired at 2027-01-16T08:00:00Z; the manager's clock shows 2027-01-16T09:00:00Z";
     fixture.assert_both_terminated(streams, Code::Unauthenticated, message).await;
 }
 

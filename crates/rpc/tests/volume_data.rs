@@ -144,7 +144,7 @@ async fn partition_ends_the_transfer() {
     let began = Instant::now();
     fixture.cluster.net.partitioned.store(true, Ordering::SeqCst);
     let error = receiver.read_u8().await.unwrap_err();
-    assert!(error.to_string().starts_with("the relay stopped"), "{error}");
+    assert!(error.to_string().starts_with("the transfer through the manager stopped"), "{error}");
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
 }
 

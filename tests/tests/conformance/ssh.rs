@@ -60,7 +60,7 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     check_streams(&server, &format!("swarmlite -H {good}")).await?;
 
     for (host, expected) in [
-        (url("down", 0), "the host is unreachable"),
+        (url("down", 0), "the connection failed"),
         (url("stranger", 0), "its host key is unknown"),
         (url("changed", 0), "its host key has changed"),
         (url("refused", 0), "the login was refused"),
@@ -88,7 +88,7 @@ async fn scenario(cluster: &Cluster) -> Outcome<()> {
     check_contains(&run(&server, "docker --context prod node ls", 0)?, "Leader")?;
     write_context(&[&url("down", 0), &url("good", 1), &good], swarm_id.trim());
     let listed = run(&server, "swarmlite --context prod node ls", 0)?;
-    for expected in ["the host is unreachable", "not an active manager", "Leader"] {
+    for expected in ["the connection failed", "not an active manager", "Leader"] {
         check_contains(&listed, expected)?;
     }
     check_contains(&run(&server, "swarmlite --context prod leave", 1)?, "acts on one node")?;

@@ -157,7 +157,7 @@ impl Attempt<'_> {
         let (required, optional): (Vec<_>, Vec<_>) = images.into_iter().partition(|(image, _)| in_use.contains(image));
         if !required.is_empty() {
             self.call(self.target()?, VolumeRequest::Pull { images: required }).await.map_err(|error| {
-                let message = format!("{error}; make the image available on that node, or choose another node");
+                let message = format!("{error}; make the images available on that node, or choose another node");
                 if error.retryable { error } else { VolumeFailure::permanent(message) }
             })?;
         }
@@ -472,6 +472,8 @@ async fn both_ends(
 fn join_errors(first: &str, second: &str) -> String {
     match (first.split_once(": "), second.split_once(": ")) {
         (Some((node, cause)), Some((_, other_cause))) if cause == other_cause => format!("{node} and {second}"),
+        (Some((_, cause)), _) if second.ends_with(cause) => first.to_owned(),
+        (_, Some((_, cause))) if first.ends_with(cause) => second.to_owned(),
         _ => format!("{first}; {second}"),
     }
 }

@@ -216,7 +216,8 @@ impl Fabric for LinuxFabric {
     }
 
     async fn publish(&self, rules: HostRules) -> Result<(), FabricError> {
-        let (is_used, failed) = (rules.0.is_used(), |reason: String| FabricError::new("open published ports", reason));
+        let is_used = rules.0.is_used();
+        let failed = |reason: String| FabricError::new("update published ports", reason);
         self.ipv6_relay.lock().await.update(rules.0.ipv6_ports().collect()).await;
         self.published.lock().await.apply(rules).await.map_err(|error| failed(error.to_string()))?;
         if is_used && !sysctl::is_forwarding_enabled().await {

@@ -158,7 +158,7 @@ services:
     assert_eq!(stack.services[2].depends_on, after);
     assert_eq!(stack.services[2].spec.labels["swarmlite.depends-on"], "shop_db,shop_job:complete");
     let never = text.replace("mode: replicated-job", "replicas: 1");
-    assert!(errors_of(&never)[0].contains("services.web: waits for `job` to complete, but only jobs complete"));
+    assert!(errors_of(&never)[0].contains("services.web: needs `job` to complete, but only jobs complete"));
     let cycle = "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}";
     assert!(errors_of(cycle)[0].contains("circular `depends_on`"), "{:?}", errors_of(cycle));
 }

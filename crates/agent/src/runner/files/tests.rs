@@ -70,7 +70,7 @@ fn templates_render_task_values_and_payloads() {
     assert_eq!(render(text), Ok(expected));
     let itself = render("{{config \"/conf\"}}x").unwrap();
     assert_eq!(itself, "{{config \"/conf\"}}xx", "inserted data is not rendered again");
-    let none = "config conf: the template refers to \"s9\", which is not a secret or config target of the task";
+    let none = "config conf: the template refers to \"s9\", which is not a secret target of the task";
     assert_eq!(render("{{secret \"s9\"}}"), Err(none.into()));
     assert!(render("{{env \"C\"}}").unwrap_err().contains("has 0 bytes"));
     assert!(render(&"{{secret \"s0\"}}{{.Task.Name}}".repeat(30_000)).unwrap_err().contains("1024000 bytes or more"));

@@ -33,5 +33,5 @@ fn publish_flags_keep_the_host_ip_label_consistent() {
     let ipv4 = created(&["-p", "0.0.0.0:8080:80", "nginx"]).unwrap();
     assert_eq!(binding(&updated(&ipv4, &["--publish-add", ports[0]]).unwrap()), ("127.0.0.1:8080/tcp", 1));
     let error = updated(&spec, &["--publish-add", "8080:80"]).unwrap_err();
-    assert!(error.contains("the port is bound to 127.0.0.1, [::1]"), "{error}");
+    assert!(error.contains("the port is already bound to 127.0.0.1, [::1]"), "{error}");
 }

@@ -411,8 +411,8 @@ fn extension_flags_become_labels() {
     );
     for (args, want) in [
         (&["--mode", "cron-job"] as &[&str], "cron-job mode needs a schedule, such as --schedule \"0 3 * * *\""),
-        (&["--schedule", "@daily"], "schedule can only be used with cron-job, replicated-job or global-job mode"),
-        (&["--mode", "global-job", "--timezone", "UTC"], "timezone can only be used with a schedule"),
+        (&["--schedule", "@daily"], "--schedule can only be used with cron-job, replicated-job or global-job mode"),
+        (&["--mode", "global-job", "--timezone", "UTC"], "--timezone can only be used with a schedule"),
         (&["--restart-backoff", "x"], "invalid argument \"x\" for \"--restart-backoff\" flag: must be one of on, off"),
         (
             &["--gpus", "0"],

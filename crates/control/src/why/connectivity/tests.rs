@@ -100,7 +100,7 @@ fn each_firewall_is_reported_once() {
     assert_eq!(fixture.faults(), [no_outbound]);
     let mut fixture = Fixture::new();
     fixture.block(3, 1);
-    let one = "h1 receives no overlay network traffic from h3: allow it to reach 4789/udp on h1";
+    let one = "h1 receives no overlay network traffic from h3: allow that traffic to reach 4789/udp on h1";
     assert_eq!(fixture.faults(), [one]);
     let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
     let at_fault: Vec<&str> = found.nodes.iter().filter(|n| n.is_at_fault).map(|n| n.name.as_str()).collect();
@@ -140,7 +140,8 @@ fn gossip_control_and_clock_faults_are_reported() {
     assert_eq!(
         fixture.faults(),
         [
-            "no node can reach the control port of h1, 10.0.0.1:2377/tcp (no answer): open that port for all nodes",
+            "no node can reach the control port of h1, 10.0.0.1:2377/tcp (no answer): check that its daemon is running \
+             and the port is open to all nodes",
             "h2 receives no gossip from any node: open 7946/udp on h2 for all nodes",
             "the clock of h3 is 90 s behind the other nodes: synchronize it with NTP, because certificates and logs depend on it",
         ]

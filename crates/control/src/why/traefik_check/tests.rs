@@ -103,7 +103,7 @@ fn each_difference_has_its_severity_and_fix() {
         ("--providers.file.directory=/rules", ROUTER, Broken, "--route-traefik-config"),
         ("--certificatesresolvers.le.acme.email=a@a.org", ROUTER, Broken, "letsencrypt --acme-email a@a.org"),
         ("--certificatesresolvers.le.acme.tlschallenge", "http.routers.b.rule=Host(`b.org`)", Broken, "import-acme"),
-        ("--log.level=INFO", shared, Broken, "traefik.http.middlewares.shared.* from service proxy"),
+        ("--log.level=INFO", shared, Broken, "traefik.http.middlewares.shared.* to another service"),
         ("--log.level=INFO", "http.routers.b.rule=PathPrefix(`/b`)", Broken, "--route-any-host on"),
         ("--entrypoints.web.http.tls.domains[0].sans=a.org,*.a.org", ROUTER, Note, "--acme-wildcards '*.a.org'"),
         ("--hostresolver.cnameflattening", ROUTER, Note, "do not depend on this option"),
