@@ -569,3 +569,23 @@ async fn rollback_is_not_suggested_before_deployment_is_recorded() {
     assert_eq!((code, updates.len()), (Some(1), 0));
     assert!(stderr.ends_with("The services of stack shop were not changed.\n"), "{stderr}");
 }
+
+#[tokio::test]
+async fn failed_rollback_keeps_its_target_for_a_retry() {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    let (id, web) = ("c".repeat(25), "w".repeat(25));
+    let deployed = |replicas| json!({"networks": [], "services": [service(7, replicas)["Spec"]]});
+    let record = json!({"now": deployed(1), "before": deployed(2)});
+    let spec = json!({"Name": "swarmlite.stack.shop", "Data": BASE64_STANDARD.encode(record.to_string())});
+    for (reply, succeeds) in [(Reply::error(500, "no leader"), false), (Reply::json(json!({})), true)] {
+        let daemon = daemon()
+            .on("GET /configs/swarmlite.stack.shop", Reply::json(json!({"ID": id, "Spec": spec})))
+            .on(&format!("GET /services/{web}"), Reply::json(service(7, 1)))
+            .on(&format!("POST /services/{web}/update"), reply)
+            .on(&format!("POST /configs/{id}/update"), Reply::json(json!({})));
+        let run = daemon.run(&["stack", "rollback", "shop"]).await;
+        let is_recorded = daemon.requests().iter().any(|(line, _)| line.contains(&id));
+        assert_eq!((run.code == Some(0), is_recorded), (succeeds, succeeds), "{run:?}");
+        assert_eq!(run.stderr.contains("run the same command again"), !succeeds, "{run:?}");
+    }
+}

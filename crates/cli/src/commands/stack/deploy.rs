@@ -397,9 +397,11 @@ impl<'a> Deployment<'a> {
         for service in resolved.iter_mut().filter(|service| service.needs_new_objects) {
             references::resolve_ids(self.ctx, &mut service.spec).await?;
         }
-        // Record the deployment now, because the stack changes from here on even if a later step fails.
-        DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
-        created.push(("config", DeploymentRecord::name(self.stack)));
+        // Record a deployment now, because the stack changes from here on even if a later step fails.
+        if !self.is_rollback {
+            DeploymentRecord::add(self.ctx, self.stack, deployed.clone()).await?;
+            created.push(("config", DeploymentRecord::name(self.stack)));
+        }
         self.prune().await?;
         for spec in port_releases {
             self.update_service(&self.existing[&spec.name].id, &spec, &[]).await?;
@@ -419,7 +421,12 @@ impl<'a> Deployment<'a> {
                 self.apply_service(resolved).await?;
             }
         }
-        self.update_secrets_and_configs(to_update).await
+        self.update_secrets_and_configs(to_update).await?;
+        // Record a rollback last. Otherwise, retrying a failed rollback would restore the version that it replaces.
+        if self.is_rollback {
+            DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
+        }
+        Ok(())
     }
 
     /// Waits for each service to converge.

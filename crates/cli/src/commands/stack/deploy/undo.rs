@@ -18,19 +18,17 @@ impl Deployment<'_> {
         created: Vec<(&str, String)>,
     ) -> CliError {
         let stack = self.stack;
-        if matches!(error, CliError::Silent(_)) || created.is_empty() {
+        if matches!(error, CliError::Silent(_)) || (created.is_empty() && !self.is_rollback) {
             return error;
+        }
+        if self.is_rollback {
+            return CliError::text(format!(
+                "{error}\nStack {stack} may be partly rolled back: run the same command again to finish."
+            ));
         }
         // Until this deployment is recorded, a rollback would undo the previous one.
         if !is_first && !created.contains(&("config", DeploymentRecord::name(stack))) {
             return CliError::text(format!("{error}\nThe services of stack {stack} were not changed."));
-        }
-        // The rollback is already recorded as the latest deployment.
-        if self.is_rollback && !is_first {
-            return CliError::text(format!(
-                "{error}\nStack {stack} may be partly rolled back: deploy the earlier Compose file to finish. \
-                 Another `swarmlite stack rollback` would undo this rollback."
-            ));
         }
         if !is_first {
             return CliError::text(format!(
