@@ -362,7 +362,7 @@ pub fn on_error(
     let blocks_task = matches!(action, Action::Prepare | Action::Start);
     let retry = || ErrorOutcome::Retry {
         after: RETRY.delay(attempts),
-        note: blocks_task.then(|| truncate_status_text(error.to_string())),
+        note: blocks_task.then(|| truncate_status_text(format!("{error} (retrying)"))),
     };
     if error.is_unavailable() {
         return retry();

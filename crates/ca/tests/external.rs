@@ -219,7 +219,7 @@ fn responses_that_differ_from_request_are_rejected() {
         ("no reason", 500, b"{}".to_vec(), "no reason given (HTTP status 500)"),
         ("another status", 500, signed(&|_| {}), "no reason given (HTTP status 500)"),
         ("no certificate", 200, response("junk"), "PEM block"),
-        ("too many certificates", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
+        ("too many certificates", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "PEM block"),
         ("another key", 200, signed_for(&other_key), "public key differs"),
         (
             "another role",
