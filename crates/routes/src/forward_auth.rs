@@ -1,7 +1,6 @@
 //! Traefik's `forwardauth` middleware: an authentication service approves or rejects each request.
 
-use crate::middleware::unsupported_option;
-use crate::values::{is_forwardable_header, parse_bool, split_list};
+use crate::values::{is_forwardable_header, parse_bool, split_list, unsupported_option};
 use crate::{Labels, Protocol};
 
 /// The prefix of the internal labels `swarmlite.route.authenticator.HOST`. The manager sets one for each host in a

@@ -4,7 +4,7 @@ use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
 use crate::users_file::{UsersFiles, parse_users};
-use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list, without_value};
+use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list, unsupported_option, without_value};
 use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
     Rate, Redirect, Rewrite, normal_path,
@@ -477,25 +477,6 @@ impl Middleware {
         value.extend(is("stspreload").then_some("; preload"));
         Some(("Strict-Transport-Security".to_owned(), value))
     }
-}
-
-/// Explains why an option was rejected, naming the accepted values if there are any.
-pub(crate) fn unsupported_option(kind: &str, option: &str, value: &str) -> String {
-    let accepted = match (kind, option) {
-        ("redirectscheme", "scheme") => "https",
-        ("redirectscheme", "port") => "443",
-        ("redirectscheme" | "redirectregex", "permanent")
-        | ("basicauth", "removeheader")
-        | ("forwardauth", "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader") => {
-            "true or false"
-        }
-        ("basicauth", "headerfield") => "a header name such as X-User",
-        ("inflightreq", "sourcecriterion.requesthost") => "true",
-        ("forwardauth", "forwardbody" | "preserverequestmethod") => "false",
-        ("forwardauth", "maxbodysize" | "maxresponsebodysize") => "an integer",
-        _ => return "this option is not supported".to_owned(),
-    };
-    format!("`{value}` is not supported: use {accepted}")
 }
 
 /// Normalizes a path and adds the leading slash if it is missing.

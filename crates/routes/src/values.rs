@@ -19,6 +19,25 @@ pub(crate) fn without_value(message: &str, value: &str) -> String {
     }
 }
 
+/// Explains why an option was rejected, naming the accepted values if there are any.
+pub(crate) fn unsupported_option(kind: &str, option: &str, value: &str) -> String {
+    let accepted = match (kind, option) {
+        ("redirectscheme", "scheme") => "https",
+        ("redirectscheme", "port") => "443",
+        ("redirectscheme" | "redirectregex", "permanent")
+        | ("basicauth", "removeheader")
+        | ("forwardauth", "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader") => {
+            "true or false"
+        }
+        ("basicauth", "headerfield") => "a header name such as X-User",
+        ("inflightreq", "sourcecriterion.requesthost") => "true",
+        ("forwardauth", "forwardbody" | "preserverequestmethod") => "false",
+        ("forwardauth", "maxbodysize" | "maxresponsebodysize") => "an integer",
+        _ => return "this option is not supported".to_owned(),
+    };
+    format!("`{value}` is not supported: use {accepted}")
+}
+
 /// Parses a boolean as Go's `strconv.ParseBool` does.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text {
