@@ -105,6 +105,9 @@ fn slow_crash_loop_fires_once_until_it_is_fixed() {
         assert_eq!(messages(&mut world, 300), NO_MESSAGES);
         assert_eq!(messages(&mut world, 3600), ["+service-degraded"], "{name}");
         assert!(stored(&world).alerts[0].message.contains("crashed 3 times in 30 minutes"));
+        let auth = Some(model::RegistryAuth("new".into()));
+        world.edit_service(&id, |service| std::sync::Arc::make_mut(&mut service.spec.task).set_registry_auth(auth));
+        assert_eq!(messages(&mut world, 120), NO_MESSAGES, "new credentials do not fix the crashes");
         world.set_image(&id, "v2");
         assert_eq!(messages(&mut world, 120), ["-service-degraded"]);
     }

@@ -141,6 +141,13 @@ impl TaskSpec {
         }
     }
 
+    /// Like [`TaskSpec::is_equivalent_to`], but ignores the registry credentials.
+    pub fn is_equivalent_ignoring_auth(&self, other: &TaskSpec) -> bool {
+        let mut spec = self.clone();
+        spec.set_registry_auth(other.registry_auth().cloned());
+        spec.is_equivalent_to(other)
+    }
+
     /// Replaces the registry credentials.
     pub fn set_registry_auth(&mut self, auth: Option<RegistryAuth>) {
         match &mut self.runtime {

@@ -82,7 +82,7 @@ pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
         if status.state == TaskState::Failed
             && now.since(status.at) < SLOW_CRASH_WINDOW
             && status.running_at.is_some_and(|at| status.at.since(at) >= limits::RESTART_BACKOFF_RESET_AFTER)
-            && task.spec == service.spec.task
+            && task.spec.is_equivalent_ignoring_auth(&service.spec.task)
         {
             by_slot.entry(task.slot_key()).or_default().push(task);
         }
@@ -113,7 +113,9 @@ pub(super) fn exit_loop(snapshot: &Snapshot, service: &Service, delay: Duration,
         let [.., first, second, newest] = regular_tasks(service, slot)[..] else { return false };
         newest.should_run()
             && is_brief(newest, now)
-            && [first, second].into_iter().all(|task| is_quick_exit(task) && task.spec == newest.spec)
+            && [first, second]
+                .into_iter()
+                .all(|task| is_quick_exit(task) && task.spec.is_equivalent_ignoring_auth(&newest.spec))
     };
     let name = service.spec.name.as_str();
     let summary = format!("service {name} keeps exiting with status 0; check that its command stays in the foreground");

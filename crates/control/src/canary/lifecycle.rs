@@ -5,8 +5,8 @@
 
 use super::policy::{CanaryError, CanaryPolicy};
 use model::{
-    CanaryDeployment, PendingChange, PublishMode, Role, Service, ServiceRevision, ServiceSpec, TaskSpec, Timestamp,
-    UpdateState, UpdateStatus,
+    CanaryDeployment, PendingChange, PublishMode, Role, Service, ServiceRevision, ServiceSpec, Timestamp, UpdateState,
+    UpdateStatus,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -95,11 +95,11 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
         None => return,
     };
     new.spec.keep_data_versions(&canary.stable);
-    canary.is_withdrawn = policy.is_none() || is_same_release(&new.spec.task, &canary.stable.task);
+    canary.is_withdrawn = policy.is_none() || new.spec.task.is_equivalent_ignoring_auth(&canary.stable.task);
     if canary.is_withdrawn && old.progress.canary.is_none() {
         return;
     }
-    let continues = is_same_release(&new.spec.task, &old.spec.task);
+    let continues = new.spec.task.is_equivalent_ignoring_auth(&old.spec.task);
     // `running_since` times the comparison of the canaries with the old tasks. Reset it if the task spec changed or the
     // service had no replicas.
     canary.running_since = canary.running_since.filter(|_| continues && old.spec.replicas() != Some(0));
@@ -167,13 +167,6 @@ fn is_in_service(service: &Service) -> bool {
     let has_started = service.progress.waits != Some(PendingChange { before: None });
     // An autoscaled service with no replicas is still in service: it is only scaled to zero while idle.
     has_started && (service.spec.replicas() != Some(0) || service.spec.labels.contains_key(model::AUTOSCALE_LABEL))
-}
-
-/// Returns true if the specs differ at most in their registry credentials.
-fn is_same_release(a: &TaskSpec, b: &TaskSpec) -> bool {
-    let mut a = a.clone();
-    a.set_registry_auth(b.registry_auth().cloned());
-    a.is_equivalent_to(b)
 }
 
 // === The update status ===
