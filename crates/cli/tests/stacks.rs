@@ -499,6 +499,7 @@ async fn unchanged_service_receives_registry_credentials() {
     for (reply, code, message) in [
         (Reply::json(json!({})), 0, ""),
         (Reply::error(404, "page not found"), 0, "service shop_web keeps its old registry credentials"),
+        (Reply::error(409, "a task would restart"), 0, "service shop_web keeps its old registry credentials"),
         (Reply::error(500, "no leader"), 1, "failed to update service shop_web"),
     ] {
         let daemon = daemon_of(web.clone())

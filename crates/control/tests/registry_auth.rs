@@ -8,7 +8,7 @@ fn auth() -> RegistryAuth {
 }
 
 fn renew(world: &mut World, id: &ServiceId) {
-    let tx = registry_auth::renew(&world.service(id), &auth(), world.now);
+    let tx = registry_auth::renew(&world.snapshot(), &world.service(id), &auth(), world.now).unwrap();
     world.apply(&tx).unwrap();
     world.settle();
 }
@@ -23,7 +23,7 @@ fn renewal_keeps_running_tasks_and_applies_to_replacements() {
     let before = world.running(&id);
     renew(&mut world, &id);
     assert_eq!(world.running(&id), before);
-    assert!(registry_auth::renew(&world.service(&id), &auth(), world.now).is_empty());
+    assert!(registry_auth::renew(&world.snapshot(), &world.service(&id), &auth(), world.now).unwrap().is_empty());
     for task in &before {
         world.set_status(&task.id, TaskState::Failed);
     }
@@ -34,16 +34,34 @@ fn renewal_keeps_running_tasks_and_applies_to_replacements() {
 }
 
 #[test]
-fn renewal_keeps_rollback_target_with_another_image() {
+fn rollback_target_is_renewed_only_in_the_same_repository() {
+    for (next, expected) in [("one.example:5000/web:2", Some(auth())), ("one.example:5001/web", None)] {
+        let mut world = World::with_nodes(1);
+        let id = world.create_service("web", 1, image("one.example:5000/web"));
+        world.settle();
+        world.set_image(&id, next);
+        world.settle();
+        let before = world.service(&id);
+        renew(&mut world, &id);
+        let after = world.service(&id);
+        let target = after.previous_spec.unwrap().task;
+        assert_eq!((target.image_reference(), target.registry_auth()), ("one.example:5000/web", expected.as_ref()));
+        assert_eq!(after.update_status, before.update_status);
+    }
+}
+
+#[test]
+fn renewal_is_refused_if_a_one_shot_task_would_run_again() {
     let mut world = World::with_nodes(1);
-    let id = world.create_service("web", 1, image("one.example/web:1"));
+    let policy = RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() };
+    let id = world.create_service("setup", 1, with_policy(image("done"), policy));
     world.settle();
-    world.set_image(&id, "two.example/web:1");
+    let result =
+        |world: &World| registry_auth::renew(&world.snapshot(), &world.service(&id), &auth(), world.now).map(drop);
+    assert_eq!(result(&world), Ok(()));
+    world.scale(&id, 2);
     world.settle();
-    let before = world.service(&id);
-    renew(&mut world, &id);
-    let after = world.service(&id);
-    assert_eq!((after.previous_spec, after.update_status), (before.previous_spec, before.update_status));
+    assert_eq!(result(&world), Err(registry_auth::WouldRestartTask));
 }
 
 #[test]

@@ -78,7 +78,8 @@ pub(crate) async fn renew_registry_auth(api: &Api, request: Request, id: &str) -
         if !service.meta.is_current_at(version) {
             return Err(Failure::out_of_sequence().into());
         }
-        Ok(auth.as_ref().map_or_else(|| Transaction::new(now), |auth| renew(service, auth, now)))
+        let Some(auth) = &auth else { return Ok(Transaction::new(now)) };
+        Ok(renew(state, service, auth, now).map_err(|error| Failure::new(409, error))?)
     })
     .await?;
     Ok(empty())

@@ -1,25 +1,68 @@
 //! Renews a service's registry credentials without updating the service.
 
-use model::{RegistryAuth, Service, Timestamp};
+use crate::planning::slot;
+use model::{RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
 use std::sync::Arc;
-use store::Transaction;
+use store::{Snapshot, Transaction};
+
+/// New credentials would make the orchestrator treat a task as outdated.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("new credentials could make one of its tasks start again")]
+pub struct WouldRestartTask;
 
 /// Stores the credentials with which new tasks pull the service's image. The transaction is empty if they are unchanged.
 ///
 /// Unlike a service update, this does not rerun a job, resume a paused update or replace the rollback target.
-pub fn renew(service: &Service, auth: &RegistryAuth, now: Timestamp) -> Transaction {
+///
+/// # Errors
+/// Fails if the new credentials could start an update.
+pub fn renew(
+    state: &Snapshot,
+    service: &Service,
+    auth: &RegistryAuth,
+    now: Timestamp,
+) -> Result<Transaction, WouldRestartTask> {
     let mut new = service.clone();
     let stable = new.progress.canary.as_mut().map(|canary| &mut canary.stable);
     let before_wait = new.progress.waits.as_mut().and_then(|wait| wait.before.as_mut()).map(|before| &mut before.spec);
     for spec in [Some(&mut new.spec), new.previous_spec.as_mut(), stable, before_wait].into_iter().flatten() {
-        // Another image may come from another registry, which must not receive these credentials.
-        if spec.task.image_reference() == service.spec.task.image_reference() {
+        // Another repository may be on another registry, which must not receive these credentials.
+        if repository(spec.task.image_reference()) == repository(service.spec.task.image_reference()) {
             Arc::make_mut(&mut spec.task).set_registry_auth(Some(auth.clone()));
         }
     }
     let mut tx = Transaction::new(now);
     if new != *service {
+        if could_start_update(state, service, auth) {
+            return Err(WouldRestartTask);
+        }
         tx.update(new);
     }
-    tx
+    Ok(tx)
+}
+
+/// Returns an image reference without its tag and digest.
+fn repository(image: &str) -> &str {
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
+}
+
+/// Returns true if the orchestrator could replace a task because its credentials differ from `auth`.
+///
+/// The orchestrator compares specs only for tasks of an earlier spec version, such as those created before the service
+/// was scaled. It ignores their credentials only while they are ready or running. A task that is still pulling, or that
+/// exits and is not restarted, would therefore start an update.
+fn could_start_update(state: &Snapshot, service: &Service, auth: &RegistryAuth) -> bool {
+    let policy = service.spec.task.restart_policy();
+    let always_restarts =
+        matches!(policy.condition, None | Some(RestartCondition::Any)) && policy.max_attempts.unwrap_or(0) == 0;
+    let is_at_risk = |task: &Task| {
+        let is_compared =
+            task.spec_version != service.spec_version || service.revision_before_pending_change().is_some();
+        is_compared
+            && task.spec.registry_auth() != Some(auth)
+            && (task.status.state < TaskState::Ready || !always_restarts)
+    };
+    !service.spec.mode.is_job()
+        && slot::load(state, &service.id).values().filter_map(|slot| slot.newest()).any(|item| is_at_risk(&item.task))
 }

@@ -59,18 +59,17 @@ impl Deployment<'_> {
         }
         let path = format!("/swarmlite/services/{}/registry-auth", service.id);
         let version = [("version", service.version.index.to_string())];
-        match self.ctx.client.post_with(&path, &version, &serde_json::json!({}), auth).await {
-            // Earlier releases do not have this endpoint.
-            Err(ClientError::Daemon { status: 404, .. }) => {
-                let name = &service.spec.name;
-                self.ctx.note(format!(
-                    "service {name} keeps its old registry credentials: upgrade the manager, or run `swarmlite service \
-                     update --with-registry-auth {name}`"
-                ));
-                Ok(())
-            }
-            result => Ok(result.map(drop)?),
-        }
+        let reason = match self.ctx.client.post_with(&path, &version, &serde_json::json!({}), auth).await {
+            Err(ClientError::Daemon { status: 404, .. }) => "the manager runs an earlier release".to_owned(),
+            Err(ClientError::Daemon { status: 409, message, .. }) => message,
+            result => return Ok(result.map(drop)?),
+        };
+        let name = &service.spec.name;
+        self.ctx.note(format_args!(
+            "service {name} keeps its old registry credentials: {reason}; to replace them anyway, run `swarmlite \
+             service update --with-registry-auth {name}`"
+        ));
+        Ok(())
     }
 
     /// Returns whether the service's image was rebuilt under the same tag, and a container of the service still runs
