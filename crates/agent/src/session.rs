@@ -422,7 +422,11 @@ impl Session {
                     limit = batch.statuses.len() / 2;
                     if let [(task, _)] = &batch.statuses[..] {
                         let reason = rpc::describe(&status);
-                        tracing::warn!(%task, "dropping a task status that the manager rejected: {reason}");
+                        tracing::warn!(
+                            %task,
+                            "dropping a task status that the manager rejected: {reason}; the task keeps its previous \
+                             status"
+                        );
                         self.worker.outbox.acknowledge(&batch);
                     }
                 }

@@ -64,7 +64,8 @@ impl Sender for HttpSender {
         let request = request.body(Full::new(Bytes::from(message.body)));
         let request = request.map_err(|error| format!("invalid URL in the alert secret: {error}"))?;
         let response = WebClient::new(&self.0, None).await.send(request).await;
-        let response = response.map_err(|reason| format!("the request to the webhook failed: {reason}"))?;
+        let response = response
+            .map_err(|reason| format!("the request to the webhook URL in the alert secret failed: {reason}"))?;
         if response.status().is_success() {
             return Ok(());
         }

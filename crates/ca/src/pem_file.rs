@@ -106,6 +106,9 @@ impl PemFile {
             chain[..=at].rotate_right(1);
             match CertifiedKey::from_der(chain, key.clone_key(), &provider()) {
                 Err(rustls::Error::InconsistentKeys(_)) => {}
+                Err(rustls::Error::InvalidCertificate(error)) => {
+                    return Err(InvalidPemFile(format!("its certificate {} is unusable: {error}", at + 1)));
+                }
                 result => {
                     return result.map_err(|error| InvalidPemFile(format!("its private key is unusable: {error}")));
                 }

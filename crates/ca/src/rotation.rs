@@ -201,9 +201,11 @@ pub fn parse_cross_sign_response(
     let same = crossed.subject().as_raw() == new_cert.subject().as_raw()
         && crossed.public_key().raw == new_cert.public_key().raw;
     if !same {
-        return Err(RejectedRoot::Unusable(
-            "the cross-signed certificate has a different subject or key than the new root".into(),
-        ));
+        let part = if crossed.public_key().raw == new_cert.public_key().raw { "subject" } else { "key" };
+        return Err(RejectedRoot::Unusable(format!(
+            "the cross-signed certificate has a different {part} than the new root; the external CA must keep the \
+             requested {part} unchanged"
+        )));
     }
     if !crossed.is_ca() {
         return Err(RejectedRoot::Unusable(format!(

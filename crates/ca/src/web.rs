@@ -201,7 +201,7 @@ impl WebCertificate {
         let advice = if file.is_incomplete() { BUNDLE_ADVICE } else { "" };
         let key = file.with_key(&file).map_err(|error| InvalidWebCertificate { reason: error.to_string(), advice })?;
         let leaf = key.end_entity_cert().map_err(|error| invalid(error.to_string()))?;
-        let leaf = parse(leaf).map_err(|error| invalid(format!("its first certificate is {error}")))?;
+        let leaf = parse(leaf).map_err(|_| invalid("its first certificate is not an X.509 certificate".into()))?;
         let names = leaf.subject_alternative_name().ok().flatten();
         let names = names.into_iter().flat_map(|names| &names.value.general_names);
         let names = names.filter_map(|name| match name {

@@ -276,7 +276,10 @@ fn no_promotion_without_quorum() {
     swarm.world.pass(AFTER);
     let advice = swarm.advise();
     assert_eq!(advice.step, None);
-    assert_eq!(advice.lines, ["manager m0 is lost, but too few managers are reachable to replace it"]);
+    assert_eq!(
+        advice.lines,
+        ["manager m0 is lost, but replacing it needs a quorum: bring unreachable managers back online"]
+    );
 }
 
 // Promise: autopilot-spare

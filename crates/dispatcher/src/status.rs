@@ -21,7 +21,7 @@ pub(crate) struct ReportedStatus {
 pub(crate) enum InvalidStatus {
     #[error("invalid task ID: {0}")]
     Id(String),
-    #[error("failed to decode the status of task {task}: {reason}")]
+    #[error("failed to decode the status of task {task}: {reason} (check that all nodes run the same release)")]
     Unreadable { task: TaskId, reason: String },
     #[error("invalid status for task {task}: a node is not allowed to report the state \"{state}\"")]
     State { task: TaskId, state: TaskState },

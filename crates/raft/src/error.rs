@@ -35,9 +35,9 @@ pub enum OpenLogError {
     /// Acknowledged entries or votes are missing or damaged. If this member started, it could vote in conflict with its
     /// earlier votes and acknowledgments.
     #[error(
-        "the Raft log in {dir} is damaged: {reason}. This manager cannot safely vote with it. On another manager, \
-         remove this node from the swarm (node demote, node rm), then reset this host and join again as a new node \
-         (see \"Starting over\" in the manual). If it is the only manager, reset it and restore a backup with \
+        "the Raft log in {dir} is damaged or unusable: {reason}. This manager cannot safely vote with it. On another \
+         manager, remove this node from the swarm (node demote, node rm), then reset this host and join again as a new \
+         node (see \"Starting over\" in the manual). If it is the only manager, reset it and restore a backup with \
          `swarmlite restore`"
     )]
     Damaged {

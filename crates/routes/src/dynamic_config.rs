@@ -82,7 +82,11 @@ fn check_routers(flat: &Labels, routers: &BTreeSet<FileRouter<'_>>) -> Result<Op
                 highest = highest.max(Some(priority));
             }
             _ => {
-                return Err(format!("it defines router `{}`: move the router to the labels of a service", router.name));
+                return Err(format!(
+                    "it defines router `{}`: move the router to the labels of a service; the proxy routes only to \
+                     swarm services",
+                    router.name
+                ));
             }
         }
     }

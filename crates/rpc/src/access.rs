@@ -122,7 +122,7 @@ pub enum AccessDenied {
     /// The certificate chains to a root CA that is no longer trusted.
     #[error(
         "permission denied: the certificate of node {0} was issued by a root CA that this swarm no longer \
-         trusts; if this persists, that node must leave the swarm and join again"
+         trusts; if this persists, node {0} must leave the swarm and join again"
     )]
     UntrustedRoot(NodeId),
     /// The certificate belongs to another cluster.

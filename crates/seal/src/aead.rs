@@ -29,7 +29,7 @@ pub enum DecryptError {
     /// The version byte is unknown: another release wrote the input, or it is not encrypted.
     #[error(
         "it has an unsupported encryption format (version {0}, expected {VERSION}): it is damaged, or another release \
-         wrote it"
+         wrote it. If you changed releases, first try the one that wrote it"
     )]
     Version(u8),
     /// The required key is missing.

@@ -35,7 +35,7 @@ impl SyncError {
     }
 
     pub(crate) fn invalid(what: &str) -> Self {
-        Self::new(format!("volume copy protocol error: invalid data ({what})"), true)
+        Self::new(format!("volume copy protocol error: invalid data ({what}); the source volume is unchanged"), true)
     }
 
     pub(crate) fn source_changed() -> Self {

@@ -181,7 +181,7 @@ fn start_replacement(
         return None;
     };
     if !group.can_grow() {
-        lines.push(format!("{prefix}, but too few managers are reachable to replace it"));
+        lines.push(format!("{prefix}, but replacing it needs a quorum: bring unreachable managers back online"));
         return None;
     }
     let (lost_name, spare_name) = (name(lost), name(spare));

@@ -90,7 +90,10 @@ pub(crate) fn drain_plan(
     }
     require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
     if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
-        return Err(format!("the tasks that mount it start on another node, without the data on node {hostname}"));
+        return Err(format!(
+            "the tasks that mount it are already assigned to another node, and activating node {hostname} does not \
+             bring them back; they start without this data, which then becomes a stale copy"
+        ));
     }
     let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
     if group.services.iter().all(|service| on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty) {

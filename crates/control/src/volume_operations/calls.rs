@@ -94,6 +94,7 @@ impl Attempt<'_> {
             let VolumeResponse::Backups(mut backups) = self.call(self.target()?, request).await? else {
                 return Err(unexpected_response());
             };
+            let has_backups = !backups.is_empty();
             backups.retain(|backup| at.is_none_or(|at| backup.time <= at));
             // Another swarm can have an unrelated volume with the same name. Use another swarm's backups only if a user
             // requested the restore and this swarm has no suitable backup.
@@ -102,9 +103,13 @@ impl Attempt<'_> {
             }
             if backups.is_empty() {
                 let when = if at.is_some() { " from the requested time or earlier" } else { "" };
+                let advice = if at.is_some() && has_backups {
+                    "choose a later time"
+                } else {
+                    "check the volume's name and the swarm's backup-repository policy"
+                };
                 return Err(VolumeFailure::permanent(format!(
-                    "the repository has no backup of volume {name}{when} to restore; check the volume's name and the \
-                     swarm's backup-repository policy"
+                    "the repository has no backup of volume {name}{when} to restore; {advice}"
                 )));
             }
             candidates.push(backups);

@@ -25,8 +25,8 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
     let on_loss = match on_node_loss(snapshot, service) {
         OnNodeLoss::Wait => "down, the task waits for it; if it is drained, the volume moves",
         OnNodeLoss::Restore => {
-            "down or removed, the volume is restored from its latest backup after a delay; if it is drained, the \
-             volume moves"
+            "down or removed, the volume is restored from its latest backup after the service's restore-after delay; \
+             if it is drained, the volume moves"
         }
         OnNodeLoss::StartEmpty => "down or drained, the task starts on another node without the data",
     };

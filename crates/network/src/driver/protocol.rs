@@ -310,7 +310,10 @@ impl EndpointBody {
                 .into_iter()
                 .find(|p| balance::protocol_number(*p) == number);
             let protocol = known.ok_or_else(|| {
-                malformed(&format_args!("cannot publish ports for IP protocol {number}: use tcp, udp or sctp"))
+                malformed(&format_args!(
+                    "cannot publish port {} of endpoint {} with IP protocol {number}: use tcp, udp or sctp",
+                    port.target, self.endpoint
+                ))
             })?;
             let host_ip = port.host_ip.filter(|ip| !ip.is_empty()).map(|ip| value(method, &ip)).transpose()?;
             Ok(HostPort { protocol, target: port.target, published: port.published, host_ip })

@@ -124,7 +124,8 @@ impl State {
         let begin = match self.bounds {
             Some((_, last)) if first > last + 1 => {
                 return Err(io::Error::other(format!(
-                    "internal error: entry {first} would leave a hole in the Raft log, which ends at entry {last}"
+                    "internal error: entry {first} would leave a hole in the Raft log, which ends at entry {last}; \
+                     report this as a bug"
                 )));
             }
             Some((_, last)) if first <= last => {

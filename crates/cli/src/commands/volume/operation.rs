@@ -65,7 +65,11 @@ pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFla
         "" => {
             let id = operation.volumes.first().map_or(&operation.id, |volume| &volume.name);
             // After a failed request, the state of the operation is unknown.
-            let verb = if matches!(followed, Err(CliError::Client(_))) { "may still be running" } else { "continues" };
+            let verb = if matches!(followed, Err(CliError::Client(_))) {
+                "has an unknown status because a request to the daemon failed. It may still be running"
+            } else {
+                "continues"
+            };
             ctx.note(format_args!(
                 "The {name} {verb} in the background. To cancel it, run `swarmlite volume cancel {id}`."
             ));

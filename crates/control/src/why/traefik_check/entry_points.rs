@@ -170,7 +170,10 @@ fn compare_unserved(comparison: &mut Comparison<'_>, entry: &EntryPoint, has_ser
     let (name, section) = (&entry.name, format!("entrypoints.{}", entry.name));
     if comparison.options.take_bool(&entry.key("asdefault")) == Some(true) && !has_served_default {
         let message = "routers that name no entry point would be served on ports 80 and 443, not on this entry point";
-        let fix = format!("set entrypoints={name} on those routers so that the proxy ignores them; remove asDefault");
+        let fix = format!(
+            "set entrypoints={name} on those routers so that the proxy ignores them; remove asDefault. To reach \
+             their services without Traefik, publish their ports (on a private address, if they are internal)"
+        );
         comparison.report(Exposed, &entry.key("asdefault"), message, fix);
     }
     comparison.options.take_section(&section);
