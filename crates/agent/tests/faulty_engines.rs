@@ -82,7 +82,9 @@ async fn create_retries_while_name_is_reserved() {
     let busy = EngineError::Busy("the engine is still creating the container".into());
     fixture.engine.faults().fail_next(EngineCall::Create, 20, busy.clone());
     fixture.manager().assign(1, vec![task(1, "web")]);
-    fixture.until("the status reports the delay", |w| w.manager().status(&task_id(1)).err == busy.to_string()).await;
+    fixture
+        .until("the status reports the delay", |w| w.manager().status(&task_id(1)).err == format!("{busy} (retrying)"))
+        .await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     fixture.until_state(1, TaskState::Running).await;
 }
