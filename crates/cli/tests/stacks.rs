@@ -578,15 +578,16 @@ async fn failed_rollback_keeps_its_target_for_a_retry() {
     let deployed = |replicas| json!({"networks": [], "services": [service(7, replicas)["Spec"]]});
     let record = json!({"now": deployed(1), "before": deployed(2)});
     let spec = json!({"Name": "swarmlite.stack.shop", "Data": BASE64_STANDARD.encode(record.to_string())});
-    for (reply, succeeds) in [(Reply::error(500, "no leader"), false), (Reply::json(json!({})), true)] {
+    let reply = |is_ok| if is_ok { Reply::json(json!({})) } else { Reply::error(500, "no leader") };
+    for (is_applied, is_saved) in [(false, true), (true, false), (true, true)] {
         let daemon = daemon()
             .on("GET /configs/swarmlite.stack.shop", Reply::json(json!({"ID": id, "Spec": spec})))
             .on(&format!("GET /services/{web}"), Reply::json(service(7, 1)))
-            .on(&format!("POST /services/{web}/update"), reply)
-            .on(&format!("POST /configs/{id}/update"), Reply::json(json!({})));
+            .on(&format!("POST /services/{web}/update"), reply(is_applied))
+            .on(&format!("POST /configs/{id}/update"), reply(is_saved));
         let run = daemon.run(&["stack", "rollback", "shop"]).await;
         let is_recorded = daemon.requests().iter().any(|(line, _)| line.contains(&id));
-        assert_eq!((run.code == Some(0), is_recorded), (succeeds, succeeds), "{run:?}");
-        assert_eq!(run.stderr.contains("run the same command again"), !succeeds, "{run:?}");
+        assert_eq!((run.code == Some(0), is_recorded), (is_applied && is_saved, is_applied), "{run:?}");
+        assert_eq!(run.stderr.contains("run the same command again"), !is_applied, "{run:?}");
     }
 }

@@ -294,8 +294,12 @@ impl<'a> Deployment<'a> {
             push(self.ctx, &image, self.flags.quiet).await?;
         }
         let (is_first, mut created) = (steps.is_first, Vec::new());
+        let restored = self.is_rollback.then(|| steps.deployed.clone());
         if let Err(error) = self.apply(&stack, steps, &mut created).await {
             return Err(self.after_failure(error, is_first, created).await);
+        }
+        if let Some(restored) = restored {
+            self.record_rollback(restored).await?;
         }
         if self.flags.detach && !self.flags.wait {
             return Ok(());
@@ -399,7 +403,7 @@ impl<'a> Deployment<'a> {
         }
         // Record a deployment now, because the stack changes from here on even if a later step fails.
         if !self.is_rollback {
-            DeploymentRecord::add(self.ctx, self.stack, deployed.clone()).await?;
+            DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
             created.push(("config", DeploymentRecord::name(self.stack)));
         }
         self.prune().await?;
@@ -421,12 +425,7 @@ impl<'a> Deployment<'a> {
                 self.apply_service(resolved).await?;
             }
         }
-        self.update_secrets_and_configs(to_update).await?;
-        // Record a rollback last. Otherwise, retrying a failed rollback would restore the version that it replaces.
-        if self.is_rollback {
-            DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
-        }
-        Ok(())
+        self.update_secrets_and_configs(to_update).await
     }
 
     /// Waits for each service to converge.
