@@ -111,7 +111,8 @@ fn find_default_file(loader: &mut Loader<'_>) -> Option<Source> {
     for (other, _) in found {
         loader.note(None, other, format_args!("is ignored because {name} exists; use `-c {other}` to read it instead"));
     }
-    for other in OVERRIDE_FILES.into_iter().filter(|name| file_source.read(name).is_ok()) {
+    for other in OVERRIDE_FILES.into_iter().filter(|name| !file_source.read(name).is_err_and(|error| is_absent(&error)))
+    {
         let text = format_args!("is not merged automatically; use `-c {name} -c {other}` to apply it");
         loader.note(None, other, text);
     }
