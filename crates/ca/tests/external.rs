@@ -218,8 +218,8 @@ fn responses_that_differ_from_request_are_rejected() {
         ),
         ("no reason", 500, b"{}".to_vec(), "no reason given (HTTP status 500)"),
         ("another status", 500, signed(&|_| {}), "no reason given (HTTP status 500)"),
-        ("no certificate", 200, response("junk"), "PEM block"),
-        ("too many certificates", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "PEM block"),
+        ("no certificate", 200, response("junk"), "no complete PEM block"),
+        ("too many certificates", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "too many PEM blocks (5)"),
         ("another key", 200, signed_for(&other_key), "public key differs"),
         (
             "another role",
