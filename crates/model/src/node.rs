@@ -248,6 +248,11 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
+    /// Returns true if the node's release is newer than 0.2.0, and therefore reads the fields of format 4.
+    pub fn supports_format_4(&self) -> bool {
+        self.description.as_ref().is_some_and(|d| d.reads_format >= 4)
+    }
+
     /// Returns the address at which the node receives overlay traffic. The node reports this address, but managers that
     /// run the previous release do not store it. If it is missing, returns the source address of the node's session
     /// instead. The two addresses are usually the same.

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 /// The newest store format that this release can read. The first release used format 1.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 
 /// The first format with networks. State without networks is written in format 1, which older managers can read. No
 /// network is created while any manager can read only format 1 ([`crate::Node::supports_networks`]).

@@ -86,6 +86,12 @@ impl Snapshot {
         self.objects.clusters.values().next()
     }
 
+    /// Returns a current or future manager that runs release 0.2.0 or earlier. Such a manager drops the fields of
+    /// format 4 and cannot decode its enum variants. The cost is linear in the number of nodes.
+    pub fn manager_before_format_4(&self) -> Option<&Arc<Node>> {
+        self.nodes().find(|n| (n.manager.is_some() || n.spec.role == model::Role::Manager) && !n.supports_format_4())
+    }
+
     /// Returns the object of this kind with this name. If there are several, returns the one with the lowest ID.
     pub fn named(&self, kind: Kind, name: &str) -> Option<Object> {
         self.get(self.id_named(kind, name)?)

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 const FIRST_RELEASE: &str = "a7a6904";
 /// The commits of all releases. Every later commit must stay compatible with the data of these releases and with users'
 /// scripts for them.
-const RELEASES: [&str; 2] = [FIRST_RELEASE, "377fb0c"];
+const RELEASES: [&str; 3] = [FIRST_RELEASE, "377fb0c", "2686d0be"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
