@@ -126,6 +126,8 @@ impl Node {
             .arg("--socket")
             .arg(self.socket())
             .args(engine_args)
+            // The default reserve is too expensive for many short-lived managers.
+            .env("SWARMLITE_RAFT_RESERVE", "8")
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)

@@ -337,28 +337,23 @@ async fn leader_crash_does_not_change_rollback_result() -> Outcome<()> {
 // Promise: chaos-disk
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root and Docker"]
-async fn manager_stops_on_full_disk_and_recovers() -> Outcome<()> {
+async fn manager_survives_a_full_disk() -> Outcome<()> {
     const DISK_BYTES: u64 = 96 << 20;
     let options = ClusterOptions { small_disk: Some((1, DISK_BYTES)), ..ClusterOptions::default() };
     run_chaos(options, async |run| {
         let ballast = fill_disk(run.cluster.nodes[1].data_dir())?;
         log_step("filled the disk of manager2");
         run.let_writers_run(Duration::from_secs(5)).await;
-        wait::until_sync("manager2 exits and logs the cause and the remedy", SHORT_TIMEOUT, || {
-            let (running, log) = (run.cluster.nodes[1].is_running(), run.cluster.nodes[1].log());
-            let logged = log.contains("No space left on device") && log.contains("Free up space if its disk is full");
-            if logged && !running { Ok(()) } else { Err(format!("running: {running}, message logged: {logged}")) }
-        })
-        .await?;
-        run.cluster.leader_among(&[0, 2]).await?;
-        log_step("manager2 stopped and the others continue; restarting it with the disk still full");
+        if !run.cluster.nodes[1].is_running() {
+            return Err("manager2 exited on its full disk".into());
+        }
+        log_step("manager2 keeps running; restarting it with the disk still full");
+        run.cluster.nodes[1].kill()?;
         run.cluster.spawn(1)?;
+        run.cluster.nodes[1].wait_responsive().await?;
         run.let_writers_run(Duration::from_secs(2)).await;
         std::fs::remove_file(&ballast).map_err(|error| error.to_string())?;
         log_step("freed the disk space");
-        if !run.cluster.nodes[1].is_running() {
-            run.cluster.spawn(1)?;
-        }
         run.cluster.nodes[1].wait_responsive().await?;
         run.cluster.wait_all_ready().await?;
         Ok(())

@@ -65,7 +65,7 @@ pub struct NodeNetworks {
     /// See [`DesiredNetworks::mapped_hosts_dir`].
     pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
     /// The reason why containers cannot join swarm networks, and how to fix it.
-    pub unavailable: Option<String>,
+    pub unavailable: watch::Sender<Option<String>>,
     /// The underlying network interfaces, for connectivity checks between nodes. `None` if networks are simulated.
     pub underlay: Option<Arc<dyn Underlay>>,
     /// The current error in configuring the kernel, if any. `None` if networks are simulated.
@@ -140,8 +140,9 @@ enum NetworkAction {
 impl NodeNetworks {
     /// Returns the attachable networks. They are created on every engine, so that standalone containers can find them.
     pub(crate) fn attachable(&self) -> Vec<Arc<Network>> {
+        let is_available = self.unavailable.borrow().is_none();
         let desired = self.desired.borrow();
-        let known = desired.iter().filter(|_| self.unavailable.is_none()).flat_map(|desired| desired.networks.values());
+        let known = desired.iter().filter(|_| is_available).flat_map(|desired| desired.networks.values());
         known.filter(|network| network.spec.attachable).cloned().collect()
     }
 

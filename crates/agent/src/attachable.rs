@@ -11,6 +11,7 @@ use std::sync::Arc;
 /// Keeps all attachable networks on the engine, so that standalone containers can join them. Never returns.
 pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, worker: WorkerHandle) {
     let mut desired = context.networks.node.desired.subscribe();
+    let mut unavailable = context.networks.node.unavailable.subscribe();
     let (mut created, mut is_first) = (None, true);
     loop {
         desired.mark_unchanged();
@@ -31,6 +32,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
             biased;
             // The context owns the sender, so this cannot fail.
             _ = desired.changed() => {}
+            _ = unavailable.changed() => {}
             // Sync again even if nothing has changed, because a user may have removed a network from the engine.
             () = tokio::time::sleep(delay) => created = None,
         }

@@ -136,6 +136,11 @@ impl WorkerHandle {
         self.view.lock().iter().any(|t| is_active_sibling(t) && t.spec.plugin().is_some_and(|p| p.local_name() == name))
     }
 
+    /// Returns whether a task other than `task` has this anonymous volume.
+    pub(crate) fn has_other_task_with(&self, volume: &model::VolumeName, task: &TaskId) -> bool {
+        self.view.lock().iter().any(|t| t.id != *task && t.anonymous_volumes().values().any(|name| name == volume))
+    }
+
     /// Returns the networks of all non-terminal tasks.
     pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
         let view = self.view.lock();

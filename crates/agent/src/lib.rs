@@ -18,6 +18,7 @@
 //! - One `runner` per task (or `plugin` runner for a plugin task) executes the decisions of the pure [`step`] function.
 //! - `watcher` follows the engine's events.
 //! - `volumes` serves the managers' requests to move, back up, restore and remove volumes.
+//! - `keepers` protects volumes from pruning while their task is not running.
 //! - `images` removes unused images that the swarm pulled, and `disk` watches the free disk space.
 //! - `usage` reports the resource usage of the node and its tasks, and the HTTP proxy's traffic samples.
 //! - `session` communicates with the managers while the engine is available.
@@ -33,6 +34,7 @@ mod disk;
 mod exec;
 mod handle;
 mod images;
+mod keepers;
 mod logs;
 mod names;
 mod networks;
@@ -88,8 +90,6 @@ pub struct AgentConfig {
     /// cluster's data path port. If `None`, the node receives no network state and its containers cannot join swarm
     /// networks.
     pub data_path: Option<SocketAddr>,
-    /// The reason why this node's containers cannot join swarm networks, or `None` if there is no known problem.
-    pub no_networks: Option<String>,
     /// This node's API socket, at a path that the engine can mount. Containers that mount Docker's socket get this one
     /// instead. If `None`, they get the engine's socket.
     pub api_socket: Option<PathBuf>,
@@ -134,6 +134,7 @@ pub(crate) struct AgentContext {
     pub(crate) connector: Arc<dyn ManagerConnector>,
     pub(crate) exec_limiter: requests::RequestLimiter,
     pub(crate) volume_calls: volumes::VolumeCalls,
+    pub(crate) keepers: keepers::Keepers,
     pub(crate) plugins: plugin::PluginLocks,
     pub(crate) networks: attach::EngineNetworks,
 }
@@ -148,7 +149,6 @@ impl AgentConfig {
             state_file,
             hostname: None,
             data_path: None,
-            no_networks: None,
             api_socket: None,
             resync_period: Duration::from_secs(20),
             injected_bugs: AgentBugs::default(),
@@ -174,8 +174,7 @@ impl AgentConfig {
             node.engine.plugins.retain(|(kind, name)| (kind.as_str(), name.as_str()) != ("Network", "overlay"));
         }
         let data_path = self.data_path.map(|addr| addr.ip());
-        let no_networks = self.no_networks.clone();
-        NodeDescription { tls, data_path, no_networks, reads_format: persisted::FORMAT, ..node }
+        NodeDescription { tls, data_path, reads_format: persisted::FORMAT, ..node }
     }
 }
 
@@ -210,6 +209,7 @@ impl Agent {
         let images = images::PulledImages::read(&*disk, &config.state_file).await;
         let group = tasks.child();
         let context = AgentContext {
+            keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
             config,
             env,
             engine,
@@ -232,6 +232,8 @@ impl Agent {
         let (info, info_rx) = watch::channel(SessionInfo::default());
         let own_handle = handle.clone();
         group.spawn("agent worker", worker.run());
+        let own_context = Arc::clone(&context);
+        group.spawn("agent volume keepers", async move { own_context.keepers.maintain().await });
         group.spawn_graceful("agent networks", networks::persist(disk, networks_file, network_state_rx, group.clone()));
         group.spawn(
             "agent attachable networks",
@@ -307,6 +309,10 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
             tracing::warn!(container = container.name, "failed to remove the container: {error}");
             first_error.get_or_insert(error);
         }
+    }
+    if let Err(error) = keepers::remove_all(engine, &config.node_id).await {
+        tracing::warn!("failed to remove the keeper containers of this node's volumes: {error}");
+        first_error.get_or_insert(EngineError::Failed(error.message));
     }
     if let Err(error) = attach::remove_all(config, engine).await {
         tracing::warn!("failed to remove the swarm's networks from the engine (remove them manually): {error}");

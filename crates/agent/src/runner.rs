@@ -1,6 +1,7 @@
 //! The runner of one container task. It executes the actions that [`step`] decides on. The agent's central loop is
 //! called the worker. It sends directives to the runner and receives the runner's status updates.
 
+mod anonymous;
 mod files;
 mod interrupted;
 mod listeners;
@@ -31,6 +32,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 pub(crate) use files::TaskPayloads;
+pub(crate) use socket::substitute_api_socket;
 
 /// Maximum number of concurrent container creations and starts per node. The engine serializes much of that work
 /// anyway.
@@ -140,6 +142,7 @@ impl Runner {
                         self.handle_failure(&directive, Action::Finish, error).await;
                         continue;
                     }
+                    self.remove_anonymous_volumes(&directive.task).await;
                     self.worker.send(WorkerMessage::Finished(directive.task.id.clone())).await;
                     return;
                 }
@@ -210,6 +213,7 @@ impl Runner {
                 self.was_unhealthy |= unhealthy;
                 let Some(id) = self.container.clone() else { return Ok(()) };
                 self.observed = ObservedContainer::Unknown;
+                self.context.keepers.before_stop(&directive.task).await;
                 self.context.engine.stop(&id, grace).await?;
             }
             Action::Remove => {
@@ -331,6 +335,7 @@ impl Runner {
         let node = self.node_info(directive).await?;
         let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
         let mut container = names::new_container(&directive.task, &config.node_id, spec.into_owned());
+        anonymous::mount_inherited(&directive.task, &mut container.spec);
         socket::substitute_api_socket(&directive.task, config.api_socket.as_deref(), &mut container.spec);
         if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
             return Ok(());

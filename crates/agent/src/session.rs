@@ -246,7 +246,8 @@ impl Session {
         let routes = self.context.networks.node.routes().await;
         let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
         let is_disk_full = *self.context.disk_full.borrow();
-        NodeDescription { routes, proxy_error, is_disk_full, ..self.context.config.describe(engine, tls) }
+        let no_networks = self.context.networks.node.unavailable.borrow().clone();
+        NodeDescription { routes, no_networks, proxy_error, is_disk_full, ..self.context.config.describe(engine, tls) }
     }
 
     fn apply_session_message(&self, message: proto::SessionMessage) {
@@ -318,6 +319,7 @@ impl Session {
     async fn send_description_changes(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut tls = self.context.connector.tls();
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
+        let mut no_networks = self.context.networks.node.unavailable.subscribe();
         let mut disk_full = self.context.disk_full.subscribe();
         loop {
             let sent = self.description.lock().clone();
@@ -331,6 +333,7 @@ impl Session {
                     biased;
                     () = tls_changed(&mut tls) => {}
                     _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
+                    _ = no_networks.wait_for(|reason| *reason != sent.no_networks) => {}
                     _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
                     () = wait => {}
                 }

@@ -74,6 +74,7 @@ pub struct StepInput<'a> {
 
 /// The next step for a task.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant)] // a return value that is never stored
 pub enum NextStep {
     /// Set the task's status.
     SetStatus(TaskStatus),
@@ -307,11 +308,16 @@ fn stop(input: StepInput<'_>, unhealthy: bool) -> NextStep {
 fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     let (container, ports) = match input.observed {
         ObservedContainer::Present(c) => {
+            // A user can mount a volume by a name that looks anonymous. Such a volume must never be deleted.
+            let is_named = |path: &str| input.task.spec.mount_at(path).is_some_and(|mount| !mount.source.is_empty());
+            let mut anonymous_names = c.anonymous_volumes.clone();
+            anonymous_names.retain(|path, _| !is_named(path));
             let status = ContainerStatus {
                 id: c.id.clone(),
                 pid: c.pid,
                 exit_code: c.exit_code,
-                anonymous_volumes: c.anonymous_volumes.clone(),
+                anonymous_volumes: anonymous_names.keys().cloned().collect(),
+                anonymous_names,
                 non_local_volumes: c.non_local_volumes.clone(),
             };
             let ports = if c.phase == ContainerPhase::Running { ports(input.task, c) } else { Vec::new() };

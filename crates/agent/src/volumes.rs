@@ -5,12 +5,14 @@
 mod command;
 mod fences;
 mod sizes;
+mod start_check;
 mod transfer;
 
 use crate::names;
 use crate::requests::{RequestContext, RequestLimiter};
 use engine::staging::{self, StagingOutcome};
 use engine::{Engine, NewBackup, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{
     BackupPass, CopyPass, RegistryAuth, TaskState, TransferProgress, VolumeCall, VolumeFailure, VolumeName,
     VolumeRequest, VolumeResponse, VolumeUsage, persisted,
@@ -29,6 +31,10 @@ const MAX_REJECTIONS: usize = 16;
 /// Maximum number of concurrent queries (calls that are not part of a volume operation). The limit keeps queries from
 /// delaying operations.
 const MAX_QUERIES: usize = 32;
+/// Maximum number of volumes that one request waits for at a time.
+const MAX_CONCURRENT_INSPECTIONS: usize = 32;
+/// How long a request waits for sizes if it accepts a partial result. A manager waits one second longer.
+const PARTIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for pulling all images of a request.
@@ -75,6 +81,7 @@ pub(crate) async fn serve(
     volumes.iter().try_for_each(|name| engine::check_volume_name(name))?;
     let (volume, done_bytes) = (volumes.first().copied().cloned(), Arc::new(AtomicU64::new(0)));
     let calls = &node.context.volume_calls;
+    let is_fenced = fence.is_some();
     let run = async {
         // A request with a fence (a fencing token) cancels the previous request of the same volume operation. A
         // progress query must not cancel anything, so its fence is ignored.
@@ -87,6 +94,9 @@ pub(crate) async fn serve(
     };
     let mut run = Box::pin(run);
     loop {
+        if is_fenced {
+            node.context.keepers.extend_leases();
+        }
         match tokio::time::timeout(PROGRESS_INTERVAL, &mut run).await {
             Ok(result) => return result,
             Err(_) => {
@@ -100,7 +110,7 @@ pub(crate) async fn serve(
 fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
     use VolumeRequest as R;
     match request {
-        R::Progress { .. } | R::Pull { .. } | R::RunCommand { .. } => Vec::new(),
+        R::Progress { .. } | R::CheckTasks { .. } | R::Pull { .. } | R::RunCommand { .. } => Vec::new(),
         R::Inspect { volumes, .. } => volumes.iter().collect(),
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
         R::Activate { volume, staging } => vec![volume, &staging.name],
@@ -123,12 +133,19 @@ async fn execute(
     let cache_dir = &context.config.state_file.with_file_name(CACHE_DIR);
     let done = |()| VolumeResponse::Done;
     match request {
-        VolumeRequest::Inspect { volumes, allow_cached } => inspect(node, volumes, allow_cached).await,
+        VolumeRequest::Inspect { volumes, allow_cached, allow_partial } => {
+            inspect(node, volumes, allow_cached, allow_partial).await
+        }
+        VolumeRequest::CheckTasks { tasks } => {
+            start_check::obstacles(context, &tasks).await.map(VolumeResponse::Obstacles)
+        }
         VolumeRequest::Progress { operation } => Ok(VolumeResponse::Progress(calls.fences.progress(&operation))),
         VolumeRequest::Pull { images } => pull(context, &images).await.map(done),
         VolumeRequest::Stage { volume, staging, labels, required_bytes, required_files } => {
             let required = VolumeSize { bytes: required_bytes, files: required_files };
-            staging::stage(engine, &volume, &staging, &labels, required, work).await.map(VolumeResponse::Staged)
+            let staged = staging::stage(engine, &volume, &staging, &labels, required, work).await?;
+            protect(context, &staging).await?;
+            Ok(VolumeResponse::Staged(staged))
         }
         VolumeRequest::Send { volume, pass, channel } => {
             if pass == CopyPass::Final {
@@ -155,11 +172,15 @@ async fn execute(
             Ok(VolumeResponse::Transferred { bytes: received? })
         }
         VolumeRequest::Activate { volume, staging } => {
+            // Protect the volume before it receives the data.
+            staging::create_target(engine, &volume, &staging).await?;
+            protect(context, &volume).await?;
             let outcome = staging::activate(engine, &volume, &staging, work).await;
             calls.sizes.forget(&volume);
             outcome.map(staging_response)
         }
         VolumeRequest::Discard { volume, staging, directory_id } => {
+            context.keepers.release(&staging).await;
             staging::discard(engine, &volume, &staging, directory_id.as_deref(), work).await.map(staging_response)
         }
         VolumeRequest::Remove { volume } => remove(node, &volume).await.map(done),
@@ -189,6 +210,13 @@ async fn execute(
     }
 }
 
+/// Protects a volume from pruning. Fails if a prune was faster.
+async fn protect(context: &crate::AgentContext, volume: &VolumeName) -> Result<(), VolumeFailure> {
+    context.keepers.lease(volume).await;
+    let is_gone = || VolumeFailure::transient(format!("volume {volume} was deleted right after its creation"));
+    context.engine.volume(volume).await?.map(drop).ok_or_else(is_gone)
+}
+
 fn staging_response(outcome: StagingOutcome) -> VolumeResponse {
     VolumeResponse::Staging { activated: outcome.activated, has_replaced_data: outcome.has_replaced_data }
 }
@@ -197,16 +225,24 @@ async fn inspect(
     node: &RequestContext,
     names: Vec<VolumeName>,
     allow_cached: bool,
+    allow_partial: bool,
 ) -> Result<VolumeResponse, VolumeFailure> {
     let (engine, sizes) = (&node.context.engine, &node.context.volume_calls.sizes);
     let free = engine.volume_free_space().await?;
-    let mut volumes = BTreeMap::new();
-    for name in names {
-        let Some(state) = engine.volume(&name).await? else { continue };
+    let measure = |name: VolumeName| async move {
+        let Some(state) = engine.volume(&name).await? else { return Ok(None) };
         let size = sizes.get(engine, &name, allow_cached).await?;
         let (labels, unsupported) = (state.labels, state.unsupported);
-        volumes.insert(name, VolumeUsage { bytes: size.bytes, files: size.files, labels, unsupported });
-    }
+        Ok::<_, VolumeFailure>(Some((name, VolumeUsage { bytes: size.bytes, files: size.files, labels, unsupported })))
+    };
+    let results = stream::iter(names).map(measure).buffer_unordered(MAX_CONCURRENT_INSPECTIONS);
+    let results: Vec<_> = if allow_partial {
+        let results = results.take_until(tokio::time::sleep(PARTIAL_TIMEOUT)).collect::<Vec<_>>().await;
+        results.into_iter().flatten().collect()
+    } else {
+        results.try_collect().await?
+    };
+    let volumes: BTreeMap<_, _> = results.into_iter().flatten().collect();
     Ok(VolumeResponse::Usage { volumes, free_bytes: free.bytes, free_inodes: free.inodes })
 }
 
@@ -248,6 +284,7 @@ async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), Volume
         engine.remove(&user.container.id).await?;
     }
     node.context.volume_calls.sizes.forget(volume);
+    node.context.keepers.release(volume).await;
     engine.volume_remove(volume).await
 }
 

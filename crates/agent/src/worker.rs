@@ -102,8 +102,8 @@ impl Worker {
         for task in self.set.tasks().filter(|t| ours(t)) {
             self.handle.outbox.push(task.id.clone(), task.status.clone());
         }
-        self.update_runners();
         self.publish_view();
+        self.update_runners();
         while let Some(first) = self.inputs.recv().await {
             let mut effects = Effects::default();
             self.handle_message(first, &mut effects);
@@ -232,13 +232,14 @@ impl Worker {
         if self.synced && (effects.set_changed || payloads.borrow().is_none()) {
             payloads.send_replace(Some(Arc::new(self.set.payloads())));
         }
+        // Publish first: a runner that is told to stop must see the task that needs its volumes next.
+        if effects.set_changed || effects.dirty {
+            self.publish_view();
+        }
         if effects.set_changed {
             self.update_runners();
         }
         self.resend_newer_statuses(effects.put);
-        if effects.set_changed || effects.dirty {
-            self.publish_view();
-        }
         for (id, status) in effects.reports {
             self.handle.outbox.push(id, status);
         }
@@ -260,7 +261,9 @@ impl Worker {
     }
 
     fn publish_view(&self) {
-        self.handle.publish_tasks(self.tasks());
+        let tasks = self.tasks();
+        self.context.keepers.observe(&tasks);
+        self.handle.publish_tasks(tasks);
     }
 
     /// Sends every runner its directive, starts missing runners, and marks tasks outside the set for deletion.
@@ -274,7 +277,9 @@ impl Worker {
         }
         let data = self.set.payloads();
         for task in self.set.tasks() {
-            let goal = TaskGoal::from_desired(task.desired);
+            // Removing the container of a parked task would delete its anonymous volumes.
+            let keeps_container = task.parked.is_some() && !task.anonymous_volumes().is_empty();
+            let goal = if keeps_container { TaskGoal::Stopped } else { TaskGoal::from_desired(task.desired) };
             let payloads = TaskPayloads::for_task(task, &data, self.synced);
             let directive = TaskDirective { task: Arc::clone(task), goal, payloads };
             match self.runners.get(&task.id) {
@@ -320,7 +325,10 @@ impl Worker {
             // Managers of earlier releases drop the `listeners` field (the task's listening ports). Also resend the
             // status if the manager's copy lacks that field.
             let lacks_listeners = runner_handle.status.listeners.is_some() && task.status.listeners.is_none();
-            let is_newer = (runner_handle.status.state, lacks_listeners) > (task.status.state, false);
+            // The same applies to the names of anonymous volumes.
+            let has_names = |s: &TaskStatus| s.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
+            let lacks_names = has_names(&runner_handle.status) && !has_names(&task.status);
+            let is_newer = (runner_handle.status.state, lacks_listeners || lacks_names) > (task.status.state, false);
             if is_newer && !self.handle.outbox.has(&id) {
                 self.handle.outbox.push(id, runner_handle.status.clone());
             }

@@ -94,7 +94,7 @@ async fn network_creation_failure_rejects_the_task() {
 #[tokio::test(start_paused = true)]
 async fn node_without_networking_runs_other_tasks() {
     let mut fixture = Fixture::new(1);
-    let unavailable = Some("run the daemon as root".to_owned());
+    let unavailable = tokio::sync::watch::Sender::new(Some("run the daemon as root".to_owned()));
     fixture.networks = Arc::new(NodeNetworks { unavailable, ..NodeNetworks::default() });
     fixture.start().await;
     set_networks(&fixture, &[(1, "front")]);

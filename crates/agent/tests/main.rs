@@ -12,6 +12,7 @@ mod docker_plugins;
 mod docker_secrets;
 mod exec;
 mod faulty_engines;
+mod kept_volumes;
 mod plugins;
 mod prune;
 mod secrets;

@@ -200,6 +200,18 @@ async fn missing_source_fails_and_staging_is_discarded() {
     assert!(target.engine.volume_names().is_empty());
 }
 
+// Promise: volume-prune
+#[tokio::test(start_paused = true)]
+async fn staged_and_activated_data_survive_a_prune() {
+    let node = Fixture::started(1).await;
+    let staging = stage(&node).await;
+    node.engine.put_volume("data.1", &["one"]);
+    node.engine.prune_volumes();
+    call(&node, activate(&staging)).await.unwrap();
+    node.engine.prune_volumes();
+    assert_eq!(node.engine.volume_content("data").unwrap(), ["one"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn stage_checks_space_and_names() {
     let node = Fixture::started(1).await;
@@ -322,7 +334,8 @@ async fn command_runs_only_in_a_running_task() {
 async fn sizes_are_cached_on_request() {
     let node = Fixture::started(1).await;
     let size = async |allow_cached| {
-        let request = VolumeRequest::Inspect { volumes: vec![name("data"), name("missing")], allow_cached };
+        let request =
+            VolumeRequest::Inspect { volumes: vec![name("data"), name("missing")], allow_cached, allow_partial: false };
         let Ok(VolumeResponse::Usage { volumes, .. }) = call(&node, request).await else { panic!() };
         volumes.values().map(|usage| usage.bytes).collect::<Vec<_>>()
     };
@@ -330,6 +343,29 @@ async fn sizes_are_cached_on_request() {
     assert_eq!(size(true).await, [3]);
     node.engine.put_volume("data", &["one", "two"]);
     assert_eq!((size(true).await, size(false).await), (vec![3], vec![6]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_that_cannot_be_measured_does_not_hide_the_others() {
+    let node = Fixture::started(1).await;
+    let volumes = vec![name("data"), name("logs")];
+    volumes.iter().for_each(|volume| node.engine.put_volume(volume.as_str(), &["one"]));
+    node.engine.break_measurement("data");
+    let inspect = |allow_partial| {
+        call(&node, VolumeRequest::Inspect { volumes: volumes.clone(), allow_cached: true, allow_partial })
+    };
+    assert_fails(inspect(false).await, "cannot be read");
+    let Ok(VolumeResponse::Usage { volumes: measured, .. }) = inspect(true).await else { panic!() };
+    assert_eq!(measured.into_keys().collect::<Vec<_>>(), [name("logs")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn check_names_the_tasks_that_could_not_start() {
+    let node = Fixture::started(1).await;
+    let tasks = vec![writer(), task(2, "fail:create")];
+    let expected = format!("service {}: bind source path does not exist", tasks[1].service_name);
+    assert_eq!(call(&node, VolumeRequest::CheckTasks { tasks }).await, Ok(VolumeResponse::Obstacles(vec![expected])));
+    assert_eq!(node.engine.containers(), []);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,13 +1,14 @@
-//! Delivers alerts to the swarm's webhook.
+//! Delivers alerts to the swarm's webhook, and heartbeats to an outside monitor.
 //!
 //! **Owns** the message formats, the HTTP request, and the loops that send messages.
 //!
-//! **Must never** put the webhook's URL into a log or an error, or decide which problems exist. Detecting problems is
+//! **Must never** put either URL into a log or an error, or decide which problems exist. Detecting problems is
 //! the job of `control::alerts`.
 
 #![forbid(unsafe_code)]
 
 mod format;
+mod heartbeat;
 mod notifier;
 mod webhook;
 

@@ -4,13 +4,14 @@
 #[cfg(test)]
 mod tests;
 
+use crate::heartbeat;
 use crate::webhook::Sender;
-use control::RaftGroup;
-use control::alerts::{AlertKind, AlertSettings, AlertTracker, after_delivery, is_delivery_due};
+use control::alerts::{AlertInputs, AlertKind, AlertSettings, AlertTracker, after_delivery, is_delivery_due};
 use model::{Alert, AlertState, Cluster, NodeId, Timestamp};
 use seams::Clock;
 use std::time::Duration;
 use store::{StoreClient, Transaction};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum interval between two evaluations.
@@ -28,15 +29,27 @@ const QUORUM_INTERVAL: Duration = Duration::from_secs(5);
 /// delay the alert.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Evaluates and delivers alerts until the future is dropped. Only the leader may call this, and `store` must accept
-/// proposals only during that leader's Raft term.
-pub async fn run(store: &dyn StoreClient, clock: &dyn Clock, managers: impl Fn() -> RaftGroup, sender: &impl Sender) {
+/// Evaluates and delivers alerts, and sends heartbeats, until the future is dropped. Only the leader may call this, and
+/// `store` must accept proposals only during that leader's Raft term.
+pub async fn run(store: &dyn StoreClient, clock: &dyn Clock, inputs: impl Fn() -> AlertInputs, sender: &impl Sender) {
+    let (passes, finished_passes) = watch::channel(());
+    tokio::join!(evaluate(store, clock, inputs, sender, passes), heartbeat::run(store, finished_passes, sender));
+}
+
+/// Evaluates and delivers alerts, and notifies `passes` after each pass.
+async fn evaluate(
+    store: &dyn StoreClient,
+    clock: &dyn Clock,
+    inputs: impl Fn() -> AlertInputs,
+    sender: &impl Sender,
+    passes: watch::Sender<()>,
+) {
     let mut tracker = AlertTracker::default();
     let mut interval = PASS_INTERVAL;
     loop {
         sleep(interval).await;
         let began = Instant::now();
-        let changed = tracker.step(&store.local(), &managers(), now(clock));
+        let changed = tracker.step(&store.local(), &inputs(), now(clock));
         interval = (began.elapsed() * IDLE_RATIO).clamp(PASS_INTERVAL, PASS_INTERVAL_MAX);
         if let Some(state) = changed {
             save(store, clock, state).await;
@@ -44,6 +57,7 @@ pub async fn run(store: &dyn StoreClient, clock: &dyn Clock, managers: impl Fn()
         if let Some(state) = deliver(store, clock, sender).await {
             save(store, clock, state).await;
         }
+        passes.send_replace(());
     }
 }
 

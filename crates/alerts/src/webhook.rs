@@ -1,4 +1,4 @@
-//! Delivery of alerts to the swarm's webhook over HTTP or HTTPS.
+//! Delivery of alerts to the swarm's webhook, and of heartbeats to its monitor, over HTTP or HTTPS.
 
 use crate::format::render;
 use bytes::Bytes;
@@ -19,6 +19,9 @@ pub trait Sender: Sync {
         group: &str,
         alerts: &[Alert],
     ) -> impl Future<Output = Result<(), DeliveryError>> + Send;
+
+    /// Sends one heartbeat. The error never contains the URL.
+    fn send_heartbeat(&self, url: &str) -> impl Future<Output = Result<(), String>> + Send;
 }
 
 /// Sends messages over HTTP or HTTPS.
@@ -71,5 +74,16 @@ impl Sender for HttpSender {
         }
         let retry_after = acme::parse_retry_after(response.headers(), self.0.clock.unix_now());
         Err(DeliveryError { reason: describe(response.status(), webhook.format), retry_after })
+    }
+
+    async fn send_heartbeat(&self, url: &str) -> Result<(), String> {
+        let request = Request::get(url).header(header::USER_AGENT, "swarmlite").body(Full::default());
+        let request = request.map_err(|error| format!("invalid URL in the heartbeat secret: {error}"))?;
+        let response = WebClient::new(&self.0, None).await.send(request).await;
+        let status = response.map_err(|reason| format!("the request to the heartbeat URL failed: {reason}"))?.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        Err(format!("the monitor responded with {status}: check the URL in the heartbeat secret"))
     }
 }

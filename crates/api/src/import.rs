@@ -149,6 +149,11 @@ impl Rehearsal {
         self.apply(&build(&self.store.snapshot(), sent, self.now)?)
     }
 
+    /// Returns the spec of an imported service, as the API returns it.
+    pub fn service_spec(&self, id: &str) -> Option<docker_api::ServiceSpec> {
+        Some(convert::service(self.store.snapshot().service(&id.parse().ok()?)?).spec)
+    }
+
     fn apply(&self, tx: &Transaction) -> Result<(), Failure> {
         tx.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
         control::check_state_quota(&self.store.snapshot(), tx)

@@ -26,6 +26,7 @@ pub mod validate;
 pub use control::change::cluster::NewRoot;
 pub use engine_proxy::proxy::{EngineDial, UnixEngine};
 pub use extensions::stack_deploy::{ApiConnector, StackDeployer, install_stack_deployer};
+pub use handlers::secrets::certificate_scope;
 pub use swarm::exec::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 pub use swarm::networks::NetworkView;
 pub use swarm::{

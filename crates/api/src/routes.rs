@@ -153,7 +153,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/services/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::service(api, r, id))),
     read("GET", "/swarmlite/services/{id}/way", Viewer, |api, r, id| Box::pin(diagnosis::network_path(api, r, id))),
     read("GET", "/swarmlite/services/{id}/canary", Viewer, |api, r, id| Box::pin(canary::report(api, r, id))),
-    write("POST", "/swarmlite/services/{id}/registry-auth", Admin, |api, r, id| {
+    plannable("POST", "/swarmlite/services/{id}/registry-auth", Admin, |api, r, id| {
         Box::pin(service_update::renew_registry_auth(api, r, id))
     }),
     plannable("POST", "/swarmlite/services/{id}/promote", Admin, |api, r, id| Box::pin(canary::promote(api, r, id))),
@@ -182,6 +182,7 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/volumes/{id}/restore", Admin, |api, r, id| {
         Box::pin(operations::start_restore(api, r, id))
     }),
+    write("POST", "/swarmlite/volumes/{id}/revert", Admin, |api, r, id| Box::pin(operations::start_revert(api, r, id))),
     read("GET", "/swarmlite/volume-operations", Viewer, |api, r, _| Box::pin(operations::list(api, r))),
     read("GET", "/swarmlite/volume-operations/{id}", Viewer, |api, r, id| Box::pin(operations::inspect(api, r, id))),
     write("POST", "/swarmlite/volume-operations/{id}/cancel", Admin, |api, _, id| {

@@ -74,6 +74,11 @@ pub trait Swarm: Send + Sync + 'static {
     async fn send_test_alert(&self, _webhook: &control::alerts::Webhook) -> Result<(), String> {
         Err("this node does not support sending test alerts".to_owned())
     }
+
+    /// Sends a heartbeat to the outside monitor from this node. The error never contains the URL.
+    async fn send_heartbeat(&self, _url: &str) -> Result<(), String> {
+        Err("this node does not support sending heartbeats".to_owned())
+    }
     /// Returns this manager's copy of the pushed images, or `None` if the node is not a manager.
     fn images(&self) -> Option<Arc<images::Repository>> {
         None
@@ -147,7 +152,7 @@ pub enum LocalState {
     Error(String),
 }
 
-/// The reason why this node cannot serve the store. The messages are Docker's.
+/// The reason why this node cannot serve the store. The messages are Docker's, except for `DiskFull`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotManager {
     /// The node is not in a swarm.
@@ -168,6 +173,12 @@ pub enum NotManager {
     /// The node's certificate has expired.
     #[error("{}", errors::CERTIFICATES_EXPIRED)]
     CertificatesExpired,
+    /// A manager that is stopped until its disk has space.
+    #[error(
+        "this manager has stopped because the disk of its data directory is full: free some space, and it will \
+         restart automatically; its containers keep running"
+    )]
+    DiskFull,
 }
 
 /// One manager's view of the Raft group.

@@ -389,6 +389,16 @@ async fn removing_swarm_network_fails_without_a_leader() {
 }
 
 #[tokio::test]
+async fn swarm_network_id_wins_over_local_network_name() {
+    let (world, engine) = swarm().await;
+    let id = network("open", true).id;
+    let local = NewNetwork { name: id.to_string(), ..NewNetwork::default() };
+    world.engine.network_create(&local).await.expect("the network is created");
+    world.post("/containers/create", &json!({"HostConfig": {"NetworkMode": id.as_str()}})).await.ok(200);
+    assert_ne!(sent(&engine, "/containers/create")["HostConfig"]["NetworkMode"], id.as_str());
+}
+
+#[tokio::test]
 async fn local_network_name_wins_over_swarm_id_prefix() {
     let (world, engine) = swarm().await;
     let id = network("open", true).id;

@@ -55,10 +55,10 @@ impl Listener for MemListener {
 }
 
 /// An in-memory port that requires authentication.
-struct Port(mpsc::UnboundedSender<(BoxStream, SocketAddr)>);
+pub(crate) struct Port(mpsc::UnboundedSender<(BoxStream, SocketAddr)>);
 
 impl Port {
-    fn open(world: &World, access: AccessLevel) -> Port {
+    pub(crate) fn open(world: &World, access: AccessLevel) -> Port {
         Port::open_until(world, access, Duration::from_secs(1 << 40))
     }
 
@@ -78,7 +78,7 @@ impl Port {
     }
 
     /// Sends one request on a new connection, and returns the status and the raw response.
-    async fn request(&self, from: u8, method: &str, path: &str) -> (u16, String) {
+    pub(crate) async fn request(&self, from: u8, method: &str, path: &str) -> (u16, String) {
         let mut raw = self.connect(from);
         raw.write_all(format!("!{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes())
             .await

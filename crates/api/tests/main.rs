@@ -1,5 +1,6 @@
 //! All integration tests of this crate in one binary, because linking one binary per file takes minutes.
 
+mod alerts;
 mod attachable;
 mod attacks;
 mod autopilot;
@@ -10,8 +11,10 @@ mod connections;
 mod credentials;
 mod diagnosis;
 mod docker_cli;
+mod docker_clients;
 mod dry_run;
 mod engine;
+mod engine_events;
 mod exec;
 mod extensions;
 mod fields;

@@ -221,6 +221,46 @@ async fn plans_show_the_cost_of_a_move_and_change_nothing() {
     assert_eq!(world.store.local().index(), before);
 }
 
+#[tokio::test(start_paused = true)]
+async fn plan_names_a_task_that_cannot_start_on_the_target() {
+    let world = swarm().await;
+    (1..=2).for_each(|n| respond(&world, n, usage(4096, 1 << 40)));
+    world.swarm.start_obstacles.lock().push("service db: no such device".into());
+    let report = world.post("/swarmlite/volumes/rows/move?plan=1", &json!({"Node": "host2"})).await.ok(200).json();
+    assert_eq!(report["VolumeMoves"][0]["Problems"], json!(["Node host2 cannot run service db: no such device."]));
+    assert_eq!(report["Ends"], "the move would fail");
+}
+
+#[tokio::test]
+async fn move_has_no_outcome_until_its_tasks_run() {
+    let world = swarm().await;
+    world.post("/swarmlite/volumes/rows/move", &json!({"Node": "host2"})).await.ok(202);
+    let shown = async || {
+        let operation = world.get("/swarmlite/volume-operations").await.json()[0].clone();
+        json!([operation["Phase"], operation["Outcome"], operation["Error"]])
+    };
+    let db = world.store.local().services().next().expect("a service").id.clone();
+    change_operation(&world, |operation| {
+        (operation.phase, operation.outcome) = (OperationPhase::CleaningUp, Some(model::OperationOutcome::Succeeded));
+        operation.details.awaited.insert(db);
+    })
+    .await;
+    assert_eq!(shown().await, json!(["starting", "", null]));
+    let failed = model::OperationDetails { start_failure: Some("exit 1".into()), ..Default::default() };
+    change_operation(&world, |operation| operation.details = failed).await;
+    assert_eq!(shown().await, json!(["cleaning-up", "failed", "exit 1"]));
+}
+
+#[tokio::test]
+async fn revert_selects_a_stale_copy_on_a_node_that_is_up() {
+    let world = swarm().await;
+    let revert = async |body: Value| world.post("/swarmlite/volumes/rows/revert", &body).await;
+    fails(&revert(json!({})).await, 409, "was removed");
+    fails(&revert(json!({"Node": "host2"})).await, 404, "no stale copy named rows on node host2");
+    let started = revert(json!({"Copy": "rows.old"})).await.ok(202).json();
+    assert_eq!((&started["Method"], &started["Target"]["Hostname"]), (&json!("stale-copy"), &json!("host3")));
+}
+
 #[tokio::test]
 async fn backups_of_an_unknown_volume_are_listed() {
     let world = swarm().await;

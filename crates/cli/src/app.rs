@@ -169,7 +169,30 @@ pub(crate) fn main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
+fn environment(name: &str) -> Option<String> {
+    Some(std::env::var_os(name)?.to_string_lossy().into_owned())
+}
+
+/// Fails if the command acts on the local host, but a remote target is selected. The node's own processes and `dev`
+/// ignore a target that is set in the environment.
+fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), CliError> {
+    let flags = &cli.global.target;
+    match &cli.command {
+        Command::Daemon(_) => flags.require_local("daemon"),
+        Command::DataPath(_) => flags.require_local("data-path"),
+        Command::Proxy(_) => flags.require_local("proxy"),
+        Command::Dev(_) => flags.require_local("dev"),
+        Command::Restore(_) => flags.clone().or_env(env).require_local("restore"),
+        Command::Migrate(args) if args.is_export() => flags.clone().or_env(env).require_local("migrate export"),
+        _ => Ok(()),
+    }
+}
+
 fn run(cli: Cli) -> ExitCode {
+    if let Err(error) = check_target(&cli, environment) {
+        eprintln!("{error}");
+        return ExitCode::from(error.code());
+    }
     if let Command::Proxy(args) = cli.command {
         return daemon::run_proxy(*args, cli.global.debug);
     }
@@ -200,15 +223,7 @@ fn run(cli: Cli) -> ExitCode {
 
 async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let Cli { global, command } = cli;
-    let target = global.target.clone().or_env(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
-    match &command {
-        // These commands act on the local host, so they reject a remote target. `daemon` and `dev` reject it only if a
-        // flag selects it. They ignore a target that is set in the environment.
-        Command::Daemon(_) => global.target.require_local("daemon")?,
-        Command::Dev(_) => global.target.require_local("dev")?,
-        Command::Restore(_) => target.require_local("restore")?,
-        _ => {}
-    }
+    let target = global.target.clone().or_env(environment);
     // Commands that need no daemon run first, so that an invalid SWARMLITE_HOST does not affect them.
     match command {
         Command::Daemon(args) => return Ok(daemon::run(*args, global.debug).await),
@@ -294,6 +309,22 @@ mod tests {
     #[test]
     fn command_tree_is_valid() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn commands_for_this_machine_reject_a_remote_target() {
+        let is_accepted = |line: &str, host: Option<&str>| {
+            let matches = command().try_get_matches_from(format!("swarmlite {line}").split(' ')).unwrap();
+            check_target(&Cli::from_arg_matches(&matches).unwrap(), |_| host.map(str::to_owned)).is_ok()
+        };
+        for line in
+            ["restore file", "migrate export file", "daemon", "dev down", "data-path --retire", "proxy --retire"]
+        {
+            assert!(is_accepted(line, None), "{line}");
+            assert!(!is_accepted(&format!("-H tcp://one:2376 {line}"), None), "{line}");
+            assert!(!is_accepted(&format!("--context prod {line}"), None), "{line}");
+            assert_eq!(is_accepted(line, Some("tcp://one:2376")), !line.ends_with("file"), "{line}");
+        }
     }
 
     #[test]

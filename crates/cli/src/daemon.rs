@@ -30,6 +30,8 @@ const EXIT_REPLACED: u8 = 3;
 /// The default ports of the HTTP proxy.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
+/// The default disk space that a manager reserves for its Raft log.
+const RAFT_RESERVE_MIB: u16 = 128;
 /// The size limit for the configuration file.
 const MAX_CONFIG_BYTES: usize = 1 << 20;
 /// The Docker Engine's default socket.
@@ -75,6 +77,9 @@ struct Settings {
     /// Directory for the node's state [default: /var/lib/swarmlite]
     #[arg(long, env = "SWARMLITE_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Disk space in MiB that a manager reserves for its Raft log, at most an eighth of the disk [default: 128]
+    #[arg(long, env = "SWARMLITE_RAFT_RESERVE", value_name = "MIB")]
+    raft_reserve: Option<u16>,
     /// Unix socket of the API [default: /run/swarmlite.sock]
     #[arg(long, env = "SWARMLITE_SOCKET", value_name = "PATH")]
     socket: Option<PathBuf>,
@@ -214,6 +219,7 @@ impl Settings {
     fn or(self, other: Settings) -> Settings {
         Settings {
             data_dir: self.data_dir.or(other.data_dir),
+            raft_reserve: self.raft_reserve.or(other.raft_reserve),
             socket: self.socket.or(other.socket),
             socket_group: self.socket_group.or(other.socket_group),
             api_addr: self.api_addr.or(other.api_addr),
@@ -285,6 +291,7 @@ impl Settings {
         Ok(ResolvedSettings {
             node: DaemonConfig {
                 data_dir,
+                raft_reserve_bytes: u64::from(self.raft_reserve.unwrap_or(RAFT_RESERVE_MIB)) << 20,
                 socket: self.socket.unwrap_or_else(|| "/run/swarmlite.sock".into()),
                 access,
                 health_addr,

@@ -37,9 +37,9 @@ impl TargetArgs {
         TargetArgs { host, context }
     }
 
-    /// Fails if an SSH host or a non-default context is selected. Used by commands that act only on this machine.
+    /// Fails if an SSH or TCP host or a non-default context is selected. Used by commands that act only on this machine.
     pub(crate) fn require_local(&self, command: &str) -> Result<(), CliError> {
-        let is_remote = self.host.as_ref().is_some_and(|host| host.starts_with("ssh://"))
+        let is_remote = self.host.as_ref().is_some_and(|host| !host.is_empty() && !host.starts_with("unix://"))
             || self.context.as_ref().is_some_and(|name| name != "default");
         if !is_remote {
             return Ok(());
@@ -102,6 +102,16 @@ fn has_local_daemon() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn local_commands_reject_every_remote_host() {
+        for (host, is_local) in
+            [("unix:///run/s.sock", true), ("ssh://one", false), ("tcp://one:2376", false), ("one", false)]
+        {
+            let target = TargetArgs { host: Some(host.into()), context: None };
+            assert_eq!(target.require_local("restore").is_ok(), is_local, "{host}");
+        }
+    }
 
     #[test]
     fn flags_override_the_environment_and_host_overrides_context() {

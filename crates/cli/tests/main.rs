@@ -7,6 +7,7 @@ mod disaster;
 mod extensions;
 mod networks;
 mod secrets;
+mod stack_history;
 mod stack_validation;
 mod stacks;
 mod support;

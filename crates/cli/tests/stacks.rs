@@ -487,6 +487,23 @@ async fn rm_does_not_wait_for_a_service_that_it_failed_to_remove() {
 }
 
 #[tokio::test]
+async fn rm_does_not_wait_forever_for_a_task() {
+    let id = "w".repeat(25);
+    for (state, timeout, code, message) in
+        [("down", "1h", 0, "when those nodes return: two"), ("ready", "50ms", 1, "did not stop within 50ms")]
+    {
+        let node = json!({"ID": "n", "Status": {"State": state}, "Description": {"Hostname": "two"}});
+        let daemon = daemon()
+            .on("GET /secrets", Reply::json(json!([])))
+            .on(&format!("DELETE /services/{id}"), Reply::json(json!({})))
+            .on("GET /tasks", Reply::json(json!([{"ServiceID": id, "NodeID": "n", "Status": {"State": "running"}}])))
+            .on("GET /nodes", Reply::json(json!([node])));
+        let run = daemon.run(&["stack", "rm", "--detach=false", "--timeout", timeout, "shop"]).await;
+        assert!(run.code == Some(code) && run.stderr.contains(message), "{run:?}");
+    }
+}
+
+#[tokio::test]
 async fn unchanged_service_receives_registry_credentials() {
     let id = "w".repeat(25);
     let first = daemon()

@@ -245,3 +245,29 @@ async fn backup_warns_when_old_backups_were_kept() {
     let warning = "Warning: old backups were not deleted: volume rows is much smaller\n";
     assert_eq!((run.stderr.as_str(), run.code), (warning, Some(0)));
 }
+
+#[tokio::test]
+async fn move_that_goes_back_follows_the_return_and_exits_with_an_error() {
+    let (mut failed, mut back) = (operation("move", "finished", "failed"), operation("move", "finished", "succeeded"));
+    failed["ReturnID"] = json!("op2");
+    (back["Source"], back["Target"]) = (node("h2"), node("h1"));
+    let daemon = daemon()
+        .on(MOVE, moving("starting", ""))
+        .on(POLL, Reply::json(failed))
+        .on("GET /swarmlite/volume-operations/op2", Reply::json(back));
+    let run = daemon.run(&["volume", "move", "rows", "h2"]).await;
+    assert_eq!((run.stderr.as_str(), run.code), ("the move of volume rows failed: node h2 is full\n", Some(1)));
+    assert!(
+        run.stdout.starts_with("Checking that the tasks run on node h2\nMoved volume rows (2KiB) from node h2"),
+        "{run:?}"
+    );
+}
+
+#[tokio::test]
+async fn ls_points_to_a_stale_copy_if_the_current_one_is_lost() {
+    let mut rows = volume();
+    rows["Copies"][0]["Node"]["State"] = json!("removed");
+    let daemon = FakeDaemon::start().on("GET /swarmlite/volumes", Reply::json(json!([rows])));
+    let run = daemon.run(&["volume", "ls"]).await;
+    assert!(run.stderr.contains("`swarmlite volume revert --node h1 rows`"), "{run:?}");
+}

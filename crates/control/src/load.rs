@@ -5,6 +5,7 @@
 //! entries of removed objects.
 
 mod counters;
+mod failures;
 mod history;
 mod shared;
 mod summary;

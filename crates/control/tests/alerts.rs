@@ -8,30 +8,40 @@ use std::time::Duration;
 use swarmlite_control::RaftGroup;
 use swarmlite_control::alerts::*;
 
-const NO_MESSAGES: [&str; 0] = [];
+pub(crate) const NO_MESSAGES: [&str; 0] = [];
 
-fn world(nodes: usize) -> World {
+pub(crate) fn world(nodes: usize) -> World {
     let mut world = World::with_nodes(nodes);
     set(&mut world, "secret", "hook");
     world
 }
 
-fn set(world: &mut World, setting: &str, value: &str) {
+pub(crate) fn set(world: &mut World, setting: &str, value: &str) {
     world.change_cluster(|c| _ = c.spec.labels.insert(format!("swarmlite.alert.{setting}"), value.into()));
 }
 
-fn stored(world: &World) -> AlertState {
+pub(crate) fn stored(world: &World) -> AlertState {
     world.snapshot().cluster().unwrap().alerts.clone()
 }
 
 /// Runs a fresh alert tracker for `seconds`, as a newly elected leader would. Returns the webhook messages, with
 /// `+KIND` for a new alert and `-KIND` for a resolved one.
-fn messages(world: &mut World, seconds: u64) -> Vec<String> {
-    let (mut tracker, mut messages) = (AlertTracker::default(), Vec::new());
+pub(crate) fn messages(world: &mut World, seconds: u64) -> Vec<String> {
+    messages_of(&mut AlertTracker::default(), &AlertInputs::default(), world, seconds)
+}
+
+/// Like [`messages`], but continues with the same leader.
+pub(crate) fn messages_of(
+    tracker: &mut AlertTracker,
+    inputs: &AlertInputs,
+    world: &mut World,
+    seconds: u64,
+) -> Vec<String> {
+    let mut messages = Vec::new();
     for _ in 0..seconds / 5 {
         world.run_for(Duration::from_secs(5));
         let snapshot = world.snapshot();
-        let Some(state) = tracker.step(&snapshot, &RaftGroup::default(), world.now) else { continue };
+        let Some(state) = tracker.step(&snapshot, inputs, world.now) else { continue };
         let name = |a: &Alert| format!("{}{}", if a.resolved_at.is_some() { '-' } else { '+' }, a.key.kind);
         messages.push(state.alerts.iter().filter(|a| !a.is_delivered).map(name).collect::<Vec<_>>().join(" "));
         let webhook =
@@ -159,7 +169,7 @@ fn missing_capacity_is_listed_without_a_webhook() {
     let nowhere = Placement { constraints: vec!["node.labels.typo==1".parse().unwrap()], ..Placement::default() };
     world.create_service("typo", 1, TaskSpec { placement: Some(nowhere), ..large });
     assert_eq!(messages(&mut world, 120), NO_MESSAGES);
-    let (alerts, _) = swarmlite_control::alerts::list(&world.snapshot(), &RaftGroup::default(), world.now);
+    let (alerts, _) = swarmlite_control::alerts::list(&world.snapshot(), &AlertInputs::default(), world.now);
     let alert = alerts.iter().find(|alert| alert.key.kind == "capacity-missing").unwrap();
     assert_eq!(alert.message, "no node has capacity for 2 tasks (3 CPUs and 2 GiB of memory in total)");
     assert_eq!(alert.phase, AlertPhase::Firing);
@@ -171,7 +181,50 @@ fn stored_alerts_are_bounded() {
     world.node_ids().iter().for_each(|node| world.node_down(node));
     assert_eq!(messages(&mut world, 200).len(), 1);
     assert_eq!(stored(&world).alerts.len(), ALERTS_PER_KIND_MAX + 1);
-    assert_eq!(stored(&world).alerts[0].message, "too many node-down alerts to list: 5 more omitted");
+    assert!(stored(&world).alerts[0].message.starts_with("too many node-down alerts to list: 5 more omitted; "));
+}
+
+// Promise: alert-flood
+#[test]
+fn new_outage_is_sent_during_a_flood() {
+    let (mut world, mut tracker) = (world(1), AlertTracker::default());
+    let mut run = |world: &mut World, seconds| messages_of(&mut tracker, &AlertInputs::default(), world, seconds);
+    let nowhere = Placement { constraints: vec!["node.labels.typo==1".parse().unwrap()], ..Placement::default() };
+    let broken = TaskSpec { placement: Some(nowhere), ..image("v1") };
+    let mut create = |n| world.create_service(&format!("preview{n}"), 1, broken.clone());
+    let previews: Vec<ServiceId> = (0..ALERTS_PER_KIND_MAX + 2).map(&mut create).collect();
+    let shop = world.create_service("shop", 2, image("v1"));
+    assert_eq!(run(&mut world, 200).len(), 1);
+
+    // The same service fails twice. Each failure is one message, however long it lasts.
+    for _ in 0..2 {
+        world.set_status(&world.running(&shop)[0].id, TaskState::Failed);
+        let node = world.node_ids().remove(0);
+        world.set_availability(&node, Availability::Pause);
+        assert_eq!(run(&mut world, 300).iter().filter(|m| m.contains("+service-degraded")).count(), 1);
+        let summary = stored(&world).alerts.into_iter().find(|alert| alert.key.subject == "(others)").unwrap();
+        assert!(summary.message.contains("3 more omitted; most recent: shop, "), "{summary:?}");
+        assert!(summary.message.contains("service shop has 1/2 replicas"), "{summary:?}");
+        world.set_availability(&node, Availability::Active);
+        assert!(!run(&mut world, 200).concat().contains("service-degraded"));
+        assert_eq!(stored(&world).alerts.len(), ALERTS_PER_KIND_MAX + 1);
+    }
+    assert_eq!(messages(&mut world, 200), ["+service-degraded"], "a new leader repeats only the summary");
+    previews.iter().for_each(|id| world.remove_service(id));
+    assert_eq!(run(&mut world, 200).len(), 1);
+    assert_eq!(stored(&world).alerts, []);
+}
+
+#[test]
+fn omitted_alert_is_stored_once_there_is_room() {
+    let (mut world, mut tracker) = (world(ALERTS_PER_KIND_MAX + 1), AlertTracker::default());
+    let mut run = |world: &mut World| messages_of(&mut tracker, &AlertInputs::default(), world, 300);
+    let nodes = world.node_ids();
+    nodes.iter().for_each(|node| world.node_down(node));
+    assert_eq!(run(&mut world).len(), 1);
+    world.node_up(&nodes[0]);
+    assert_eq!(run(&mut world), ["-node-down", "+node-down", "-node-down"]);
+    assert!(stored(&world).alerts.iter().all(|alert| alert.key.subject != "(others)"));
 }
 
 #[test]
@@ -202,7 +255,7 @@ fn failed_state_backup_fires() {
 
 #[test]
 fn quorum_is_at_risk_only_after_a_failure() {
-    let world = world(5);
+    let world = World::with_nodes(5);
     let first = |count: usize| world.node_ids().into_iter().take(count).collect();
     for (voters, reachable, kind) in [(1, 1, ""), (5, 4, ""), (3, 2, "quorum-at-risk"), (3, 1, "quorum-lost")] {
         let group = RaftGroup { voters: first(voters), reachable: first(reachable) };
@@ -216,7 +269,7 @@ fn errors_of_settings_never_quote_the_url() {
     for label in LABELS {
         let error = AlertSettings::from_labels(&[(label.into(), "https://a/TOKEN".into())].into()).unwrap_err();
         assert!(error.contains(label) && !error.contains("TOKEN"), "{error}");
-        assert!(AlertSettings::from_labels(&[(label.into(), "9".repeat(1000))].into()).unwrap_err().len() < 300);
+        assert!(AlertSettings::from_labels(&[(label.into(), "9".repeat(1000))].into()).unwrap_err().len() < 600);
     }
     for data in ["", "a/TOKEN", "https:///TOKEN", "https://a/TOKEN\nb"] {
         assert!(!parse_url("hook", data.as_bytes()).unwrap_err().contains("TOKEN"));

@@ -228,10 +228,10 @@ fn problems(web: &Fixture) -> Vec<String> {
 fn missing_replica_alerts_despite_a_running_canary() {
     for victim in 0..3 {
         let mut web = Fixture::deployed();
-        assert_eq!(problems(&web), [""; 0]);
+        assert_eq!(problems(&web), ["canary-waiting"]);
         let task = web.ids("v1").into_iter().nth(victim).unwrap();
         web.world.set_status(&task, TaskState::Failed);
-        assert_eq!(problems(&web), ["service-degraded"]);
+        assert_eq!(problems(&web), ["service-degraded", "canary-waiting"]);
     }
 }
 

@@ -37,10 +37,17 @@ fn subnets(state: &store::Snapshot) -> Vec<String> {
 }
 
 fn remove_ingress(world: &mut World) -> Result<(), Rejection> {
-    let state = world.snapshot();
-    let removal = network::remove(&state, state.networks().next().unwrap(), world.now)?;
+    let removal = plan_removal(world)?;
     world.apply(&removal).unwrap();
     Ok(())
+}
+
+/// Prepares the removal of the ingress network, and returns the transaction that completes it.
+fn plan_removal(world: &mut World) -> Result<store::Transaction, Rejection> {
+    let ingress = world.snapshot().networks().next().unwrap().clone();
+    let preparation = network::prepare_removal(&world.snapshot(), &ingress, world.now)?;
+    world.apply(&preparation).unwrap();
+    network::remove(&world.snapshot(), &ingress, world.now)
 }
 
 // Promise: network-growth
@@ -137,4 +144,16 @@ fn paused_update_keeps_ingress_in_use() {
         s.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
     });
     assert!(matches!(remove_ingress(&mut world), Err(Rejection::NetworkInUse { .. })));
+}
+
+#[test]
+fn removal_fails_if_a_service_gains_a_virtual_ip_meanwhile() {
+    let mut world = swarm("10.0.0.0/8", 24, &[]);
+    let old = routed(&mut world, "old", 0);
+    world.run();
+    world.change_service(&old, |s| s.routes.clear());
+    let removal = plan_removal(&mut world).unwrap();
+    let new = routed(&mut world, "new", 0);
+    world.run();
+    assert!(matches!(world.apply(&removal), Err(store::Conflict::Referenced { by, .. }) if by == new));
 }

@@ -1,5 +1,6 @@
 //! All integration tests of this crate in one binary, because linking one binary per file takes minutes.
 
+mod alert_rules;
 mod alerts;
 mod anonymous_volumes;
 mod authenticators;
@@ -10,6 +11,7 @@ mod canary;
 mod canary_analysis;
 mod common;
 mod cron;
+mod data_safety;
 mod disks;
 mod driver;
 mod dry_run;
@@ -22,6 +24,7 @@ mod modes;
 mod network_path;
 mod networks;
 mod nodes;
+mod paused_update;
 mod placement;
 mod placement_properties;
 mod plugins;
@@ -35,11 +38,13 @@ mod scenarios;
 mod script;
 mod standby;
 mod update;
+mod volume_arrival;
 mod volume_faults;
 mod volume_holds;
 mod volume_operations;
 mod volume_operations_limits;
 mod volume_operations_swarm;
+mod volume_stale_copies;
 mod volumes;
 mod why;
 mod world;

@@ -44,6 +44,7 @@ fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
         stopped_at: Some(world.now),
         released_at: None,
         outcome: None,
+        details: model::OperationDetails::default(),
     };
     let (id, volume) = (operation.id.clone(), rows(world));
     world.commit(|transaction| _ = transaction.create(operation).update(volume));
@@ -216,7 +217,19 @@ fn drain_plan_predicts_moves_and_names_volumes_that_stay() {
 }
 
 #[test]
-fn failover_uses_a_stale_copy_only_as_the_last_resort() {
+fn scaling_onto_a_stale_copy_gets_a_warning() {
+    let (mut world, db, _) = database();
+    let moving = hold(&mut world, Some("b"));
+    world.run();
+    release(&mut world, &moving, OperationOutcome::Succeeded);
+    world.scale(&db, 2);
+    let snapshot = world.snapshot();
+    let warnings = swarmlite_control::volumes::service_warnings(&snapshot, snapshot.service(&db).unwrap());
+    assert!(warnings.iter().any(|warning| warning.contains("on node a starts with the old data")), "{warnings:?}");
+}
+
+#[test]
+fn failover_never_uses_a_stale_copy() {
     let (mut world, db, a) = database();
     let moving = hold(&mut world, Some("b"));
     world.run();
@@ -225,11 +238,12 @@ fn failover_uses_a_stale_copy_only_as_the_last_resort() {
     world.remove_service(&world.snapshot().service_named(&"load".parse().unwrap()).unwrap().id.clone());
     world.settle();
     assert_eq!(world.snapshot().tasks_on_node(&a).filter(|task| task.is_active()).count(), 0);
-    for (lost, next) in [("b", "c"), ("c", "a")] {
-        world.node_down(&node(&world, lost));
-        world.settle();
-        assert_eq!(hosts(&world, &db), next);
-    }
+    world.node_down(&node(&world, "b"));
+    world.settle();
+    assert_eq!(hosts(&world, &db), "c");
+    world.node_down(&node(&world, "c"));
+    world.settle();
+    assert_pending(&world, &db, "`swarmlite volume revert --node a rows`");
 }
 
 #[test]

@@ -286,7 +286,7 @@ async fn failed_restore_of_an_unknown_name_leaves_no_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn task_requires_its_volume_after_the_first_backup() {
+async fn task_requires_its_volume_after_an_operation() {
     let required = |swarm: &Swarm| {
         let (snapshot, id) = (swarm.snapshot(), swarm.service("db").id);
         let task = snapshot.tasks_of_service(&id).find(|task| task.should_run()).cloned();
@@ -294,8 +294,9 @@ async fn task_requires_its_volume_after_the_first_backup() {
     };
     for (policy, expected) in [("wait", vec![name("rows")]), ("start-empty", vec![])] {
         let swarm = database(&[(OnNodeLoss::LABEL, policy)]).await;
-        assert_eq!(swarm.finish(&move_to(&swarm, "b").await).await, Succeeded);
         assert_eq!(required(&swarm), []);
+        assert_eq!(swarm.finish(&move_to(&swarm, "b").await).await, Succeeded);
+        assert_eq!(required(&swarm), expected);
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
         assert_eq!(required(&swarm), expected);
     }

@@ -57,7 +57,7 @@ async fn move_and_restore_require_a_block_and_an_inode_for_each_small_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_image_fails_only_a_move_of_a_running_task() {
+async fn missing_image_fails_a_move_or_restore_unless_the_service_has_no_replicas() {
     let swarm = database(&[]).await;
     swarm.state().failing.insert("pull", VolumeFailure::permanent("No such image: db"));
     assert_failed(&swarm.finish(&move_to(&swarm, "b").await).await, "No such image: db");
@@ -69,7 +69,7 @@ async fn missing_image_fails_only_a_move_of_a_running_task() {
     swarm.change_node("a", |node| node.spec.availability = Availability::Active).await;
     sleep(MINUTE).await;
     swarm.finish(&back_up(&swarm).await).await;
-    assert_eq!(swarm.finish(&restore(&swarm, Some(node("b"))).await).await, Succeeded);
+    assert_failed(&swarm.finish(&restore(&swarm, Some(node("b"))).await).await, "scale the service to 0");
     scale(&swarm, 0).await;
     sleep(MINUTE).await;
     assert_eq!(swarm.finish(&move_to(&swarm, "c").await).await, Succeeded);

@@ -45,6 +45,12 @@ pub struct State {
     pub delays: BTreeMap<&'static str, Duration>,
     /// The size that nodes report for each volume.
     pub usage: VolumeUsage,
+    /// The sizes of the copies that differ from `usage`.
+    pub sizes: BTreeMap<(NodeId, VolumeName), VolumeUsage>,
+    /// The reason that a node gives why tasks cannot start there.
+    pub obstacles: BTreeMap<NodeId, String>,
+    /// The nodes on which tasks fail after one write.
+    pub crashing: Vec<NodeId>,
     /// The disk space that the last `Stage` request asked for. `Stage` creates a temporary volume for incoming data.
     pub required_bytes: u64,
     /// The number of inodes that the last `Stage` request asked for.
@@ -232,8 +238,10 @@ impl Hosts {
             let mut transaction = Transaction::new(Timestamp::from_unix(self.unix_now()));
             let nodes = snapshot.nodes().filter(|node| node.status.state == NodeState::Ready);
             for task in nodes.flat_map(|node| snapshot.tasks_on_node(&node.id)) {
+                let is_crashing = self.state.lock().unwrap().crashing.iter().any(|n| task.node_id.as_ref() == Some(n));
                 let next = match task.status.state {
                     state if state.is_terminal() => continue,
+                    TaskState::Running if task.should_run() && is_crashing => TaskState::Failed,
                     TaskState::Running if task.should_run() => TaskState::Running,
                     _ => task.desired.min(if task.should_run() { TaskState::Running } else { TaskState::Shutdown }),
                 };
@@ -283,6 +291,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
     match request {
         VolumeRequest::Inspect { .. } => "inspect",
         VolumeRequest::Progress { .. } => "progress",
+        VolumeRequest::CheckTasks { .. } => "check",
         VolumeRequest::Pull { .. } => "pull",
         VolumeRequest::Stage { .. } => "stage",
         VolumeRequest::Send { pass: CopyPass::Live, .. } => "send-live",
@@ -310,11 +319,17 @@ impl VolumeExecutor for Hosts {
         let key = |name: &VolumeName| (node.clone(), name.clone());
         Ok(match call.request {
             VolumeRequest::Inspect { volumes, .. } => VolumeResponse::Usage {
-                volumes: volumes.into_iter().map(|name| (name, state.usage.clone())).collect(),
+                volumes: (volumes.into_iter().filter(|name| state.data.contains_key(&key(name))))
+                    .map(|name| (name.clone(), state.sizes.get(&key(&name)).unwrap_or(&state.usage).clone()))
+                    .collect(),
                 free_bytes: 1 << 30,
                 free_inodes: None,
             },
+            VolumeRequest::CheckTasks { .. } => {
+                VolumeResponse::Obstacles(state.obstacles.get(node).cloned().into_iter().collect())
+            }
             VolumeRequest::Stage { staging, required_bytes, required_files, .. } => {
+                state.activated.remove(&staging);
                 (state.required_bytes, state.required_files) = (required_bytes, required_files);
                 state.data.entry(key(&staging)).or_default();
                 VolumeResponse::Staged(StagingVolume { name: staging, directory_id: "1".into() })

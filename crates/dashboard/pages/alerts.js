@@ -8,9 +8,12 @@ import { formatShortTime, plural } from "./words.js";
 
 /** @typedef {{Kind: string, Subject: string, Severity: string, State: string, Message: string, Since: string | null}} Alert */
 /** @typedef {{Secret: string, Format: string, LastDeliveredAt: string | null, Error: string}} Webhook */
-/** @typedef {{Alerts: Alert[], Omitted: number, Webhook: Webhook | null}} AlertList */
+/** @typedef {{Alerts: Alert[], Omitted: number, Webhook: Webhook | null, HeartbeatSecret?: string}} AlertList */
 
 const INTERVAL_MS = 5000;
+/** The kinds of alerts that are investigated on the page of a node, and on that of a service. */
+const NODE_KINDS = ["node-down", "quorum-at-risk", "manager-unreachable", "disk-full", "network-unavailable", "node-certificate-expiring", "rotation-stuck", "capacity-missing"];
+const SERVICE_KINDS = ["service-degraded", "update-failed", "update-stuck", "canary-waiting", "job-failed", "job-stuck", "autoscale-at-max", "route-failing"];
 
 /** @type {AlertList | undefined} */
 let latest;
@@ -40,8 +43,15 @@ export function subscribeToAlerts(listener) {
 /** Returns the alerts that need attention. Pending alerts are omitted, because every deployment causes some. */
 export const firingAlerts = () => latest?.Alerts.filter((alert) => alert.State === "firing") ?? [];
 
-/** Returns the reason why the webhook fails, if it does. */
-export const deliveryError = () => latest?.Webhook?.Error;
+/**
+ * Returns the swarm's current problems: the firing alerts, and then the pending ones. `omitted` is the number of alerts
+ * that the manager did not list, and `error` is the reason why the alerts could not be loaded.
+ */
+export const currentProblems = () => ({
+  alerts: latest?.Alerts.filter((alert) => ["firing", "pending"].includes(alert.State)) ?? [],
+  omitted: latest?.Omitted ?? 0,
+  error: loadError,
+});
 
 /**
  * Returns the address of the page on which to investigate an alert.
@@ -56,9 +66,9 @@ export function alertPage({ Kind: kind, Subject: subject }) {
     const found = [...all.values()].find(({ Name }) => Name === subject);
     return found ? `#/${page}/${found.ID}` : `#/${page}s`;
   };
-  if (["node-down", "disk-full", "quorum-at-risk", "capacity-missing"].includes(kind)) return pageOf("node", swarm.nodes);
-  if (["service-degraded", "update-failed"].includes(kind)) return pageOf("service", swarm.services);
-  if (kind === "backup-failing" && subject) return "#/volumes";
+  if (NODE_KINDS.includes(kind)) return pageOf("node", swarm.nodes);
+  if (SERVICE_KINDS.includes(kind)) return pageOf("service", swarm.services);
+  if (["backup-failing", "volume-stuck"].includes(kind) && subject) return "#/volumes";
   return kind === "certificate-failing" ? "#/routes" : "#/alerts";
 }
 
@@ -74,6 +84,12 @@ function describeWebhook(webhook) {
     webhook.Error ? element("p.bad", {}, `Delivery is failing: ${webhook.Error}`) : null,
   ];
 }
+
+/** @param {string | undefined} secret */
+const describeHeartbeat = (secret) => secret
+  ? element("p", {}, `The leader sends heartbeats to the URL in the secret ${secret}.`)
+  : element("p", {}, "No heartbeat URL is set, so a complete outage goes unreported. Store the URL of an outside monitor in a secret, and run ",
+    element("code", {}, "swarmlite swarm update --alert-heartbeat-secret NAME"), ".");
 
 /** @param {HTMLElement} main */
 export function alerts(main) {
@@ -104,7 +120,7 @@ export function alerts(main) {
       : "";
     delivery.hidden = !latest;
     testButton.hidden = api.isViewer() || !latest?.Webhook;
-    if (latest) patch(webhook, ...describeWebhook(latest.Webhook));
+    if (latest) patch(webhook, ...describeWebhook(latest.Webhook), describeHeartbeat(latest.HeartbeatSecret));
   }
   draw();
   return subscribeToAlerts(draw);

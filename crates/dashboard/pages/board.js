@@ -1,13 +1,12 @@
 // @ts-check
 // The overview page: swarm health, current problems, usage, and a card for each node.
 
-import { alertPage, deliveryError, firingAlerts, subscribeToAlerts } from "./alerts.js";
+import { alertPage, currentProblems, subscribeToAlerts } from "./alerts.js";
 import { element, fill, screenReaderText, list, patch, search } from "./dom.js";
 import { historySection } from "./history.js";
 import { NO_STATS, RESOURCES, meter, tiles, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
-import { watchBackupProblems } from "./volumes.js";
-import { plural, hue, compareNames, formatTime, taskTone } from "./words.js";
+import { plural, hue, compareNames, taskTone } from "./words.js";
 
 /** The maximum number of problems listed. */
 const MAX_PROBLEMS = 5;
@@ -44,12 +43,6 @@ export function nodeState(node) {
   if (node.Availability !== "active") labels.push(node.Availability === "drain" ? "drained" : "paused");
   return [labels.join(" · "), isLost ? "bad" : "quiet"];
 }
-
-/**
- * Whether the node should have renewed its certificate by now.
- * @param {swarm.SwarmNode} node
- */
-export const isRenewalOverdue = (node) => (node.CertificateIsOld ?? Infinity) < Date.now();
 
 /**
  * @param {swarm.SwarmNode} node
@@ -96,47 +89,19 @@ function healthSummary() {
     down > 0 && element("span.bad", {}, ` ${plural(down, "node is", "nodes are")} down.`)];
 }
 
-/** Returns the unhealthy services and nodes, sorted by the number of missing tasks. */
-function problems() {
-  const tasksByService = swarm.tasksBy("Service");
-  const found = [];
-  for (const service of swarm.services.values()) {
-    const tasks = tasksByService.get(service.ID) ?? [];
-    const { running, desired, label: summary, tone } = swarm.serviceStatus(service, tasks);
-    const isPaused = service.Update?.includes("paused");
-    if (tone !== "bad" && !isPaused) continue;
-    const failures = Math.max(0, ...tasks.map((task) => task.Failures ?? 0));
-    const reason = tasks.find((task) => task.Error)?.Error ?? service.RouteFault ?? (failures > 0 && `failed ${plural(failures, "time")} in a row`);
-    const text = `${summary}${isPaused ? ", update paused" : ""}${reason ? `: ${reason}` : ""}`;
-    found.push({ name: service.Name, page: `#/service/${service.ID}`, missing: desired - running, text });
-  }
-  for (const node of swarm.nodes.values()) {
-    if (!isRenewalOverdue(node)) continue;
-    const isExpired = (node.CertificateEnds ?? 0) <= Date.now();
-    const text = `certificate ${isExpired ? "expired" : "expires"} ${formatTime(node.CertificateEnds ?? 0)} and could not be renewed; check the node's log`;
-    found.push({ name: node.Name, page: `#/node/${node.ID}`, missing: 0, text });
-  }
-  return found.sort((a, b) => b.missing - a.missing);
-}
-
 /**
- * Lists the most severe problems.
+ * Lists the most urgent problems. They all come from the manager, so that the list agrees with `swarmlite alert ls`.
  * @param {HTMLElement} notice
  * @param {HTMLElement} lines
- * @param {string} backupProblems a summary of the failed and overdue backups, or an empty string
  */
-function drawProblems(notice, lines, backupProblems) {
-  const all = problems();
-  const more = all.length - MAX_PROBLEMS;
-  const visible = all.slice(0, MAX_PROBLEMS);
-  if (more > 0) visible.push({ name: `and ${more} more`, page: "#/services", missing: 0, text: "" });
-  if (backupProblems) visible.push({ name: "Backups", page: "#/volumes", missing: 0, text: backupProblems });
-  // Skip `service-degraded` alerts for services that `problems` already reported.
-  const pages = new Set(all.map(({ page }) => page));
-  const alerts = firingAlerts().filter((alert) => alert.Kind !== "service-degraded" || !pages.has(alertPage(alert)));
-  for (const alert of alerts.slice(0, MAX_PROBLEMS)) visible.push({ name: alert.Subject || "Alert", page: alertPage(alert), missing: 0, text: alert.Message });
-  if (alerts.length > MAX_PROBLEMS) visible.push({ name: `and ${plural(alerts.length - MAX_PROBLEMS, "more alert")}`, page: "#/alerts", missing: 0, text: "" });
-  if (deliveryError()) visible.push({ name: "Alert delivery", page: "#/alerts", missing: 0, text: deliveryError() ?? "" });
+function drawProblems(notice, lines) {
+  const { alerts, omitted, error } = currentProblems();
+  const visible = alerts.slice(0, MAX_PROBLEMS).map((alert) =>
+    ({ name: alert.Subject || "Swarm", page: alertPage(alert), text: `${alert.Message}${alert.State === "pending" ? " (pending)" : ""}` }));
+  const more = alerts.length - visible.length + omitted;
+  if (more > 0) visible.push({ name: `and ${plural(more, "more alert")}`, page: "#/alerts", text: "" });
+  if (error) visible.push({ name: "Problems unknown", page: "#/alerts", text: error });
+  notice.classList.toggle("mild", !error && alerts.every((alert) => alert.State === "pending"));
   notice.hidden = !visible.length;
   // Update the text in place. Replacing a link could swallow a click on it.
   list(lines, visible.entries(), ([at, { page }]) => `${at} ${page}`, () => "", ([, { page }]) =>
@@ -161,11 +126,10 @@ export function board(main) {
   fill(main, element("div.top", {}, element("div", {}, element("h1", {}, "Swarm overview"), summary)), notice, figures, history.view,
     element("div.heading", {}, element("h2", {}, "Nodes"), key, searchField), cards);
   let stats = NO_STATS;
-  let backupProblems = "";
 
   function draw() {
     fill(summary, ...healthSummary());
-    drawProblems(notice, lines, backupProblems);
+    drawProblems(notice, lines);
     if (!swarm.status.lastUpdate) return;
 
     const query = searchField.value.trim().toLowerCase();
@@ -202,17 +166,12 @@ export function board(main) {
     patch(figures, ...tiles(stats.swarm));
     draw();
   });
-  const stopAlerts = subscribeToAlerts(() => drawProblems(notice, lines, backupProblems));
-  const stopBackups = watchBackupProblems((text) => {
-    backupProblems = text;
-    drawProblems(notice, lines, backupProblems);
-  });
+  const stopAlerts = subscribeToAlerts(() => drawProblems(notice, lines));
   return () => {
     unsubscribe();
     history.stop();
     stopStats();
     stopAlerts();
-    stopBackups();
   };
 }
 

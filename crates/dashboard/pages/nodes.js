@@ -2,7 +2,7 @@
 // The node list and the node page: resources, tasks and failure simulation.
 
 import * as api from "./api.js";
-import { isRenewalOverdue, nodeState } from "./board.js";
+import { nodeState } from "./board.js";
 import { detailPage } from "./detail.js";
 import { element, fill, list, row, search, table } from "./dom.js";
 import { historySection } from "./history.js";
@@ -119,7 +119,7 @@ export function node(main, id) {
 
 /** @param {swarm.SwarmNode | undefined} summary */
 const certificate = (summary) =>
-  summary?.CertificateEnds && element(`span${isRenewalOverdue(summary) ? ".bad" : ""}`, {}, `valid until ${formatTime(summary.CertificateEnds)}`);
+  summary?.CertificateEnds && element(`span${(summary.CertificateIsOld ?? Infinity) < Date.now() ? ".bad" : ""}`, {}, `valid until ${formatTime(summary.CertificateEnds)}`);
 
 /** @param {swarm.SwarmNode} summary */
 function actions(summary) {

@@ -5,7 +5,7 @@
 import * as api from "./api.js";
 import { element, fill, list, row, table } from "./dom.js";
 import * as swarm from "./swarm.js";
-import { compareNames, formatBytes, formatDuration, formatShortTime, plural } from "./words.js";
+import { compareNames, formatBytes, formatDuration, formatShortTime } from "./words.js";
 
 /** @typedef {{ID: string, Hostname: string, State: string}} VolumeNode */
 /** @typedef {{Node: VolumeNode, Name: string, Size: number | null}} Copy */
@@ -13,13 +13,10 @@ import { compareNames, formatBytes, formatDuration, formatShortTime, plural } fr
 /** @typedef {{Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, LastFailure: {Error: string} | null}} Operation */
 /** @typedef {{Name: string, Services: string[], Copies: Copy[], StaleCopies: Copy[], Backup: Backup, Operation: Operation | null, RecentOperations: Operation[]}} Volume */
 
-/** The pages poll at these intervals, because the watch stream omits operation progress and overdue backups. */
+/** The page polls at this interval, because the watch stream omits operation progress and overdue backups. */
 const PAGE_INTERVAL_MS = 2000;
-const OVERVIEW_INTERVAL_MS = 30_000;
 /** Sizes are requested rarely, because the nodes must scan their volumes. */
 const SIZE_INTERVAL_MS = 60_000;
-/** The maximum number of volumes that the overview lists by name. */
-const MAX_NAMED_VOLUMES = 3;
 
 /**
  * Requests the volumes now, and again after each interval while the page is visible. Returns a function that stops the
@@ -30,21 +27,6 @@ const MAX_NAMED_VOLUMES = 3;
  * @param {(error: Error) => void} [onError] without it, errors are ignored
  */
 const poll = (query, intervalMs, onVolumes, onError) => api.poll(`/swarmlite/volumes${query}`, intervalMs, onVolumes, onError);
-
-/**
- * Polls for failed and overdue backups, and passes a summary to `onSummary`. The summary is empty if there are none.
- * Returns a function that stops the polling.
- * @param {(summary: string) => void} onSummary
- */
-export function watchBackupProblems(onSummary) {
-  return poll("", OVERVIEW_INTERVAL_MS, (all) => {
-    const summaries = ["failed", "overdue"].map((health) => {
-      const names = all.filter((volume) => volume.Backup.Health === health).map((volume) => volume.Name);
-      return names.length && `${health} for ${names.length > MAX_NAMED_VOLUMES ? plural(names.length, "volume") : names.join(", ")}`;
-    });
-    onSummary(summaries.filter(Boolean).join("; "));
-  });
-}
 
 /** @param {VolumeNode} node */
 const nodeLink = (node) => [

@@ -55,6 +55,12 @@ impl ReportedStatus {
         if let Some(container) = &mut status.container {
             container.anonymous_volumes.truncate(limits::STATUS_ANONYMOUS_VOLUMES_MAX);
             container.anonymous_volumes.iter_mut().for_each(sanitize);
+            let names = std::mem::take(&mut container.anonymous_names).into_iter().filter(|(path, name)| {
+                let mut sanitized = path.clone();
+                sanitize(&mut sanitized);
+                sanitized == *path && name.is_anonymous()
+            });
+            container.anonymous_names = names.take(limits::INHERITED_VOLUMES_MAX).collect();
             container.non_local_volumes.truncate(limits::STATUS_NON_LOCAL_VOLUMES_MAX);
             container.non_local_volumes.iter_mut().for_each(sanitize);
         }

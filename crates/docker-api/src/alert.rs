@@ -11,6 +11,8 @@ bodies! {
         "Omitted" omitted: u64;
         /// The webhook, or `null` if the swarm has none.
         "Webhook" webhook: Option<WebhookStatus>;
+        /// The name of the secret that holds the heartbeat URL, or empty if the swarm has none.
+        "HeartbeatSecret" heartbeat_secret: String;
     }
 
     /// One alert.

@@ -116,7 +116,7 @@ pub use unsupported::{
 pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
 pub use volume::{
     BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, SwarmVolume, VolumeBackup, VolumeCopy, VolumeMovePlan,
-    VolumeMoveRequest, VolumeNode, VolumeOperation, VolumeRestoreRequest,
+    VolumeMoveRequest, VolumeNode, VolumeOperation, VolumeRestoreRequest, VolumeRevertRequest,
 };
 pub use watch::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 pub use wire::{ObjectVersion, TlsInfo};

@@ -12,6 +12,7 @@
 //! | `POST /swarmlite/volumes/{name}/move` | admin | [`VolumeMoveRequest`], `?plan=1` | [`VolumeOperation`] |
 //! | `POST /swarmlite/volumes/{name}/backup` | admin | | [`VolumeOperation`] |
 //! | `POST /swarmlite/volumes/{name}/restore` | admin | [`VolumeRestoreRequest`] | [`VolumeOperation`] |
+//! | `POST /swarmlite/volumes/{name}/revert` | admin | [`VolumeRevertRequest`] | [`VolumeOperation`] |
 //! | `GET /swarmlite/volumes/{name}/backups` | admin | | array of [`VolumeBackup`], oldest first |
 //! | `GET /swarmlite/volume-operations` | viewer | `?volume=NAME` | array of [`VolumeOperation`], newest first |
 //! | `GET /swarmlite/volume-operations/{id}` | viewer | | [`VolumeOperation`] |
@@ -22,7 +23,8 @@
 //!   the hostname.
 //! - `size=1` asks the nodes for the size of each copy, which takes up to a few seconds. Without it, sizes are `null`.
 //! - For a removal, `stale=1` selects only the stale copies, and `node` selects only the copies on that node. `force=1`
-//!   also drops the records of copies whose node cannot be reached.
+//!   also drops the records of copies whose node cannot be reached, and deletes stale copies that may be the
+//!   volume's only data.
 //! - A route that starts an operation responds with 202 once the operation is stored. Poll the operation until its
 //!   `Outcome` is set. The errors are 400 for an invalid request, 404 for an unknown object, and 409 for a request that
 //!   conflicts with the swarm's state. Listing backups fails with 502 if the node cannot read the repository.
@@ -118,12 +120,13 @@ bodies! {
         "ID" id: String;
         /// `move`, `backup`, `restore`, `remove` or `state-backup`.
         "Kind" kind: String;
-        /// The backup method, if the operation is a backup: `stop`, `command` or `live`.
+        /// The backup method, if the operation is a backup: `stop`, `command` or `live`. For a restore
+        /// that uses no backup: `stale-copy` or `empty`.
         "Method" method: String, "omit";
-        /// `user`, `drain`, `schedule` or `node-loss`.
+        /// `user`, `drain`, `schedule`, `node-loss` or `return`.
         "Trigger" trigger: String;
-        /// `queued`, `preparing`, `copying`, `stopping`, `finalizing`, `activating`, `removing`, `cleaning-up` or
-        /// `finished`.
+        /// `queued`, `preparing`, `copying`, `stopping`, `finalizing`, `activating`, `removing`, `starting`,
+        /// `cleaning-up` or `finished`.
         "Phase" phase: String;
         /// The time at which the operation was created.
         "CreatedAt" created_at: GoTime;
@@ -135,6 +138,8 @@ bodies! {
         "Target" target: Option<VolumeNode>;
         /// The volumes, by name. Empty for a backup of the swarm's state.
         "Volumes" volumes: Vec<OperationVolume>;
+        /// The data that a move or restore in progress leaves behind, because it is not in named volumes.
+        "Warnings" warnings: Vec<String>, "omit";
         /// The copies that a removal deletes.
         "Removes" removes: Vec<RemovedCopy>, "omit";
         /// The size of all volumes in bytes, or `null` while it is unknown.
@@ -156,6 +161,8 @@ bodies! {
         "Outcome" outcome: String;
         /// The reason, if the outcome is `failed`.
         "Error" error: String, "omit";
+        /// The operation that takes the volumes back, if the tasks did not run on the target.
+        "ReturnID" return_id: String, "omit";
         /// The last failed attempt in the current phase, or `null`.
         "LastFailure" last_failure: Option<FailedAttempt>;
         /// The timestamp of the backup that this operation creates or restores, or `null`. With several volumes, this
@@ -207,6 +214,14 @@ bodies! {
         "Node" node: String, "omit";
     }
 
+    /// The body of `POST /swarmlite/volumes/{name}/revert`.
+    pub struct VolumeRevertRequest {
+        /// The node of the stale copy. Required only if several nodes have one.
+        "Node" node: String, "omit";
+        /// The name of the stale copy in its node's engine. The default is the volume's name.
+        "Copy" copy: String, "omit";
+    }
+
     /// The predicted cost of moving a group of volumes, as part of a [`crate::DryRunReport`].
     pub struct VolumeMovePlan {
         /// The volumes that move together.
@@ -225,6 +240,8 @@ bodies! {
         "FreeBytes" free_bytes: Option<u64>;
         /// Whether the target has room for the data, or `null` if that is unknown.
         "Fits" fits: Option<bool>;
+        /// Whether the move would fail, for one of the reasons in `Problems`.
+        "Fails" fails: bool, "omit";
         /// The estimated time for which the tasks are stopped, in nanoseconds. `null` if the size is unknown.
         "Downtime" downtime: Option<GoDuration>;
         /// The reasons why the move would fail or a value is unknown, one sentence each.

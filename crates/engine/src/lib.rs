@@ -63,6 +63,8 @@ pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send +
     /// Creates a container and returns its ID. Fails with [`EngineError::Busy`] if the engine is still creating one
     /// with that name.
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError>;
+    /// Returns a reason why the container could not start, as far as that is known without its image. Creates nothing.
+    async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError>;
     /// Starts a container. Succeeds if it is already running.
     async fn start(&self, id: &str) -> Result<(), EngineError>;
     /// Stops a container, killing it after `grace`. Succeeds if it is not running or does not exist.
@@ -93,6 +95,8 @@ pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send +
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError>;
     /// Sends a signal such as `SIGHUP` to the container's main process. Fails if it is not running.
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError>;
+    /// Lists the running containers that have a mount whose source or target is `path`.
+    async fn containers_mounting(&self, path: &Path) -> Result<Vec<ContainerSummary>, EngineError>;
     /// Refreshes a running container's bind mounts of the host path `path`. Without this, the container keeps seeing
     /// the old file after the file is replaced on the host.
     async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError>;

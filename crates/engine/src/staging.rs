@@ -124,14 +124,28 @@ pub async fn activate(
                 )));
             }
         }
-        if current.is_none() {
-            let stored = engine.volume(&staging.name).await?.ok_or_else(|| staged_data_is_gone(&staging.name))?.labels;
-            let labels = stored.into_iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v)));
-            engine.volume_create(volume, &labels.collect()).await?;
-        }
+        create_target(engine, volume, staging).await?;
         engine.volume_exchange(volume, &staging.name, work).await?;
     }
     finish_activation(engine, volume, &staging.name, work).await
+}
+
+/// Creates `volume` with the labels that [`stage`] saved, unless it exists.
+///
+/// # Errors
+/// Fails if the volume is missing and the staged data is gone.
+pub async fn create_target(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &StagingVolume,
+) -> Result<(), VolumeFailure> {
+    if engine.volume(volume).await?.is_some() {
+        return Ok(());
+    }
+    verify(engine, staging).await?;
+    let stored = engine.volume(&staging.name).await?.ok_or_else(|| staged_data_is_gone(&staging.name))?.labels;
+    let labels = stored.into_iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v)));
+    engine.volume_create(volume, &labels.collect()).await
 }
 
 /// Removes a staging volume, unless [`activate`] has moved the previous data of `volume` into it. `directory_id` is the

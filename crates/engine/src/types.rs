@@ -66,8 +66,8 @@ pub struct ContainerState {
     pub health: Health,
     /// Published ports.
     pub ports: Vec<PortStatus>,
-    /// Paths at which it has writable anonymous volumes, sorted.
-    pub anonymous_volumes: Vec<String>,
+    /// Its writable anonymous volumes.
+    pub anonymous_volumes: model::AnonymousVolumes,
     /// Names of its volumes whose data is not on this node's disk, sorted.
     pub non_local_volumes: Vec<String>,
 }

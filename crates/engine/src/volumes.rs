@@ -99,8 +99,15 @@ pub trait Volumes: Send + Sync + 'static {
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure>;
     /// Creates an empty local volume. Succeeds without a change if it exists.
     async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure>;
-    /// Removes a volume that no container mounts. Succeeds if it does not exist.
+    /// Removes a volume that no container mounts, and its keepers. Succeeds if it does not exist.
     async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure>;
+    /// Protects a volume from pruning with a keeper, a running container that [`Volumes::volume_users`] omits. Does
+    /// nothing if `owner` already keeps the volume, or if the volume does not exist.
+    async fn volume_keep(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure>;
+    /// Removes the keeper that `owner` has for a volume, if there is one.
+    async fn volume_release(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure>;
+    /// Lists the volumes for which `owner` has a keeper.
+    async fn kept_volumes(&self, owner: &str) -> Result<Vec<VolumeName>, VolumeFailure>;
     /// Lists all containers that mount a volume, including stopped and standalone ones.
     async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure>;
     /// Returns the free space on the disk that holds the volumes.

@@ -122,6 +122,40 @@ async fn with_cleanup(fixture: &Fixture, test: impl Future<Output = ()>) -> std:
 
 #[tokio::test]
 #[ignore = "requires root and Docker"]
+#[allow(clippy::disallowed_methods)] // the test occupies a port of the host
+async fn start_obstacles_are_found_without_creating_a_container() {
+    with_fixture("obstacles", |fixture| async move {
+        let mut container = fixture.container("true");
+        let bind =
+            Mount { kind: model::MountKind::Bind, source: "/etc".into(), target: "/e".into(), ..Mount::default() };
+        let device =
+            model::Device { on_host: "/dev/null".into(), in_container: "/dev/d".into(), permissions: "r".into() };
+        (container.spec.mounts, container.spec.host_access.devices) = (vec![bind], vec![device]);
+        assert_eq!(fixture.engine.start_obstacle(&container).await, Ok(None));
+        assert_eq!(fixture.engine.inspect(&container.name).await, Ok(None));
+
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let published_port = listener.local_addr().unwrap().port();
+        container.ports = vec![model::PortConfig {
+            name: String::new(),
+            protocol: model::Protocol::Tcp,
+            target_port: 80,
+            published_port,
+            mode: model::PublishMode::Host,
+            host_ips: Vec::new(),
+        }];
+        let obstacle = async |container| fixture.engine.start_obstacle(&container).await.unwrap().unwrap();
+        assert_eq!(obstacle(container.clone()).await, format!("host port {published_port}/tcp is already in use"));
+        container.spec.host_access.devices[0].on_host = "/dev/missing".into();
+        assert_eq!(obstacle(container.clone()).await, "device /dev/missing does not exist");
+        container.spec.mounts[0].source = "/missing/db.conf".into();
+        assert!(obstacle(container).await.contains("/missing/db.conf"));
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "requires root and Docker"]
 async fn staged_data_replaces_a_volume() {
     with_fixture("staging", |fixture| async move {
         with_cleanup(&fixture, replace_twice(&fixture, &volume_names(&fixture))).await.unwrap();
@@ -149,4 +183,32 @@ async fn remote_engine_has_no_accessible_volumes() {
     let options = DockerOptions { host: "tcp://127.0.0.1:1".into(), ..DockerOptions::default() };
     let failure = DockerEngine::new(&options).unwrap().volume_free_space().await.unwrap_err();
     assert!(failure.message.contains("remote Docker Engine") && !failure.retryable, "{failure}");
+}
+
+// Promise: volume-prune
+#[tokio::test]
+#[ignore = "requires Docker"]
+async fn kept_volume_survives_a_prune() {
+    use bollard::query_parameters::{PruneContainersOptionsBuilder, RemoveVolumeOptions};
+    with_fixture("keeper", |fixture| async move {
+        let (engine, client, owner) = (&fixture.engine, crate::support::client(), fixture.name.as_str());
+        let volume: VolumeName = fixture.name.parse().unwrap();
+        engine.volume_keep(owner, &volume).await.unwrap();
+        assert_eq!(engine.volume(&volume).await.unwrap(), None, "a missing volume is not created");
+
+        run(&fixture, &volume, "echo row >/data/table").await;
+        for _ in 0..2 {
+            engine.volume_keep(owner, &volume).await.unwrap();
+        }
+        // Other tests share the engine, so prune only this test's containers.
+        let filters = [("label", vec![format!("com.swarmlite.keeper-of={owner}")])].into();
+        client.prune_containers(Some(PruneContainersOptionsBuilder::new().filters(&filters).build())).await.unwrap();
+        let removed = client.remove_volume(volume.as_str(), None::<RemoveVolumeOptions>).await;
+        let (kept, users) = (engine.kept_volumes(owner).await, engine.volume_users(&volume).await);
+        engine.volume_remove(&volume).await.unwrap();
+        assert!(removed.is_err());
+        assert_eq!((kept.unwrap(), users.unwrap()), (vec![volume], vec![]));
+        assert_eq!(engine.kept_volumes(owner).await.unwrap(), []);
+    })
+    .await;
 }

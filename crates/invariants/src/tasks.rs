@@ -36,6 +36,7 @@ fn check_changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
         && (before.spec == after.spec || is_updated_in_place(before, after))
         && before.spec_version == after.spec_version
         && before.host_ports == after.host_ports
+        && (before.node_id.is_none() || before.inherited_volumes == after.inherited_volumes)
         && (before.node_id.is_none() || before.node_id == after.node_id);
     if !same_identity {
         out.push(Violation::new("S12", format!("task {id} changed its service, slot, spec, ports or node")));

@@ -13,7 +13,12 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
     for delta in &commit.deltas {
         match &delta.after {
             Some(Object::Task(task)) => check_not_held(before, task, after, out),
-            Some(Object::VolumeOperation(operation)) => check_exclusive(operation, after, out),
+            Some(Object::VolumeOperation(operation)) => {
+                check_exclusive(operation, after, out);
+                if delta.before.is_none() {
+                    check_return(before, operation, after, out);
+                }
+            }
             _ => {}
         }
         if let Some(operation) = succeeded(delta).filter(|operation| operation.kind == OperationKind::Move) {
@@ -71,6 +76,23 @@ fn check_exclusive(operation: &VolumeOperation, after: &Snapshot, out: &mut Vec<
         if count > 1 {
             out.push(Violation::new("S39", format!("volume {volume} has {count} operations in progress")));
         }
+    }
+}
+
+/// S39: a return starts in the commit in which its move or restore stops waiting for tasks and reports a failure. It
+/// takes the same volumes in the opposite direction, and after a move it copies the data, so that it loses no write.
+// Promise: S39
+fn check_return(before: &Snapshot, back: &VolumeOperation, after: &Snapshot, out: &mut Vec<Violation>) {
+    let Some(id) = &back.details.undoes else { return };
+    let is_valid = before.volume_operation(id).is_some_and(|undone| {
+        undone.awaits_tasks()
+            && after.volume_operation(id).is_some_and(|undone| undone.has_result() && undone.error().is_some())
+            && (&undone.source, &undone.target) == (&back.target, &back.source)
+            && undone.volumes.keys().eq(back.volumes.keys())
+            && (undone.kind != OperationKind::Move || back.kind == OperationKind::Move)
+    });
+    if !is_valid {
+        out.push(Violation::new("S39", format!("operation {} is not a valid return of operation {id}", back.id)));
     }
 }
 

@@ -108,9 +108,10 @@ impl VolumeChecker {
         for mount in task.local_mounts() {
             let history = self.volumes.entry(mount.name.clone()).or_default();
             let is_first_visit = history.visited.insert(node.clone());
-            // Using a stale copy is a violation only for a pinned task that must wait for its data. Any other task may
-            // use the copy, which makes the copy current again.
-            if history.stale.remove(node) && waits && mount.is_pinned_in(&service.spec.mode) {
+            // Using a stale copy is a violation only for a pinned task. Any other task may use the copy, which makes
+            // the copy current again. So may a `start-empty` task while nodes of earlier releases take part.
+            let is_upgraded = || before.nodes().all(|node| node.supports_format_4());
+            if history.stale.remove(node) && (waits || is_upgraded()) && mount.is_pinned_in(&service.spec.mode) {
                 let message =
                     format!("task {} was placed on node {node}, whose copy of volume {} is stale", task.id, mount.name);
                 violations.push(Violation::new("S37", message));

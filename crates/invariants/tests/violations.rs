@@ -502,6 +502,7 @@ fn holding_move(c: char) -> VolumeOperation {
         stopped_at: None,
         released_at: None,
         outcome: None,
+        details: model::OperationDetails::default(),
     }
 }
 
@@ -524,6 +525,13 @@ fn volume_operation_overlaps_with_a_task_or_another_operation() {
     assert_eq!(fixture.put(task_with_volume()), ["S38"]);
     assert_eq!(fixture.put(holding_move('p')), ["S39"]);
     assert_eq!(fixture.put(finished_move()), ["S38"]);
+}
+
+#[test]
+fn volume_returns_although_no_move_has_failed() {
+    let mut back = holding_move('p');
+    back.details.undoes = Some(id('o'));
+    assert_eq!(Fixture::new().put(back), ["S39"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::ReadError;
 use bytes::Bytes;
-use docker_api::{ClusterInfo, Network, Node, Secret, SecretOrConfig, Service, Task};
+use docker_api::{ClusterInfo, Network, Node, PortConfig, Secret, SecretOrConfig, Service, Task};
 use seal::Key;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,9 +47,19 @@ pub struct Inventory {
     pub local_networks: BTreeSet<String>,
     /// The running containers.
     pub containers: Vec<Container>,
+    /// The standalone containers that are stopped.
+    pub stopped_containers: Vec<Container>,
+    /// The image ID of each task's running container, by task ID.
+    pub task_images: BTreeMap<String, String>,
+    /// The image ID that each tag refers to, by [`model::image_key`].
+    pub image_tags: BTreeMap<String, String>,
+    /// The output of `iptables -S`, or `None` if the command failed.
+    pub firewall: Option<String>,
+    /// The subnets of [`crate::GATEWAY_BRIDGE`].
+    pub gateway_subnets: Vec<String>,
 }
 
-/// A running container.
+/// A container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Container {
@@ -57,10 +67,12 @@ pub struct Container {
     pub name: String,
     /// The name of its service, unless it is a standalone container.
     pub service: Option<String>,
-    /// The names of its networks.
+    /// The names or IDs of its networks.
     pub networks: Vec<String>,
     /// Its anonymous volumes that contain files, by mount point.
     pub anonymous_volumes: BTreeMap<String, String>,
+    /// Whether it mounts the engine's socket.
+    pub mounts_engine_socket: bool,
 }
 
 impl Inventory {
@@ -69,12 +81,23 @@ impl Inventory {
         let is_local = model::Mount::is_on_local_disk(driver, options);
         if is_local { &mut self.local_volumes } else { &mut self.shared_volumes }.insert(name);
     }
+
+    /// Adds a tag of an image.
+    pub fn add_image_tag(&mut self, tag: &str, image_id: String) {
+        self.image_tags.insert(model::image_key(tag), image_id);
+    }
 }
 
 impl DockerSwarm {
     /// Returns a node's hostname, or its ID if the node is unknown.
     pub fn hostname<'a>(&'a self, id: &'a str) -> &'a str {
         self.nodes.iter().find(|node| node.id == id).map_or(id, |node| &node.description.hostname)
+    }
+
+    /// Returns the ports of the routing mesh, each with the name of its service.
+    pub(crate) fn ingress_ports(&self) -> impl Iterator<Item = (&str, &PortConfig)> {
+        let ports = self.services.iter().flat_map(|s| s.endpoint.ports.iter().map(|port| (s.spec.name.as_str(), port)));
+        ports.filter(|(_, port)| port.publish_mode != "host")
     }
 
     /// Returns the tasks of a service.

@@ -1,9 +1,24 @@
 //! Checks a Docker swarm before its migration to Swarmlite, and reports blockers, risks and changes in behavior.
 
-use crate::DockerSwarm;
 use crate::translate::{data_mounts, is_live, node_in_constraint};
+use crate::{Container, DockerSwarm, Inventory, firewall, tasks};
 use docker_api::{Service, Task};
 use std::collections::BTreeSet;
+
+/// The changes in behavior that affect every swarm.
+const ALWAYS_DIFFERENT: [&str; 4] = [
+    "the logs of existing containers, and their files outside volumes and bind mounts, are not carried over",
+    "the engine's socket no longer serves the swarm: point scripts and CI jobs at /run/swarmlite.sock",
+    "the restart delay of a task that keeps failing grows to 5 minutes",
+    "nodes remove unused images that the swarm pulled, and keep 100 MB of logs for a container without log options",
+];
+/// The changes in behavior that affect a swarm with ports on the routing mesh.
+const DIFFERENT_WITH_INGRESS_PORTS: [&str; 3] = [
+    "DOCKER-USER rules see a task's address and target port instead of the published port: on every node, match \
+     published ports with `-m conntrack --ctorigdstport PORT` instead of --dport",
+    "tasks see the real IPv4 addresses of clients instead of an ingress address: check allowlists and trusted proxies",
+    "a task with a published port reaches containers on bridge networks only through their published ports",
+];
 
 /// The result of the checks, as lines for the user.
 #[derive(Debug, Default)]
@@ -16,6 +31,10 @@ pub struct Findings {
     pub differences: Vec<String>,
     /// The anonymous volumes with data, which new tasks do not mount.
     pub anonymous_volumes: Vec<String>,
+    /// The firewall rules whose effect changes, each with a remedy.
+    pub firewall_rules: Vec<String>,
+    /// The image and the nodes of each service's tasks.
+    pub tasks: Vec<String>,
     /// The data on the nodes' disks, and its locations.
     pub data: Vec<String>,
 }
@@ -40,7 +59,21 @@ impl Findings {
             ));
         }
         findings.differences.push("node IDs, join tokens, the root CA and the IPs of tasks will change".into());
-        findings.differences.push("the logs of existing containers are not carried over".into());
+        findings.differences.extend(ALWAYS_DIFFERENT.map(String::from));
+        if swarm.settings().dispatcher.heartbeat_period.0 == 0 {
+            let text = "a silent node is marked down after 3 s instead of 15 s: on a slow network, raise \
+                        --dispatcher-heartbeat afterward";
+            findings.differences.push(text.into());
+        }
+        if swarm.services.iter().any(|service| service.spec.labels.contains_key("com.docker.stack.namespace")) {
+            let text = "`swarmlite stack deploy` applies Compose keys that `docker stack deploy` ignored, such as \
+                        tmpfs, restart, mem_limit, depends_on, privileged and the addresses of ports, and it reads \
+                        .env: run it with --plan first, because a tmpfs hides the files at its path";
+            findings.differences.push(text.into());
+        }
+        if swarm.ingress_ports().next().is_some() {
+            findings.differences.extend(DIFFERENT_WITH_INGRESS_PORTS.map(String::from));
+        }
         if swarm.cluster.spec.encryption_config.auto_lock_managers {
             findings.differences.push("the managers get a new unlock key".into());
         }
@@ -58,12 +91,16 @@ impl Findings {
         for service in &swarm.services {
             findings.check_service(swarm, service);
             findings.check_data(swarm, service);
+            findings.tasks.push(tasks::summary(swarm, service));
+            findings.warnings.extend(tasks::changes(swarm, service));
         }
         if !findings.data.is_empty() {
             let text = "if a node with a volume fails, its task waits instead of starting elsewhere without the data";
             findings.differences.push(text.into());
         }
-        findings.check_containers(swarm);
+        for (node, inventory) in &swarm.inventories {
+            findings.check_node(swarm, swarm.hostname(node), inventory);
+        }
         findings
     }
 
@@ -107,6 +144,18 @@ impl Findings {
         if ports.any(|port| port.publish_mode == "host" && port.published_port == 0) {
             differ("its host-mode port has no fixed published port, so the engine assigns a new port number");
         }
+        let is_admin =
+            |name: &String| ["ALL", "NET_ADMIN"].contains(&name.to_ascii_uppercase().trim_start_matches("CAP_"));
+        let is_own = |id: &str| swarm.own_networks().any(|network| network.id == id);
+        let mut attachments = service.spec.networks.iter().chain(&template.networks);
+        if container.capability_add.iter().any(is_admin) && attachments.any(|attachment| is_own(&attachment.target)) {
+            differ(
+                "on swarm networks, it can use only its own IP addresses, so it cannot be a gateway or hold a floating IP",
+            );
+        }
+        for label in service.spec.labels.keys().filter(|label| label.starts_with("swarmlite.")) {
+            differ(&format!("its label {label}, which Docker ignored, will take effect"));
+        }
     }
 
     fn check_data(&mut self, swarm: &DockerSwarm, service: &Service) {
@@ -141,27 +190,49 @@ impl Findings {
         }
     }
 
-    fn check_containers(&mut self, swarm: &DockerSwarm) {
-        for (node, inventory) in &swarm.inventories {
-            let host = swarm.hostname(node);
-            for network in swarm.own_networks().filter(|network| inventory.local_networks.contains(&network.name)) {
+    /// Checks the networks, containers and firewall of one node.
+    pub fn check_node(&mut self, swarm: &DockerSwarm, host: &str, inventory: &Inventory) {
+        for network in swarm.own_networks().filter(|network| inventory.local_networks.contains(&network.name)) {
+            self.blockers.push(format!(
+                "local network {} on {host} has the same name as a swarm network: remove the local one",
+                network.name
+            ));
+        }
+        let swarm_networks = |container: &Container| -> Vec<&str> {
+            let is_used = |name: &String| container.networks.contains(name);
+            swarm.own_networks().filter(|n| is_used(&n.name) || is_used(&n.id)).map(|n| n.name.as_str()).collect()
+        };
+        for container in &inventory.containers {
+            if let Some(service) = &container.service {
+                self.anonymous_volumes.extend(container.anonymous_volumes.iter().map(|(path, volume)| {
+                    format!("service {service}: {path} would start empty; its data is in anonymous volume {volume} on {host}")
+                }));
+            } else if let Some(network) = swarm_networks(container).first() {
                 self.blockers.push(format!(
-                    "local network {} on {host} has the same name as a swarm network: remove the local one",
-                    network.name
+                    "container {} on {host} uses swarm network {network}: disconnect it, and connect it again afterward",
+                    container.name
                 ));
             }
-            for container in &inventory.containers {
-                if let Some(service) = &container.service {
-                    self.anonymous_volumes.extend(container.anonymous_volumes.iter().map(|(path, volume)| {
-                        format!("service {service}: {path} would start empty; its data is in anonymous volume {volume} on {host}")
-                    }));
-                } else if let Some(network) = swarm.own_networks().find(|n| container.networks.contains(&n.name)) {
-                    self.blockers.push(format!(
-                        "container {} on {host} uses swarm network {}: disconnect it, and connect it again afterward",
-                        container.name, network.name
-                    ));
-                }
-            }
         }
+        for container in &inventory.stopped_containers {
+            let name = &container.name;
+            self.warnings.extend(swarm_networks(container).into_iter().map(|network| {
+                format!(
+                    "stopped container {name} on {host} uses swarm network {network}, and cannot start after the \
+                     migration: run `docker network disconnect {network} {name}` there now, and connect it again afterward"
+                )
+            }));
+        }
+        let standalone =
+            inventory.containers.iter().chain(&inventory.stopped_containers).filter(|c| c.service.is_none());
+        for container in standalone.filter(|container| container.mounts_engine_socket) {
+            self.warnings.push(format!(
+                "container {} on {host} mounts the engine's socket, and will see no swarm there: if it needs the swarm, \
+                 as Portainer and Traefik do, recreate it afterward with \
+                 `--mount type=bind,source=/run/swarmlite.sock,target=/var/run/docker.sock`",
+                container.name
+            ));
+        }
+        self.firewall_rules.extend(firewall::changed_rules(swarm, host, inventory));
     }
 }

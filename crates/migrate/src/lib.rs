@@ -8,15 +8,20 @@
 pub mod raft;
 pub mod task_db;
 
+mod changes;
 mod envelope;
 mod export;
 mod findings;
+mod firewall;
 mod protobuf;
+mod tasks;
 mod translate;
 
+pub use changes::discarded_changes;
 pub use envelope::DataKeys;
 pub use export::{Container, DockerSwarm, Inventory, decrypt, encrypt};
 pub use findings::Findings;
+pub use firewall::GATEWAY_BRIDGE;
 pub use translate::NodeIds;
 
 /// The reason why a file cannot be read.

@@ -144,3 +144,103 @@ fn unconstrained_bind_mount_causes_a_warning() {
     swarm.services[0].spec.task_template.placement.get_or_insert_default().constraints.push("node.id==a".into());
     assert!(Findings::of(&swarm).warnings.is_empty());
 }
+
+/// Returns a swarm whose only task runs on node `a`, and that publishes port 9000 for target port 80.
+fn running_swarm() -> DockerSwarm {
+    let mut swarm = swarm(json!({"Replicated": {"Replicas": 1}}), "rows", &[(1, "a", "running", "running")]);
+    let port = json!({"Protocol": "tcp", "PublishedPort": 9000, "TargetPort": 80, "PublishMode": "ingress"});
+    swarm.services[0].endpoint.ports = vec![serde_json::from_value(port).unwrap()];
+    swarm.services[0].spec.task_template.container_spec.as_mut().unwrap().image = "docker.io/library/db".into();
+    swarm.tasks[0].spec = swarm.services[0].spec.task_template.clone();
+    let ingress = json!({"Id": "i", "Name": "ingress", "Driver": "overlay", "Ingress": true,
+        "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}});
+    swarm.networks =
+        serde_json::from_value(json!([ingress, {"Id": "n", "Name": "back", "Driver": "overlay"}])).unwrap();
+    swarm.inventories.entry("a".into()).or_default().gateway_subnets = vec!["172.18.0.0/16".into()];
+    swarm
+}
+
+// Promise: cli-migrate
+#[test]
+fn firewall_rules_that_match_other_packets_are_reported() {
+    let cases = [
+        ("-A DOCKER-USER -i eth0 -p tcp -m tcp --dport 9000 -j DROP", 1),
+        ("-A DOCKER-USER -p tcp -m tcp ! --dport 9000 -j DROP", 1),
+        ("-A DOCKER-USER -p tcp -m multiport --dports 22,8000:9100 -j DROP", 1),
+        ("-A DOCKER-USER -p tcp -m tcp --dport 80 -j DROP", 1),
+        ("-A DOCKER-USER -p tcp -m tcp --sport 9000 -j ACCEPT", 1),
+        ("-A DOCKER-USER -j own\n-A own -g DOCKER-USER\n-A own -p tcp -m tcp --dport 9000 -j DROP", 1),
+        ("-A DOCKER-USER -i eth0 -o docker_gwbridge -j DROP", 1),
+        ("-A DOCKER-USER -d 172.16.0.0/12 -j DROP", 1),
+        ("-A DOCKER-USER -p udp -m udp --dport 9000 -j DROP", 0),
+        ("-A DOCKER-USER -p tcp -m multiport --dports 80,9000 -j DROP", 0),
+        ("-A DOCKER-USER -p tcp -m conntrack --ctorigdstport 9000 -j DROP", 0),
+        ("-A DOCKER-USER -s 192.0.2.0/24 -m comment --comment \"was --dport 9000 \" -j DROP", 0),
+        ("-A INPUT -p tcp -m tcp --dport 9000 -j DROP\n-A DOCKER-USER -j RETURN", 0),
+    ];
+    let mut swarm = running_swarm();
+    assert!(Findings::of(&swarm).firewall_rules.concat().starts_with("cannot read the DOCKER-USER rules of a"));
+    for (table, count) in cases {
+        swarm.inventories.get_mut("a").unwrap().firewall = Some(table.into());
+        assert_eq!(Findings::of(&swarm).firewall_rules.len(), count, "{table}");
+    }
+    swarm.inventories.get_mut("a").unwrap().firewall = Some(cases[0].0.into());
+    swarm.services[0].endpoint.ports[0].publish_mode = "host".into();
+    assert!(Findings::of(&swarm).firewall_rules.is_empty(), "Docker also translates a host-mode port first");
+}
+
+#[test]
+fn task_that_will_run_something_else_is_reported() {
+    let mut swarm = running_swarm();
+    let node = swarm.inventories.get_mut("a").unwrap();
+    node.task_images.insert(swarm.tasks[0].id.clone(), "sha256:01".into());
+    assert!(Findings::of(&swarm).warnings.concat().contains("will pull its image again"));
+    swarm.inventories.get_mut("a").unwrap().add_image_tag("db:latest", "sha256:02".into());
+    assert!(Findings::of(&swarm).warnings.concat().contains("task db.1 runs image 01, but will start from image 02"));
+    swarm.inventories.get_mut("a").unwrap().add_image_tag("db:latest", "sha256:01".into());
+    let findings = Findings::of(&swarm);
+    assert_eq!(findings.tasks, ["service db: docker.io/library/db (1 on a)"]);
+    assert!(findings.warnings.is_empty());
+    swarm.tasks[0].spec.container_spec.as_mut().unwrap().env = vec!["PASSWORD=old".into()];
+    let warnings = Findings::of(&swarm).warnings.concat();
+    assert!(warnings.contains("the service's current Env:") && !warnings.contains("PASSWORD"), "{warnings}");
+}
+
+#[test]
+fn standalone_containers_that_stop_working_are_reported() {
+    let mut swarm = running_swarm();
+    let node = json!({
+        "containers": [{"name": "portainer", "mounts_engine_socket": true},
+            {"name": "agent.1", "service": "agent", "mounts_engine_socket": true}],
+        "stopped_containers": [{"name": "by-name", "networks": ["back"]}, {"name": "by-id", "networks": ["n"]},
+            {"name": "other", "networks": ["bridge"]}]});
+    swarm.inventories.insert("a".into(), serde_json::from_value(node).unwrap());
+    let warnings = Findings::of(&swarm).warnings;
+    let subjects: Vec<&str> = warnings.iter().filter_map(|line| line.split(" on a ").next()).collect();
+    assert_eq!(subjects, ["stopped container by-name", "stopped container by-id", "container portainer"]);
+}
+
+#[test]
+fn undo_lists_the_changes_since_the_migration() {
+    let mut docker = running_swarm();
+    docker.nodes = serde_json::from_value(json!([{"ID": "a", "Description": {"Hostname": "one"}}])).unwrap();
+    docker.secrets = serde_json::from_value(json!([{"ID": "k", "Spec": {"Name": "key"}}])).unwrap();
+    let (ids, imported) = ([("a".into(), "a".into())].into(), [("s".into(), docker.services[0].spec.clone())].into());
+    let changes = |current: &DockerSwarm| swarmlite_migrate::discarded_changes(&docker, &imported, current, &ids);
+    let mut current = docker.clone();
+    assert!(changes(&current).is_empty());
+
+    current.services[0].spec.task_template.container_spec.as_mut().unwrap().image = "db:2".into();
+    current.secrets[0].updated_at = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+    current.nodes[0].spec.labels.insert("zone".into(), "b".into());
+    current.configs = serde_json::from_value(json!([{"ID": "c", "Spec": {"Name": "site"}}])).unwrap();
+    current.networks.pop();
+    let expected = [
+        "service db gets its earlier Image back",
+        "secret key gets its earlier data and labels back",
+        "node one gets its earlier Labels back",
+        "config site is removed",
+        "network back returns as it was before the migration",
+    ];
+    assert_eq!(changes(&current), expected);
+}

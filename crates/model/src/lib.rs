@@ -33,6 +33,7 @@ mod generic;
 mod id;
 mod image;
 mod listeners;
+mod local_data;
 mod meta;
 mod mode;
 mod network;
@@ -86,6 +87,7 @@ pub use id::{
 };
 pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, familiar_name, image_key};
 pub use listeners::{Listeners, most_common_route_port};
+pub use local_data::{AnonymousVolumes, Parked};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
 pub use network::{
@@ -129,7 +131,8 @@ pub use template_context::TemplateContext;
 pub use usage::{HostPort, NodeUsage, SlotUsage};
 pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
 pub use volume_operation::{
-    OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume, StagingVolume, VolumeOperation,
+    OperationDetails, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume, RestoreFrom,
+    StagingVolume, VolumeOperation,
 };
 pub use volume_request::{
     BackupPass, CopyPass, DataChannel, OperationFence, TransferProgress, VolumeCall, VolumeFailure, VolumeMessage,

@@ -82,6 +82,8 @@ pub const MEMORY_BYTES_MIN: i64 = 4 << 20;
 pub const STATUS_TEXT_BYTES_MAX: usize = 1024;
 /// The maximum number of anonymous volumes in a task status. Further ones are omitted.
 pub const STATUS_ANONYMOUS_VOLUMES_MAX: usize = 8;
+/// The maximum number of anonymous volumes that a task passes on to the next one.
+pub const INHERITED_VOLUMES_MAX: usize = 32;
 /// The maximum number of non-local volumes in a task status. Further ones are omitted, and are therefore treated as
 /// local.
 pub const STATUS_NON_LOCAL_VOLUMES_MAX: usize = 32;

@@ -55,6 +55,12 @@ pub struct Task {
     /// container, because the engine would create an empty volume in its place. Set together with the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_volumes: Vec<crate::VolumeName>,
+    /// The anonymous volumes that the task takes over from its predecessor. Set together with the node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub inherited_volumes: crate::AnonymousVolumes,
+    /// Why the task is kept although its slot was removed. Set together with the desired state `Remove`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parked: Option<crate::Parked>,
     /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
     pub desired: TaskState,
     /// The end of the restart delay, if this task replaces another and must wait. At that time, the desired state
@@ -120,9 +126,12 @@ pub struct ContainerStatus {
     pub pid: i64,
     /// Exit code, once it ended.
     pub exit_code: Option<i64>,
-    /// Paths in the container at which anonymous volumes are mounted, sorted. The next task does not get their data.
+    /// Paths in the container at which anonymous volumes are mounted, sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub anonymous_volumes: Vec<String>,
+    /// The names of those volumes. Nodes of release 0.2.0 and earlier do not report them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub anonymous_names: crate::AnonymousVolumes,
     /// Named volumes whose data is not on the node's disk, such as an NFS volume made with `docker volume create`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub non_local_volumes: Vec<String>,

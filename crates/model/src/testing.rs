@@ -118,6 +118,8 @@ pub fn task() -> Task {
         attachments: Vec::new(),
         desired: TaskState::Running,
         required_volumes: Vec::new(),
+        inherited_volumes: crate::AnonymousVolumes::new(),
+        parked: None,
         run_after: None,
         failures: 0,
         status: TaskStatus { state: TaskState::Running, ..TaskStatus::default() },

@@ -37,6 +37,10 @@ pub struct Volume {
     /// Earlier data that a move or a restore replaced, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<ReplacedCopy>,
+    /// Copies that a user removed while their nodes could not be reached, oldest first. Their data is still there, so
+    /// each becomes a stale copy if its node returns.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forgotten: Vec<VolumeCopy>,
     /// The results of the volume's backups.
     #[serde(default, skip_serializing_if = "BackupStatus::is_empty")]
     pub backup: BackupStatus,
@@ -126,7 +130,19 @@ impl std::str::FromStr for VolumeName {
 impl Volume {
     /// Returns a record without copies or backups.
     pub fn new(id: VolumeName) -> Volume {
-        Volume { id, meta: Meta::default(), copies: Vec::new(), replaced: Vec::new(), backup: BackupStatus::default() }
+        Volume {
+            id,
+            meta: Meta::default(),
+            copies: Vec::new(),
+            replaced: Vec::new(),
+            forgotten: Vec::new(),
+            backup: BackupStatus::default(),
+        }
+    }
+
+    /// Returns true if the record exists only to remember forgotten copies. Users do not see such a record.
+    pub fn is_forgotten(&self) -> bool {
+        self.copies.is_empty() && self.replaced.is_empty() && !self.forgotten.is_empty()
     }
 
     /// The copy that has the service's current data.

@@ -2,9 +2,9 @@
 //!
 //! A volume can have a separate copy on each node. A copy is *current* if it holds the data that a service uses.
 
-use crate::{BackupInfo, BackupMethod, Meta, NodeId, Timestamp, VolumeName, VolumeOperationId};
+use crate::{BackupInfo, BackupMethod, Meta, NodeId, ServiceId, Timestamp, VolumeName, VolumeOperationId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A move, backup, restore or removal. A volume has at most one unfinished operation.
@@ -42,6 +42,38 @@ pub struct VolumeOperation {
     pub released_at: Option<Timestamp>,
     /// The result. It is decided before the cleanup, so it is set in [`OperationPhase::CleaningUp`] and afterward.
     pub outcome: Option<OperationOutcome>,
+    /// The options and the progress that only some operations have.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub details: OperationDetails,
+}
+
+/// The options and the progress that only some [`VolumeOperation`]s have.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OperationDetails {
+    /// The data that a restore makes current.
+    pub restore_from: RestoreFrom,
+    /// The services that ran on the source and have yet to prove that they run on the target.
+    pub awaited: BTreeSet<ServiceId>,
+    /// The reason why those services did not run on the target. The operation's outcome is then still
+    /// [`OperationOutcome::Succeeded`], because the target's copies did become current. Users see a failure.
+    pub start_failure: Option<String>,
+    /// Set for a *return*, which takes the volumes back to the source of this earlier operation.
+    pub undoes: Option<VolumeOperationId>,
+    /// Whether a removal must first verify that a current copy still has data.
+    pub requires_current: bool,
+}
+
+/// The data that a restore makes current.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum RestoreFrom {
+    /// A backup in the repository.
+    #[default]
+    Backup,
+    /// Stale copies on the target. Maps each volume to the name of its copy in the target's engine.
+    StaleCopies(BTreeMap<VolumeName, VolumeName>),
+    /// No data. The target's stale copies get other names, so that tasks start there with empty volumes.
+    Empty,
 }
 
 /// The work of a [`VolumeOperation`].
@@ -157,6 +189,31 @@ impl VolumeOperation {
     /// Returns true until the outcome is decided.
     pub fn is_in_progress(&self) -> bool {
         self.outcome.is_none()
+    }
+
+    /// Returns true while the volumes are on the target, but their services have yet to prove that they run there.
+    pub fn awaits_tasks(&self) -> bool {
+        self.phase == OperationPhase::CleaningUp
+            && self.outcome == Some(OperationOutcome::Succeeded)
+            && !self.details.awaited.is_empty()
+    }
+
+    /// Returns true once users can be told the result, and another operation may start on the volumes.
+    pub fn has_result(&self) -> bool {
+        !self.is_in_progress() && !self.awaits_tasks()
+    }
+
+    /// Returns the reason why the operation failed, or why its services did not run on the target.
+    pub fn error(&self) -> Option<&str> {
+        match &self.outcome {
+            Some(OperationOutcome::Failed(error)) => Some(error),
+            _ => self.details.start_failure.as_deref(),
+        }
+    }
+
+    /// Returns the name of the operation's cause that the API and messages use.
+    pub fn trigger_name(&self) -> &'static str {
+        if self.details.undoes.is_some() { "return" } else { self.trigger.as_str() }
     }
 
     /// Returns how long the operation kept tasks stopped. Returns `None` until it has allowed them to start again.

@@ -7,7 +7,7 @@
 //! abandons a request when the manager disconnects.
 
 use crate::{
-    BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, StagingVolume, TaskId, Timestamp,
+    BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, StagingVolume, Task, TaskId, Timestamp,
     VolumeName, VolumeOperationId,
 };
 use serde::{Deserialize, Serialize};
@@ -42,6 +42,15 @@ pub enum VolumeRequest {
         volumes: Vec<VolumeName>,
         /// Whether a size that was measured in the last few minutes is good enough.
         allow_cached: bool,
+        /// Whether to omit the volumes that cannot be measured within a few seconds, instead of waiting or failing.
+        #[serde(default)]
+        allow_partial: bool,
+    },
+    /// Looks for reasons why tasks could not start on the node, without changing anything. Returns
+    /// [`VolumeResponse::Obstacles`]. Only nodes that read format 4 understand it.
+    CheckTasks {
+        /// Tasks like those that the node would receive.
+        tasks: Vec<Task>,
     },
     /// Returns the [`VolumeResponse::Progress`] of the request that the node is running for an operation.
     Progress {
@@ -230,6 +239,8 @@ pub enum VolumeResponse {
     },
     /// The progress of a running request, or `None` if there is none.
     Progress(Option<TransferProgress>),
+    /// For each task that could not start, the service and the reason.
+    Obstacles(Vec<String>),
     /// The staging volume.
     Staged(StagingVolume),
     /// A pass or a restore has completed.

@@ -84,13 +84,26 @@ pub struct InjectedBugs {
     pub accept_removed: BugSwitch,
 }
 
-/// Opens the production Raft log.
+/// Opens the production Raft log, without a disk reserve.
 pub struct SledLogOpener;
 
 #[async_trait::async_trait]
 impl RaftLogOpener for SledLogOpener {
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
-        Ok(Arc::new(SledLog::open(&dir.join("log")).await?))
+        ReservingLogOpener { reserve_bytes: 0 }.open(dir).await
+    }
+}
+
+/// Opens the production Raft log with a disk reserve.
+pub struct ReservingLogOpener {
+    /// The disk space that only the log can use.
+    pub reserve_bytes: u64,
+}
+
+#[async_trait::async_trait]
+impl RaftLogOpener for ReservingLogOpener {
+    async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
+        Ok(Arc::new(SledLog::open_with_reserve(&dir.join("log"), self.reserve_bytes).await?))
     }
 }
 

@@ -8,9 +8,10 @@ pub(crate) mod data_path;
 pub(crate) mod error;
 pub(crate) mod health_port;
 pub(crate) mod proxy;
+mod socket_mounts;
 
 use crate::addr::Interfaces;
-use crate::context::{NodeConfig, NodeContext, SledLogOpener};
+use crate::context::{NodeConfig, NodeContext, ReservingLogOpener};
 use crate::daemon::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
 use crate::daemon::dashboard_port::DashboardPort;
 use crate::daemon::data_dir::lock;
@@ -40,6 +41,8 @@ use std::time::Duration;
 pub struct DaemonConfig {
     /// The directory for the node's state.
     pub data_dir: PathBuf,
+    /// The disk space that a manager reserves for its Raft log.
+    pub raft_reserve_bytes: u64,
     /// The path of the API's Unix socket.
     pub socket: PathBuf,
     /// The socket's group and the additional listeners.
@@ -126,6 +129,9 @@ pub async fn run_with_socket(
         Some(inherited) => adopt_socket(inherited, group)?,
         None => bind_socket(&config.socket, group).await?,
     };
+    if let Some(path) = api_socket.clone() {
+        tasks.spawn("API socket mounts", socket_mounts::refresh(engine.clone(), path));
+    }
     // Networking starts before the node, because the node's containers may need networks immediately. Networking stops
     // only after the node has stopped.
     let networks = match &config.engine {
@@ -143,7 +149,7 @@ pub async fn run_with_socket(
         engine_api,
         networks,
         interfaces: Arc::new(HostInterfaces),
-        raft_logs: Arc::new(SledLogOpener),
+        raft_logs: Arc::new(ReservingLogOpener { reserve_bytes: config.raft_reserve_bytes }),
         threads: ManagerThreads::real(),
         restic: Some(Arc::new(restic::Restic::new(Layout::new(&config.data_dir).backup_cache()))),
     };

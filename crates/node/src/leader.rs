@@ -96,7 +96,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
     tokio::join!(
         leader.control.run(loops),
         leader.control.run(operations),
-        leader.control.run(send_alerts(store.clone(), leader.raft.clone(), leader.env.clone())),
+        leader.control.run(send_alerts(store.clone(), leader.raft.clone(), leader.load.clone(), leader.env.clone())),
         leader.control.run(control::autoscale::driver::run(
             store.clone(),
             leader.env.clock.clone(),
@@ -110,9 +110,13 @@ async fn lead(leader: &LeaderParts, term: u64) {
     );
 }
 
-async fn send_alerts(store: Arc<LeaderStore>, raft: Raft<TokioRuntime>, env: Env) {
-    let group = || managers(&raft.view(), raft.config().unreachable_after);
-    alerts::run(&*store, &*env.clock, group, &alerts::HttpSender(env.clone())).await;
+async fn send_alerts(store: Arc<LeaderStore>, raft: Raft<TokioRuntime>, load: control::load::SharedLoad, env: Env) {
+    let inputs = || control::alerts::AlertInputs {
+        managers: managers(&raft.view(), raft.config().unreachable_after),
+        load: load.clone(),
+        parse_certificate: api::certificate_scope,
+    };
+    alerts::run(&*store, &*env.clock, inputs, &alerts::HttpSender(env.clone())).await;
 }
 
 async fn catch_up(leader: &LeaderParts) -> Result<(), String> {

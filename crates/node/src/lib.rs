@@ -25,7 +25,7 @@ mod testing;
 mod volume_calls;
 
 pub use addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
-pub use context::{InjectedBugs, NodeConfig, NodeContext, SledLogOpener};
+pub use context::{InjectedBugs, NodeConfig, NodeContext, ReservingLogOpener, SledLogOpener};
 pub use daemon::api_listener::{ApiAccess, ApiTcp, DashboardTcp};
 pub use daemon::data_path::{
     DataPathConfig, DataPathExit, DataPathOptions, retire_data_path, run_data_path, start_data_path,

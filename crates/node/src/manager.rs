@@ -211,7 +211,7 @@ impl Manager {
         });
         let peers = image_peers(views.clone(), parts.channels.clone(), parts.threads.transfers.clone());
         let images = Arc::new(Repository::new(
-            parts.plain_disk,
+            parts.plain_disk.clone(),
             parts.layout.images(),
             client.clone(),
             parts.node_id.clone(),
@@ -257,7 +257,13 @@ impl Manager {
         tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
             "snapshots",
-            crate::manager::compaction::run(manager.raft.clone(), manager.views.clone(), manager.client.clone()),
+            crate::manager::compaction::run(
+                manager.raft.clone(),
+                manager.views.clone(),
+                manager.client.clone(),
+                parts.plain_disk,
+                parts.layout.raft(),
+            ),
         );
         tasks.spawn("marks", identity::attestation::sync_attestation_key(manager.client.clone(), parts.channels));
         let leader = LeaderParts {

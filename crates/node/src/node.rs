@@ -182,7 +182,8 @@ impl Node {
             tracing::warn!(%error, "failed to save this node's new addresses; the next start will detect them again");
         }
         self.warn_about_changed_settings(&membership);
-        Ok(Member::start(self.member_parts(membership, identity, keys), &self.inner.tasks).await?)
+        let parts = MemberParts { waits_for_space: true, ..self.member_parts(membership, identity, keys) };
+        Ok(Member::start(parts, &self.inner.tasks).await?)
     }
 
     /// Updates saved addresses that the host no longer has, for example after a new DHCP lease. Returns true if any
@@ -235,6 +236,7 @@ impl Node {
             api_socket: self.inner.config.api_socket.clone(),
             raft: self.inner.config.raft.clone(),
             injected_bugs: self.inner.config.injected_bugs,
+            waits_for_space: false,
         }
     }
 
@@ -270,11 +272,12 @@ impl Node {
         }
     }
 
-    /// Resolves with the reason when this manager's Raft fails permanently, for example because its disk is full.
+    /// Resolves with the reason when this manager's Raft fails permanently. A full disk does not count, because the
+    /// member restarts its manager once there is space.
     pub async fn raft_broken(&self) -> String {
         loop {
-            let view = self.member().and_then(|member| member.manager()).map(|manager| manager.raft.view());
-            match view.filter(|view| view.broken) {
+            let raft = self.member().and_then(|member| member.manager()).map(|manager| manager.raft.clone());
+            match raft.and_then(|raft| Some(raft.view()).filter(|view| view.broken && !raft.ran_out_of_space())) {
                 Some(view) => return view.stopped.unwrap_or_default(),
                 None => tokio::time::sleep(RAFT_POLL_INTERVAL).await,
             }

@@ -130,6 +130,7 @@ async fn docker(pki: &Pki, host: &str, user: &str, args: &str) -> (bool, String)
 fn config(dir: &Path, ip: &str, access: ApiAccess) -> DaemonConfig {
     DaemonConfig {
         data_dir: dir.join("data"),
+        raft_reserve_bytes: 0,
         socket: dir.join("api.sock"),
         access,
         health_addr: None,

@@ -8,6 +8,7 @@ mod certificates;
 mod cluster;
 mod external_ca;
 mod failed_join;
+mod full_disk;
 mod health;
 mod recovery;
 mod settings;

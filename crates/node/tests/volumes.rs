@@ -51,7 +51,7 @@ async fn volume_and_its_task_move_between_nodes() {
         .await;
     }
 
-    let request = VolumeRequest::Inspect { volumes: vec![volume.clone()], allow_cached: false };
+    let request = VolumeRequest::Inspect { volumes: vec![volume.clone()], allow_cached: false, allow_partial: false };
     let response = hosts[1].node().call_volume(&hosts[2].id(), request).await.unwrap();
     assert!(
         matches!(&response, VolumeResponse::Usage { volumes, .. } if volumes.contains_key(&volume)),

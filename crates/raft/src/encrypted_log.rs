@@ -147,6 +147,10 @@ fn record_context(key: MetaKey) -> &'static [u8] {
 
 #[async_trait]
 impl LogStore for EncryptedLog {
+    fn disk_full(&self) -> crate::DiskFull {
+        self.inner.disk_full()
+    }
+
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {
         self.inner.bounds().await
     }

@@ -52,6 +52,12 @@ pub enum OpenLogError {
         /// The directory.
         dir: PathBuf,
     },
+    /// The disk is full, and the log's reserve is used up. The log can be opened once there is space.
+    #[error("cannot open the Raft log in {dir}: the disk is full; free some space")]
+    DiskFull {
+        /// The directory.
+        dir: PathBuf,
+    },
     /// A file system operation failed.
     #[error("cannot open the Raft log in {dir}: {source}")]
     Io {

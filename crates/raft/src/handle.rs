@@ -4,6 +4,7 @@
 use crate::adaptive_clock::MemberStatus;
 use crate::check_quorum::CheckQuorum;
 use crate::config::RaftConfig;
+use crate::disk_full::DiskFull;
 use crate::error::{InitializeError, ProposeError, ReadError, StartError, WaitError};
 use crate::log::{LogAdapter, LogStore};
 use crate::panics::{describe_fatal, final_metrics};
@@ -48,6 +49,7 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     check_quorum: Arc<CheckQuorum>,
     /// Lets background tasks detect that the last handle was dropped.
     handles: Arc<()>,
+    disk_full: DiskFull,
     /// Signals that a leader's replication stream to this member has ended.
     pub(crate) stream_ends: tokio::sync::watch::Sender<()>,
 }
@@ -84,7 +86,8 @@ impl<RT: AsyncRuntime> Clone for Raft<RT> {
         let (config, stalls) = (self.config.clone(), self.stalls.clone());
         let (clock, check_quorum) = (self.clock.clone(), self.check_quorum.clone());
         let (handles, stream_ends) = (self.handles.clone(), self.stream_ends.clone());
-        Raft { inner: self.inner.clone(), config, stalls, clock, check_quorum, handles, stream_ends }
+        let disk_full = self.disk_full.clone();
+        Raft { inner: self.inner.clone(), config, stalls, clock, check_quorum, handles, disk_full, stream_ends }
     }
 }
 
@@ -125,7 +128,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         N::Network: openraft::network::NetSnapshot<TypeConfig<RT>, SnapshotData = Bytes>,
     {
         let config = parts.config.to_openraft().map_err(StartError::Config)?;
-        let files = SnapshotFiles::new(parts.disk, parts.snapshot_dir);
+        let disk_full = parts.log.disk_full();
+        let files = SnapshotFiles::new(parts.disk, parts.snapshot_dir).reporting_to(disk_full.clone());
         let log = LogAdapter::new(parts.log);
         check_storage(&files, log.clone()).await?;
         let machine = StateMachineAdapter::new(parts.machine, files, addresses);
@@ -147,6 +151,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             clock,
             check_quorum,
             handles,
+            disk_full,
             stream_ends: Default::default(),
         })
     }
@@ -154,6 +159,12 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// Returns this member's Raft ID.
     pub fn raft_id(&self) -> u64 {
         *self.inner.node_id()
+    }
+
+    /// Returns whether a write failed because the disk is full. The member then stops, and can be started again once
+    /// there is space.
+    pub fn ran_out_of_space(&self) -> bool {
+        self.disk_full.is_set()
     }
 
     /// Returns this member's settings.

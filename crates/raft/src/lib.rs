@@ -28,6 +28,7 @@ mod adaptive_clock;
 mod check_quorum;
 mod compact;
 mod config;
+mod disk_full;
 mod encrypted_log;
 mod entry_cache;
 mod error;
@@ -49,6 +50,7 @@ mod types;
 mod view;
 
 pub use config::RaftConfig;
+pub use disk_full::DiskFull;
 pub use encrypted_log::EncryptedLog;
 pub use error::{
     ApplyError, InitializeError, MembershipError, OpenLogError, ProposeError, ReadError, StartError, WaitError,

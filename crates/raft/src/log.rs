@@ -1,6 +1,7 @@
 //! Raft log storage. [`LogStore`] is the trait for storage backends, and [`LogAdapter`] implements openraft's storage
 //! traits on top of it.
 
+use crate::disk_full::DiskFull;
 use crate::entry_cache::EntryCache;
 use crate::error::damaged;
 use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
@@ -56,6 +57,10 @@ pub trait LogStore: Send + Sync + 'static {
     /// Writes a record that becomes durable with the next sync. Losing the record in a crash causes extra work but does
     /// not affect correctness.
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
+    /// Returns the flag that this log sets when a write fails for lack of space.
+    fn disk_full(&self) -> DiskFull {
+        DiskFull::default()
+    }
 }
 
 /// The maximum total size of the entries in one append to a follower. A single entry may exceed this limit, but still

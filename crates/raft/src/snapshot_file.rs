@@ -1,6 +1,7 @@
 //! Snapshot files: a header and the state, each with a checksum. Only the newest file is ever read. A configurable
 //! number of older ones are kept as safety copies.
 
+use crate::disk_full::DiskFull;
 use crate::types::{Snapshot, SnapshotMeta, decode, encode};
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
@@ -20,6 +21,7 @@ pub(crate) struct SnapshotFiles {
     dir: PathBuf,
     /// Serializes writes, so that a locally built snapshot and one from the leader do not remove each other's file.
     writing: Arc<tokio::sync::Mutex<()>>,
+    disk_full: DiskFull,
 }
 
 /// Returns the snapshots in a directory that are kept as safety copies: all except the newest.
@@ -34,7 +36,12 @@ pub async fn old_snapshots(disk: Arc<dyn Disk>, dir: PathBuf) -> io::Result<Vec<
 
 impl SnapshotFiles {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> SnapshotFiles {
-        SnapshotFiles { disk, dir, writing: Arc::default() }
+        SnapshotFiles { disk, dir, writing: Arc::default(), disk_full: DiskFull::default() }
+    }
+
+    /// Sets the flag that records a write that fails for lack of space.
+    pub(crate) fn reporting_to(self, disk_full: DiskFull) -> SnapshotFiles {
+        SnapshotFiles { disk_full, ..self }
     }
 
     /// Writes a snapshot, then removes older ones until `keep_old` remain. Does nothing if the directory already has an
@@ -52,7 +59,8 @@ impl SnapshotFiles {
         if files.last().is_some_and(|newest| *newest >= path) {
             return Ok(());
         }
-        self.disk.write_atomic(&path, pack(&encode(meta)?, state), 0o600).await?;
+        let written = self.disk.write_atomic(&path, pack(&encode(meta)?, state), 0o600).await;
+        written.inspect_err(|error| self.disk_full.record(error))?;
         let surplus = files.len().saturating_sub(keep_old);
         for old in files.into_iter().take(surplus) {
             self.disk.remove(&old).await?;

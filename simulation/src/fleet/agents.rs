@@ -230,7 +230,7 @@ async fn start_agent(
             networks.standalone.follow(networks.desired.subscribe(), connection.state);
         }
     } else {
-        networks.unavailable = Some("networks are disabled on this simulated node".into());
+        networks.unavailable.send_replace(Some("networks are disabled on this simulated node".into()));
     }
     let agent = Agent::start(config, env, Arc::new(engine), link.clone(), Arc::new(networks), &tasks)
         .await

@@ -14,7 +14,7 @@ use engine::{ContainerPhase, ContainerState};
 use invariants::Violation;
 use model::{
     BackupMethod, NodeId, NodeState, OperationKind, OperationOutcome, OperationPhase, OperationTrigger,
-    OperationVolume, VolumeOperation, VolumeOperationId,
+    OperationVolume, RestoreFrom, VolumeOperation, VolumeOperationId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -155,12 +155,17 @@ impl VolumeChecker {
         };
         self.coverage.count(event, true);
         self.coverage.count(WorkloadEvent::DrainMove, operation.trigger == OperationTrigger::Drain);
+        self.coverage.count(WorkloadEvent::Return, operation.details.undoes.is_some());
         let Some(host) = self.current else { return };
         for (name, progress) in &operation.volumes {
             let volume = name.to_string();
             let mut writes = self.acknowledged.get(&volume).cloned().unwrap_or_default();
             if is_restore(operation) {
-                self.acknowledged.insert(volume.clone(), self.backup_content(progress).unwrap_or_default());
+                let restored = match (&operation.details.restore_from, &operation.target) {
+                    (RestoreFrom::StaleCopies(_), Some(target)) => self.take_stale(self.host_of[target], &volume),
+                    _ => self.backup_content(progress),
+                };
+                self.acknowledged.insert(volume.clone(), restored.unwrap_or_default());
                 // Read the stale copy's content from the engine. The content can differ from the acknowledged writes:
                 // an earlier in-place restore may have replaced the data without reporting success, because its node
                 // was removed.
@@ -177,6 +182,14 @@ impl VolumeChecker {
             self.abandoned.extend(on_source.map(|(task, _)| task.clone()));
         }
         self.current = operation.target.as_ref().map(|node| self.host_of[node]);
+    }
+
+    /// Returns the writes of a stale copy that a return has made current again.
+    fn take_stale(&mut self, host: usize, volume: &str) -> Option<Vec<String>> {
+        match self.stale.iter().rposition(|copy| copy.host == host && copy.name == volume) {
+            Some(position) => Some(self.stale.remove(position).writes),
+            None => self.hosts[host].engine.volume_content(volume),
+        }
     }
 
     /// Checks that a backup has all writes. If the database kept running during the backup, any prefix of the writes is

@@ -9,7 +9,8 @@ use crate::event;
 use crate::rng::SeededRand;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use engine::embedded::{BackupStorage, RepositoryFault};
+use engine::EngineError;
+use engine::embedded::{BackupStorage, EngineCall, RepositoryFault};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use seams::RandExt as _;
@@ -97,6 +98,8 @@ impl VolumeUser {
                 },
                 "RestartPolicy": { "Condition": "any", "Delay": 500_000_000_u64 },
             },
+            // A move waits this long for the new task to fail.
+            "UpdateConfig": { "Parallelism": 1, "Monitor": 300_000_000_u64 },
             "Mode": { "Replicated": { "Replicas": 1 } },
         })
     }
@@ -169,6 +172,13 @@ impl VolumeUser {
                 let path = format!("/swarmlite/volumes/{name}?stale=1&force={}", self.rand.below(2));
                 let response = self.request(Method::DELETE, &path, None).await;
                 event!("dba", "removes the stale copies of {name}: {}", response.summary());
+            }
+            8 => {
+                // The tasks fail twice on the target, so the move has to go back.
+                let Some(host) = self.rand.pick(&self.hosts) else { return };
+                host.engine.faults().fail_next(EngineCall::Start, 2, EngineError::Rejected("no such device".into()));
+                self.post("moves to a broken node", &format!("{VOLUME_PATH}/move"), &json!({ "Node": host.name }))
+                    .await;
             }
             _ => self.post("moves", &format!("{VOLUME_PATH}/move"), &target).await,
         }

@@ -16,6 +16,8 @@ pub enum WorkloadEvent {
     AbortedMove,
     /// A move failed or was canceled after it had begun to stop the tasks.
     AbortedMoveAfterStop,
+    /// The volumes went back to their previous node, because the tasks did not run on the new one.
+    Return,
     /// Another manager became the leader during a move.
     LeaderChangeDuringMove,
     /// A volume was restored from a backup on the node that already had the volume.
@@ -48,7 +50,7 @@ pub enum WorkloadEvent {
 
 /// Pairs of an event and a batch size. The event must occur in every batch with at least that many seeds. The sizes are
 /// large enough that a batch does not miss an event by chance.
-const REQUIRED: [(WorkloadEvent, u64); 18] = [
+const REQUIRED: [(WorkloadEvent, u64); 19] = [
     (WorkloadEvent::ImagePush, 12),
     (WorkloadEvent::Move, 12),
     (WorkloadEvent::AbortedMove, 12),
@@ -58,6 +60,7 @@ const REQUIRED: [(WorkloadEvent, u64); 18] = [
     (WorkloadEvent::RestoreInPlace, 50),
     (WorkloadEvent::RestoreElsewhere, 50),
     (WorkloadEvent::Removal, 50),
+    (WorkloadEvent::Return, 200),
     (WorkloadEvent::WriteOnLostNode, 200),
     (WorkloadEvent::ScaleUp, 12),
     (WorkloadEvent::ScaleDown, 50),

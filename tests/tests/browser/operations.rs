@@ -4,6 +4,7 @@ use crate::browser::Browser;
 use crate::manager::{MockManager, MockResponse, id, serve};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use swarmlite_tests::Outcome;
 
 /// User text that looks like markup, and has a word that is wider than a phone.
@@ -82,7 +83,7 @@ async fn overview_shows_usage_gaps_deployments_and_firing_alerts() -> Outcome<()
     let manager = manager();
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), "").await?;
-    browser.wait_for_text(&["768 MiB", "512 MiB reserved", "75%", "5xx 5%", "93% full", "status 410"]).await?;
+    browser.wait_for_text(&["768 MiB", "512 MiB reserved", "75%", "5xx 5%", "93% full"]).await?;
     let script = "const plot = document.querySelector('.plot');
         plot.dispatchEvent(new KeyboardEvent('keydown', { key: 'Home' }));
         return [plot.querySelectorAll('.series').length, plot.querySelectorAll('.marker.rollback').length,
@@ -90,6 +91,41 @@ async fn overview_shows_usage_gaps_deployments_and_firing_alerts() -> Outcome<()
     assert_eq!(browser.run_script(script).await?, json!([2, 1, true, "1"]));
     browser.click("24 h").await?;
     manager.wait_for_request("GET /swarmlite/stats/history?range=24h").await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
+    static HAS_CHANGED: AtomicBool = AtomicBool::new(false);
+    // The service has no task, but its alert is muted.
+    let service = json!({"ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": "x"});
+    let state = json!({"All": true, "Services": [service]});
+    let manager = MockManager::new(state.clone(), |request| {
+        let alert =
+            |kind, subject, state, text| json!({"Kind": kind, "Subject": subject, "State": state, "Message": text});
+        let text = if HAS_CHANGED.load(Ordering::Relaxed) { "keeps failing" } else { "failed" };
+        let alerts = [
+            alert("job-failed", "dump", "firing", text),
+            alert("node-down", "two", "pending", "is down"),
+            alert("disk-full", "one", "recovering", "is full"),
+            alert("service-degraded", "web", "muted", "has no replica"),
+        ];
+        request.starts_with("GET /swarmlite/alerts").then(|| MockResponse::json(200, &json!({"Alerts": alerts})))
+    });
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let browser = manager.open(dir.path(), "").await?;
+    browser.wait_for_text(&["0 of 1 task running", "dump: failed"]).await?;
+    let script = "document.querySelector('.notice a').dataset.seen = 'yes';
+        return [...document.querySelectorAll('.notice li')].map(line => line.textContent)";
+    assert_eq!(browser.run_script(script).await?, json!(["dump: failed", "two: is down (pending)"]));
+    HAS_CHANGED.store(true, Ordering::Relaxed);
+    browser.wait_for_text(&["dump: keeps failing"]).await?;
+    let seen = browser.run_script("return document.querySelector('.notice a').dataset.seen").await?;
+    assert_eq!(seen, json!("yes"), "a link was replaced when the text next to it changed");
+
+    browser.navigate(&serve(Arc::new(MockManager::new(state, |_| None))).await?).await?;
+    browser.wait_for_text(&["Problems unknown: Failed to load the alerts"]).await?;
     browser.close().await
 }
 

@@ -30,12 +30,16 @@ fn volumes(with_sizes: bool) -> MockResponse {
 #[ignore = "requires chromedriver"]
 async fn backup_problems_lead_from_the_overview_to_the_volumes() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
+        if request.starts_with("GET /swarmlite/alerts") {
+            let alert = json!({"Kind": "backup-failing", "Subject": "rows", "State": "firing", "Message": "no backup"});
+            return Some(MockResponse::json(200, &json!({"Alerts": [alert]})));
+        }
         request.starts_with("GET /swarmlite/volumes").then(|| volumes(request.contains("size=1")))
     });
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = manager.open(dir.path(), "").await?;
-    browser.wait_for_text(&["Backups: failed for rows; overdue for files"]).await?;
-    browser.click("Backups").await?;
+    browser.wait_for_text(&["rows: no backup"]).await?;
+    browser.click("rows").await?;
     let expected = [
         "h4 (down)",
         "overdue since",

@@ -1,5 +1,5 @@
 //! Tests that a task reaches Swarmlite's API when it mounts `/var/run/docker.sock`. The usual stack files for Traefik
-//! and Portainer rely on this mount.
+//! and Portainer rely on this mount. A standalone container can mount Swarmlite's socket instead.
 
 use super::three_daemons;
 use serde_json::Value;
@@ -34,6 +34,10 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let shown = docker.ok(&cluster.nodes[0], &["service", "inspect", "--format", shown, "agent"]).await?;
     assert_eq!(shown.trim(), "/var/run/docker.sock", "the spec keeps the source that the user specified");
 
+    let mount = format!("type=bind,source={},target=/var/run/docker.sock", cluster.nodes[0].socket().display());
+    let run = ["run", "--detach", "--rm", "--network=none", "--mount", &mount, image::WEB_1, "sleep"];
+    let standalone = docker.ok(&cluster.nodes[0], &run).await?.trim().to_owned();
+
     log_step("restart both daemons, one gracefully and one after a crash");
     for (index, container) in containers.iter().enumerate() {
         if index == 0 {
@@ -47,6 +51,10 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
             .await?;
         assert_eq!(container_of(cluster, node).await?, *container, "the container must survive the restart");
     }
+    let check = || check_mounted_socket(cluster, &cluster.nodes[0], &standalone);
+    let reached = wait::until("the standalone container reaches the new daemon", TIMEOUT, check).await;
+    docker.ok(&cluster.nodes[0], &["kill", &standalone]).await?;
+    reached?;
     docker.ok(&cluster.nodes[0], &["service", "rm", "agent"]).await.map(drop)
 }
 

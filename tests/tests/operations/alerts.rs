@@ -89,6 +89,30 @@ async fn outage(cluster: &mut Cluster) -> Outcome<()> {
     ensure(cluster.nodes.iter().all(|node| !node.log().contains(TOKEN)), "a log contains the URL")
 }
 
+// Promise: alert-heartbeat
+#[tokio::test]
+#[ignore = "requires the swarmlite binary"]
+async fn monitor_receives_heartbeats_without_a_webhook() -> Outcome<()> {
+    Cluster::start(daemons(1, 0)).await?.run_scenario(heartbeats).await
+}
+
+async fn heartbeats(cluster: &mut Cluster) -> Outcome<()> {
+    #[allow(clippy::disallowed_methods)] // The mock monitor needs a real socket.
+    let monitor = TcpListener::bind("127.0.0.1:0").await.map_err(|error| error.to_string())?;
+    let url = format!("http://{}/{TOKEN}\n", monitor.local_addr().map_err(|error| error.to_string())?);
+    let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
+    cli.run_with(node, &["secret", "create", "monitor", "-"], &url).await?;
+    swarmlite(node, &["swarm", "update", "--alert-heartbeat-secret=monitor"]).await?;
+    receive(&monitor, "404 Not Found").await?;
+    tokio::try_join!(cli.fails(node, &["alert", "test"], 1, "404"), receive(&monitor, "404 Not Found"))?;
+    let (test, _) = tokio::try_join!(cli.run(node, &["alert", "test"]), receive(&monitor, "200 OK"))?;
+    ensure(test.stdout.trim() == "The monitor accepted a heartbeat.", test.report("only the heartbeat"))?;
+    ensure(
+        node.log().contains("no heartbeat") && !node.log().contains(TOKEN),
+        "the log lacks the failure or has the URL",
+    )
+}
+
 // Promise: stack-pasted
 #[tokio::test]
 #[ignore = "requires the swarmlite binary"]

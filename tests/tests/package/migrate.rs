@@ -205,12 +205,20 @@ impl Swarm {
         self.migrate(&format!("--ssh slw1=admin@{SUBNET}.5"), 1, "leads to the wrong host")?;
         self.sh("create loop --replicas 0 --env 'A={{range .Service.Labels}}x{{end}}' $image
                  docker service create --quiet --name cache --mount target=/bin localhost/serve:1
-                 docker run --detach --name attached --network shop_back localhost/serve:1")?;
+                 docker run --detach --name attached --network shop_back localhost/serve:1
+                 docker create --name stopped --network shop_back localhost/serve:1
+                 iptables -I DOCKER-USER -p tcp --dport 8080 -j DROP")?;
         let output = self.migrate("", 1, "The Docker swarm was not changed.")?;
-        for blocker in ["service loop: ", "service cache: /bin would start empty", "container attached on slm1"] {
+        for blocker in [
+            "service loop: ",
+            "service cache: /bin would start empty",
+            "container attached on slm1",
+            "stopped container stopped on slm1",
+            "--dport 8080 -j DROP` on slm1",
+        ] {
             assert!(output.contains(blocker), "{blocker}: {output}");
         }
-        self.sh("docker service rm loop cache; docker rm --force attached")?;
+        self.sh("docker service rm loop cache; docker rm --force attached stopped; iptables -D DOCKER-USER 1")?;
         for host in &self.hosts {
             host.until("the service is removed", "test -z \"$(docker ps -q -f name=cache)\"")?;
             assert_eq!(host.sh("find /var/lib /usr/local/bin -maxdepth 1 -name 'swarmlite*'")?, "");
@@ -221,6 +229,7 @@ impl Swarm {
     /// Checks that common operations work on the migrated swarm. These checks modify the swarm.
     fn check_operations(&self) -> Outcome<()> {
         self.migrate("", 0, "already been migrated")?;
+        self.migrate("--undo --plan", 2, "No service, network, secret, config or node has changed")?;
         let fetch = format!("/root/image/bin/busybox wget -qO- http://{SUBNET}.5:8080/ssl-key | grep correct-horse");
         self.hosts[0].until("the routing mesh serves the port", &fetch)?;
         assert_eq!(self.sh("deploy --resolve-image changed")?, "", "the stack files match the services");
@@ -232,7 +241,8 @@ impl Swarm {
         let home = self.sh("running | sed -n 's/^shop_app.1 //p'")?;
         self.sh("swarmlite node update --availability active slm3; swarmlite volume move slot-1")?;
         self.migrate("--undo", 1, "task shop_app.1 has left node")?;
-        self.sh(&format!("swarmlite volume move slot-1 {home}")).map(drop)
+        self.sh(&format!("swarmlite volume move slot-1 {home}"))?;
+        self.migrate("--undo --plan", 2, "node slm3 gets its earlier Availability back").map(drop)
     }
 
     /// Follows the guide's steps for a migration without SSH.

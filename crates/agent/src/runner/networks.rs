@@ -16,7 +16,8 @@ impl Runner {
         &mut self,
         directive: &TaskDirective,
     ) -> Result<Option<Vec<TaskEndpoint>>, EngineError> {
-        if let Some(reason) = &self.context.networks.node.unavailable
+        let unavailable = self.context.networks.node.unavailable.borrow().clone();
+        if let Some(reason) = unavailable
             && directive.task.spec.swarm_networks().next().is_some()
         {
             let reason = format!("containers on this node cannot join swarm networks: {reason}");
@@ -54,7 +55,7 @@ impl Runner {
     /// node does not support swarm networks. The task then runs without joining the ingress network, and other nodes
     /// serve the service's published ports.
     async fn wait_for_networks(&mut self, task: &Task) -> Option<Vec<Arc<Network>>> {
-        if self.context.networks.node.unavailable.is_some() {
+        if self.context.networks.node.unavailable.borrow().is_some() {
             return Some(Vec::new());
         }
         let mut desired = self.context.networks.node.desired.subscribe();

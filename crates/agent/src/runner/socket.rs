@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Replaces mounts of Docker's socket with the API socket, unless the task is configured to use the engine's own
 /// socket.
-pub(super) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: &mut ContainerSpec) {
+pub(crate) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: &mut ContainerSpec) {
     if task.docker_socket() == DockerSocket::Swarm
         && let Some(api) = api.and_then(Path::to_str)
     {

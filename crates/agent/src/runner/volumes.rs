@@ -50,6 +50,11 @@ impl Runner {
             }
             let cause = match self.context.engine.volume(name).await {
                 Ok(Some(_)) => continue,
+                Ok(None) if directive.task.inherited_volumes.values().any(|inherited| inherited == name) => format!(
+                    "this anonymous volume of the previous task is missing; to start with an empty one, run \
+                     `swarmlite service update --force {}`",
+                    directive.task.service_name
+                ),
                 Ok(None) => format!(
                     "it is missing on this node; run `swarmlite volume restore {name}`, or to start with an empty \
                      volume, run `docker volume create {name}` on the node"

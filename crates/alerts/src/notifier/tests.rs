@@ -19,6 +19,9 @@ struct Fixture {
     is_unrecorded: AtomicBool,
     retry_at: Mutex<Instant>,
     received: Mutex<Vec<Alert>>,
+    heartbeats: Mutex<usize>,
+    rejects_writes: AtomicBool,
+    rejects_alerts: AtomicBool,
 }
 
 impl Fixture {
@@ -35,6 +38,9 @@ impl Fixture {
             is_unrecorded: false.into(),
             retry_at: Mutex::new(Instant::now()),
             received: Mutex::default(),
+            heartbeats: Mutex::default(),
+            rejects_writes: false.into(),
+            rejects_alerts: false.into(),
         }
     }
 
@@ -58,7 +64,7 @@ impl Fixture {
         tokio::select! {
             biased;
             () = term => {}
-            () = run(self, self, RaftGroup::default, self) => {}
+            () = run(self, self, AlertInputs::default, self) => {}
         }
     }
 
@@ -80,7 +86,7 @@ impl Clock for Fixture {
 impl Sender for Fixture {
     async fn send(&self, _: &Webhook, _: &str, alerts: &[Alert]) -> Result<(), DeliveryError> {
         assert!(Instant::now() >= *self.retry_at.lock(), "Retry-After was ignored");
-        if self.below(3) == 0 {
+        if self.below(3) == 0 || self.rejects_alerts.load(Relaxed) {
             let wait = Duration::from_secs(self.below(60));
             *self.retry_at.lock() = Instant::now() + wait;
             self.is_unrecorded.store(true, Relaxed);
@@ -88,6 +94,12 @@ impl Sender for Fixture {
         }
         self.received.lock().extend(alerts.iter().filter(|alert| !alert.is_delivered).cloned());
         self.is_unrecorded.store(true, Relaxed);
+        Ok(())
+    }
+
+    async fn send_heartbeat(&self, url: &str) -> Result<(), String> {
+        assert_eq!(url, "https://monitor.test/ping");
+        *self.heartbeats.lock() += 1;
         Ok(())
     }
 }
@@ -108,7 +120,7 @@ impl StoreClient for Fixture {
 
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
         let unknown = Err(ProposeError::Unknown { reason: "timeout".into() });
-        if self.below(3) == 0 {
+        if self.below(3) == 0 || self.rejects_writes.load(Relaxed) {
             return unknown;
         }
         let index = self.store.propose(transaction).await?;
@@ -168,4 +180,39 @@ async fn lasting_loss_of_quorum_is_reported_once() {
     let received = fixture.received.lock();
     assert_eq!(received[0].key, AlertKind::QuorumLost.key("h1"));
     assert!(received[0].resolved_at.is_none() && received[1].resolved_at.is_some());
+}
+
+// Promise: alert-heartbeat
+#[tokio::test(start_paused = true)]
+async fn heartbeats_stop_while_alerts_could_not_be_sent() {
+    let fixture = Fixture::new(1).await;
+    let (secret, mut change) = (testing::secret("monitor"), Transaction::default());
+    let mut cluster = Cluster::clone(fixture.local().cluster().unwrap());
+    cluster.spec.labels.insert("swarmlite.alert.heartbeat-secret".into(), "monitor".into());
+    change.create(testing::payload(secret.payload_id(), &b"https://monitor.test/ping\n"[..])).create(secret);
+    change.update(cluster);
+    fixture.store.propose(change).await.unwrap();
+    // Waits until a change has taken effect, and then counts the heartbeats of ten minutes.
+    let count = async || {
+        sleep(Duration::from_secs(900)).await;
+        *fixture.heartbeats.lock() = 0;
+        sleep(Duration::from_secs(600)).await;
+        *fixture.heartbeats.lock()
+    };
+    let scenario = async {
+        assert_eq!(count().await, 10);
+        let faults = [(&fixture.has_quorum, "h0"), (&fixture.rejects_writes, "h1"), (&fixture.rejects_alerts, "h2")];
+        for (switch, node) in faults {
+            switch.fetch_not(Relaxed);
+            fixture.toggle_node(node).await;
+            assert_eq!(count().await, 0, "{node}");
+            switch.fetch_not(Relaxed);
+            assert_eq!(count().await, 10, "{node}");
+        }
+    };
+    tokio::select! {
+        biased;
+        () = scenario => {}
+        () = run(&fixture, &fixture, AlertInputs::default, &fixture) => {}
+    }
 }

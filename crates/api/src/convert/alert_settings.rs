@@ -4,10 +4,11 @@
 use super::backup_settings::{check_managers, is_new};
 use control::alerts::{AlertSettings, LABELS, parse_url};
 use docker_api::Failure;
+use docker_api::errors::Code;
 use model::{Cluster, Data, Dependency, DependencyKind};
 use store::Snapshot;
 
-/// Checks changed alert settings: every manager must support them, and the webhook's secret must contain a URL.
+/// Checks changed alert settings: every manager must support them, and their secrets must contain URLs.
 pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), Failure> {
     let settings = AlertSettings::from_labels(&cluster.spec.labels).map_err(Failure::invalid)?;
     if settings == AlertSettings::of(state) || settings == AlertSettings::default() {
@@ -16,10 +17,21 @@ pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Resul
     let before = state.cluster().map(|cluster| &cluster.spec.labels);
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
     check_managers(state, "alerts", changed.map(str::to_owned))?;
-    settings.webhook(state).map_or(Ok(()), |webhook| webhook.url.map(drop).map_err(Failure::invalid))
+    if let Some((setting, old)) = settings.format_4_setting().and_then(|s| Some((s, state.manager_before_format_4()?)))
+    {
+        let name = old.description.as_ref().map_or(old.id.as_str(), |description| description.hostname.as_str());
+        return Err(Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot {setting}: manager {name} runs an older release that does not support it; upgrade it first"
+            ),
+        ));
+    }
+    let mut urls = settings.webhook(state).map(|webhook| webhook.url).into_iter().chain(settings.heartbeat_url(state));
+    urls.try_for_each(|url| url.map(drop).map_err(Failure::invalid))
 }
 
-/// If `secret` holds the URL of the alert webhook, checks that its new data is a valid URL.
+/// If `secret` holds the URL of the alert webhook or the heartbeat, checks that its new data is a valid URL.
 pub(crate) fn check_alert_secret(state: &Snapshot, secret: &Dependency, data: &Data) -> Result<(), Failure> {
     if holds_url(state, secret) {
         parse_url(secret.spec.name.as_str(), data.expose()).map_err(Failure::invalid)?;
@@ -28,6 +40,7 @@ pub(crate) fn check_alert_secret(state: &Snapshot, secret: &Dependency, data: &D
 }
 
 fn holds_url(state: &Snapshot, secret: &Dependency) -> bool {
-    secret.id.kind() == DependencyKind::Secret
-        && AlertSettings::of(state).secret.as_deref() == Some(secret.spec.name.as_str())
+    let settings = AlertSettings::of(state);
+    let names = [settings.secret.as_deref(), settings.heartbeat_secret.as_deref()];
+    secret.id.kind() == DependencyKind::Secret && names.contains(&Some(secret.spec.name.as_str()))
 }

@@ -6,13 +6,13 @@ use super::container_in::{container, not_negative};
 use super::labels::{check_update_label, extensions};
 use super::network::{check_requests, requests_in};
 use super::placement::{placement_in, resources_in};
+use super::ports::{apply_host_ip_label, port};
 use super::{plugin, templates};
 use crate::state::rejection::ChangeError;
 use docker_api::{Failure, unsupported_in_service_spec};
 use model::{
-    EndpointMode, EndpointSpec, FailureAction, LogDriver, Mode, NetworkRequest, PortConfig, Protocol, PublishMode,
-    RegistryAuth, RestartCondition, RestartPolicy, Runtime, ServiceName, ServiceSpec, TaskSpec, UpdateConfig,
-    UpdateOrder, limits,
+    EndpointMode, EndpointSpec, FailureAction, LogDriver, Mode, NetworkRequest, PublishMode, RegistryAuth,
+    RestartCondition, RestartPolicy, Runtime, ServiceName, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder, limits,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -221,23 +221,6 @@ fn update_config(c: docker_api::UpdateConfig, kind: &str) -> Result<UpdateConfig
     })
 }
 
-/// Sets each port's `host_ips` (the host addresses that it is published on) from the service label `HOST_IP_LABEL`. The
-/// label stays in the spec.
-fn apply_host_ip_label(spec: &mut docker_api::ServiceSpec) -> Result<(), Failure> {
-    // Reject `HostIPs` in a spec. A client that does not know the field would drop it in its next update, which would
-    // open the port on all addresses.
-    if spec.endpoint_spec.iter().flat_map(|e| &e.ports).any(|port| !port.host_ips.is_empty()) {
-        return Err(Failure::invalid(format_args!(
-            "EndpointSpec: HostIPs is read-only: set the service label {} instead",
-            docker_api::HOST_IP_LABEL
-        )));
-    }
-    let labels = spec.labels.clone();
-    spec.load_host_ips().map_err(Failure::invalid)?;
-    spec.labels = labels;
-    Ok(())
-}
-
 fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
     let mode = match e.mode.to_ascii_lowercase().as_str() {
         "" | "vip" => EndpointMode::Vip,
@@ -266,29 +249,4 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
         )));
     }
     Ok(EndpointSpec { mode, ports })
-}
-
-pub(crate) fn port(p: docker_api::PortConfig) -> Result<PortConfig, Failure> {
-    let protocol = match p.protocol.to_ascii_lowercase().as_str() {
-        "" | "tcp" => Protocol::Tcp,
-        "udp" => Protocol::Udp,
-        "sctp" => Protocol::Sctp,
-        _ => return Err(Failure::bad_request(format_args!("invalid protocol: {:?}", p.protocol))),
-    };
-    let mode = match p.publish_mode.to_ascii_lowercase().as_str() {
-        "" | "ingress" => PublishMode::Ingress,
-        "host" => PublishMode::Host,
-        _ => return Err(Failure::bad_request(format_args!("invalid PublishMode: {:?}", p.publish_mode))),
-    };
-    let number = |n: u32, field: &str| {
-        u16::try_from(n).map_err(|_| {
-            Failure::invalid(format_args!("EndpointSpec: invalid {field} port {n}: it must be below 65536"))
-        })
-    };
-    let target_port = number(p.target_port, "target")?;
-    if target_port == 0 {
-        return Err(Failure::invalid("EndpointSpec: a port needs a target port"));
-    }
-    let published_port = number(p.published_port, "published")?;
-    Ok(PortConfig { name: p.name, protocol, target_port, published_port, mode, host_ips: p.host_ips })
 }

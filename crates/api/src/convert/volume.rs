@@ -6,8 +6,8 @@ use control::backup_health::{self, BackupHealth};
 use control::backup_settings::{self, ServiceBackup};
 use docker_api::{BackupSummary, FailedAttempt, RemovedCopy, SwarmVolume, VolumeBackup, VolumeNode};
 use model::{
-    BackupInfo, BackupMethod, NodeId, OperationKind, OperationOutcome, OperationPhase, Service, Timestamp, Volume,
-    VolumeName, VolumeOperation,
+    BackupInfo, BackupMethod, NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom, Service, Timestamp,
+    Volume, VolumeName, VolumeOperation,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,17 +110,20 @@ pub(crate) fn volume_operation(
     let total_bytes = operation.volumes.values().try_fold(0, |sum: u64, v| Some(sum.saturating_add(v.bytes?)));
     let held_so_far = operation.stopped_at.map(|at| now.since(at));
     let (outcome, error) = outcome(operation);
+    let first = operation.volumes.keys().next().filter(|_| operation.details.start_failure.is_some());
+    let mut others = first.into_iter().flat_map(|name| state.operations_of(name));
     docker_api::VolumeOperation {
         id: operation.id.to_string(),
         kind: operation.kind.as_str().into(),
-        method: method(&operation.kind).into(),
-        trigger: operation.trigger.as_str().into(),
-        phase: operation.phase.as_str().into(),
+        method: method(operation).into(),
+        trigger: operation.trigger_name().into(),
+        phase: if operation.awaits_tasks() { "starting" } else { operation.phase.as_str() }.into(),
         created_at: time(operation.meta.created_at),
         phase_since: time(operation.phase_since),
         source: operation.source.as_ref().map(node),
         target: operation.target.as_ref().map(node),
         volumes: volumes.collect(),
+        warnings: control::anonymous_volumes::operation_warnings(state, operation),
         removes: removes.iter().map(|(id, name)| RemovedCopy { node: node(id), name: name.to_string() }).collect(),
         total_bytes: total_bytes.filter(|_| !operation.volumes.is_empty()),
         done_bytes: None,
@@ -130,6 +133,10 @@ pub(crate) fn volume_operation(
         hold_duration: operation.hold_duration().or(held_so_far).map(Into::into),
         outcome: outcome.into(),
         error: error.into(),
+        return_id: others
+            .find(|o| o.details.undoes.as_ref() == Some(&operation.id))
+            .map(|o| o.id.to_string())
+            .unwrap_or_default(),
         last_failure: operation.last_failure.as_ref().map(|(at, error)| FailedAttempt {
             time: time(*at),
             error: error.clone(),
@@ -139,22 +146,26 @@ pub(crate) fn volume_operation(
     }
 }
 
-fn method(kind: &OperationKind) -> &'static str {
-    match kind {
+fn method(operation: &VolumeOperation) -> &'static str {
+    match &operation.kind {
         OperationKind::Backup(BackupMethod::Stop) => "stop",
         OperationKind::Backup(BackupMethod::Command { .. }) => "command",
         OperationKind::Backup(BackupMethod::Live) => "live",
-        _ => "",
+        _ => match operation.details.restore_from {
+            RestoreFrom::Backup => "",
+            RestoreFrom::StaleCopies(_) => "stale-copy",
+            RestoreFrom::Empty => "empty",
+        },
     }
 }
 
 /// Returns the name of the operation's outcome and its error. Each is empty if there is none.
 pub(crate) fn outcome(operation: &VolumeOperation) -> (&'static str, &str) {
-    match &operation.outcome {
-        None => ("", ""),
-        Some(OperationOutcome::Succeeded) => ("succeeded", ""),
-        Some(OperationOutcome::Canceled) => ("canceled", ""),
-        Some(OperationOutcome::Failed(error)) => ("failed", error),
+    match operation.error() {
+        Some(error) => ("failed", error),
+        None if !operation.has_result() => ("", ""),
+        None if operation.outcome == Some(OperationOutcome::Canceled) => ("canceled", ""),
+        None => ("succeeded", ""),
     }
 }
 

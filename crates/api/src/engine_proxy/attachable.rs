@@ -52,6 +52,10 @@ impl Api {
         if is_local(target) {
             return Ok(None);
         }
+        // As in Docker, a full ID takes precedence over any name.
+        if let Some(found) = self.known_networks().into_iter().find(|n| n.id.as_str() == target) {
+            return Ok(Some(found));
+        }
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
         if engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
             return Ok(None);

@@ -1,11 +1,12 @@
-//! `/swarmlite/alerts`: the list of alerts, and the test of the webhook.
+//! `/swarmlite/alerts`: the list of alerts, and the test of the webhook and the heartbeat URL.
 
 use crate::Api;
 use crate::convert::time;
+use crate::handlers::secrets::certificate_scope;
 use crate::state::rejection::no_cluster;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use control::alerts::{self, AlertSettings, AlertStatus, severity};
+use control::alerts::{self, AlertInputs, AlertSettings, AlertStatus, severity};
 use docker_api::{AlertList, AlertSummary, Failure, WebhookStatus};
 use model::AlertState;
 use store::Snapshot;
@@ -15,19 +16,36 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let snapshot = api.read_fail_fast(request).await?;
     let webhook = webhook_status(&snapshot, &snapshot.cluster().ok_or_else(no_cluster)?.alerts);
     let (managers, now) = (api.deps().swarm.raft().unwrap_or_default().group(), api.now());
-    let (listed, omitted) = api.compute(move || alerts::list(&snapshot, &managers, now)).await?;
-    Ok(json(&AlertList { alerts: listed.into_iter().map(summary).collect(), omitted: omitted as u64, webhook }))
+    let load = api.deps().swarm.load().unwrap_or_default();
+    let inputs = AlertInputs { managers, load, parse_certificate: certificate_scope };
+    let heartbeat_secret = AlertSettings::of(&snapshot).heartbeat_secret.unwrap_or_default();
+    let (listed, omitted) = api.compute(move || alerts::list(&snapshot, &inputs, now)).await?;
+    Ok(json(&AlertList {
+        alerts: listed.into_iter().map(summary).collect(),
+        omitted: omitted as u64,
+        webhook,
+        heartbeat_secret,
+    }))
 }
 
 /// `POST /swarmlite/alerts/test`
 pub(crate) async fn test(api: &Api, request: Request) -> Result<Reply, Failure> {
     let snapshot = api.read(&request).await?;
-    let webhook = AlertSettings::of(&snapshot).webhook(&snapshot).ok_or_else(|| {
+    let settings = AlertSettings::of(&snapshot);
+    let (webhook, heartbeat) = (settings.webhook(&snapshot), settings.heartbeat_url(&snapshot));
+    if webhook.is_none() && heartbeat.is_none() {
         let advice = "store its URL in a secret, and run `swarmlite swarm update --alert-secret SECRET`";
-        Failure::new(400, format_args!("the swarm has no webhook: {advice}"))
-    })?;
-    let sent = api.deps().swarm.send_test_alert(&webhook).await;
-    sent.map(|()| empty()).map_err(|reason| Failure::new(502, format_args!("failed to send a test alert: {reason}")))
+        return Err(Failure::new(400, format_args!("the swarm has no webhook: {advice}")));
+    }
+    if let Some(webhook) = webhook {
+        let sent = api.deps().swarm.send_test_alert(&webhook).await;
+        sent.map_err(|reason| Failure::new(502, format_args!("failed to send a test alert: {reason}")))?;
+    }
+    if let Some(url) = heartbeat {
+        let failed = |reason: String| Failure::new(502, format_args!("failed to send a heartbeat: {reason}"));
+        api.deps().swarm.send_heartbeat(&url.map_err(failed)?).await.map_err(failed)?;
+    }
+    Ok(empty())
 }
 
 fn summary(alert: AlertStatus) -> AlertSummary {

@@ -2,6 +2,7 @@
 //! order, as far back as this manager and the engine have retained them.
 
 mod engine;
+mod exec_command;
 mod history;
 mod message;
 mod volume;
@@ -65,6 +66,9 @@ struct EventSubscription {
 pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let filters = request.query.filters()?;
     filters.allow_only(&FILTERS)?;
+    if request.caller.is_viewer() {
+        exec_command::check_filters(&filters)?;
+    }
     let (since, until) = time_range(request)?;
     let now = api.now().0;
     let engine = api.deps().engine_api.is_some() && filters.any("scope", |s| s == "local");

@@ -192,6 +192,7 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
     let is_known = attachable::find(&api.known_networks(), target).is_some();
     // If this node does not know the network, check the latest state: another manager may have just created it.
     if is_known || api.current_fail_fast().await.is_ok_and(|state| lookup::network(&state, target).is_ok()) {
+        api.change(|state, now| Ok(network::prepare_removal(state, lookup::network(state, target)?, now)?)).await?;
         api.change(|state, now| Ok(network::remove(state, lookup::network(state, target)?, now)?)).await?;
         let mut reply = empty();
         *reply.status_mut() = StatusCode::NO_CONTENT;

@@ -83,7 +83,8 @@ fn to_response<'a>(
     SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(object, data) }
 }
 
-pub(crate) fn certificate_scope(pem: &[u8]) -> Option<CertificateScope> {
+/// Reads the hosts and the expiry of a PEM certificate.
+pub fn certificate_scope(pem: &[u8]) -> Option<CertificateScope> {
     let read = ca::WebCertificate::parse(pem).ok()?;
     let hosts = read.names.iter().filter_map(|name| name.parse().ok()).collect();
     Some(CertificateScope { hosts, expires_at: Timestamp::from_unix(read.validity.1), is_staging: read.is_staging })

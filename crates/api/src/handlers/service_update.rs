@@ -34,6 +34,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             )));
         }
     };
+    let mut port_warning = None;
     let sent_auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
     let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
@@ -45,7 +46,11 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
                 Some(auth) => Some(auth.clone()),
                 None => service::kept_auth(service, auth_from(&request)?)?,
             };
-            let mut spec = convert::service_spec(state, sent.clone(), auth)?;
+            let mut reconciled = sent.clone();
+            convert::reconcile_update(&mut reconciled, service, rollback);
+            let mut spec = convert::service_spec(state, reconciled, auth)?;
+            let applied = if rollback { service.previous_spec.as_ref() } else { Some(&spec) };
+            port_warning = applied.and_then(|applied| convert::unbound_port_warning(service, applied));
             if let Some(requested) = &sent.task_template.container_spec {
                 image::keep_unchanged(&mut spec.task, &requested.image, &service.spec.task);
             }
@@ -64,6 +69,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         if let Some(warning) = control::anonymous_volumes::warning(&state, service) {
             warnings.get_or_insert_default().push(warning);
         }
+    }
+    if let Some(warning) = port_warning {
+        warnings.get_or_insert_default().push(warning);
     }
     Ok(json(&ServiceUpdateResponse { warnings }))
 }

@@ -43,8 +43,11 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let is_long = candidates(&snapshot, &task_filter).nth(LONG_LIST_THRESHOLD).is_some();
     let (api, permits) = (api.clone(), Arc::clone(&api.0.long_lists));
     let list = move || {
-        let found = candidates(&snapshot, &task_filter).filter(|t| task_filter.matches(&snapshot, t));
-        json_bytes(StatusCode::OK, json_cache::list(found.map(|t| api.0.json_cache.task(&snapshot, t))))
+        let mut desired_states = convert::DesiredStates::new(&snapshot);
+        let all = candidates(&snapshot, &task_filter).map(|t| (t, desired_states.of(t)));
+        let found = all.filter(|(t, desired)| task_filter.matches(&snapshot, t, *desired));
+        let rendered = found.map(|(t, desired)| api.0.json_cache.task(&snapshot, t, desired));
+        json_bytes(StatusCode::OK, json_cache::list(rendered))
     };
     if is_long { crate::extensions::dry_run::run_bounded(permits, list).await } else { Ok(list()) }
 }
@@ -64,21 +67,24 @@ fn candidates<'a>(snapshot: &'a Snapshot, task_filter: &'a TaskFilter) -> Box<dy
 pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let found = lookup::task(&snapshot, id)?;
-    Ok(json_bytes(StatusCode::OK, api.0.json_cache.task(&snapshot, found)))
+    let desired = convert::DesiredStates::new(&snapshot).of(found);
+    Ok(json_bytes(StatusCode::OK, api.0.json_cache.task(&snapshot, found, desired)))
 }
 
 // === impl TaskFilter ===
 
 impl TaskFilter {
-    fn matches(&self, snapshot: &Snapshot, t: &Task) -> bool {
+    fn matches(&self, snapshot: &Snapshot, t: &Task, desired: TaskState) -> bool {
         let f = &self.filters;
         let is_current =
             |t: &Task| snapshot.service(&t.service_id).is_some_and(|s| control::is_up_to_date(snapshot, s, t));
-        (self.services.is_empty() || self.services.contains(&t.service_id))
+        // Docker deletes the task of a removed slot once it has ended, and clients wait for that.
+        !(t.parked.is_some() && t.status.state.is_terminal())
+            && (self.services.is_empty() || self.services.contains(&t.service_id))
             && (self.nodes.is_empty() || t.node_id.as_ref().is_some_and(|n| self.nodes.contains(n)))
             && f.any("id", |id| t.id.as_str().starts_with(id))
             && f.any("name", |name| t.name().starts_with(name))
-            && f.any("desired-state", |s| s.eq_ignore_ascii_case(t.desired.as_str()))
+            && f.any("desired-state", |s| s.eq_ignore_ascii_case(desired.as_str()))
             && convert::matches_runtime(f, &t.spec)
             && f.any("_up-to-date", |yes| is_on(yes) == is_current(t))
             && (!f.has("label") || labels(snapshot, t).is_some_and(|labels| f.labels("label", labels)))

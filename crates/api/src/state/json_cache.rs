@@ -2,7 +2,7 @@
 //! serialized.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use model::{ClusterId, Service, ServiceId, Task, TaskId};
+use model::{ClusterId, Service, ServiceId, Task, TaskId, TaskState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,8 +37,12 @@ impl JsonCache {
     }
 
     /// Returns the JSON of a task. The JSON also describes the task's networks. Those never change, so the task's
-    /// version is sufficient to detect an outdated entry.
-    pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task) -> Bytes {
+    /// version is sufficient to detect an outdated entry. The desired state to report can depend on other tasks, so the
+    /// JSON is cached only if `desired` is the stored state.
+    pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task, desired: TaskState) -> Bytes {
+        if desired != t.desired {
+            return encode(&crate::convert::task(snapshot, &Task { desired, ..t.clone() }));
+        }
         let exists = |id: &TaskId| snapshot.task(id).is_some();
         self.tasks.lock().get(&t.id, t.meta.version, exists, || encode(&crate::convert::task(snapshot, t)))
     }

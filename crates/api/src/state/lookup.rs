@@ -65,7 +65,8 @@ pub(crate) fn task<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<T
 
 /// Finds a volume by its full name.
 pub(crate) fn volume<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<Volume>, Failure> {
-    unique("volume", target, target.parse().ok().and_then(|name| snapshot.volume(&name)).into_iter())
+    let found = target.parse().ok().and_then(|name| snapshot.volume(&name));
+    unique("volume", target, found.into_iter().filter(|volume| !volume.is_forgotten()))
 }
 
 /// Parses a volume name. If the swarm has no record of the volume, the name must also follow Docker Engine's naming

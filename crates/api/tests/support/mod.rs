@@ -105,6 +105,8 @@ pub struct FakeSwarm {
     pub probes: Mutex<Vec<(NodeId, ProbeRequest)>>,
     /// The result that each node returns for every volume request. Nodes without an entry never respond.
     pub volume_results: Mutex<BTreeMap<NodeId, Result<VolumeResponse, VolumeFailure>>>,
+    /// The reasons why tasks cannot start, which every node reports.
+    pub start_obstacles: Mutex<Vec<String>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
 }
 
@@ -208,6 +210,9 @@ impl Swarm for FakeSwarm {
         report.ok_or_else(|| ExecError { status: 503, message: format!("node {node} is not available") })
     }
     async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
+        if matches!(request, VolumeRequest::CheckTasks { .. }) {
+            return Ok(VolumeResponse::Obstacles(self.start_obstacles.lock().clone()));
+        }
         self.volume_requests.lock().push((node.clone(), request));
         let Some(result) = self.volume_results.lock().get(node).cloned() else { return std::future::pending().await };
         result
@@ -367,6 +372,7 @@ impl World {
             reports: Mutex::default(),
             probes: Mutex::default(),
             volume_results: Mutex::default(),
+            start_obstacles: Mutex::default(),
             volume_requests: Mutex::default(),
         });
         let fixed = Arc::new(FixedEnv(Mutex::new(0x1234_5678_9abc_def0)));

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PATH: &str = "/swarmlite/alerts";
-/// The timeout of `alert test`. It gives the daemon enough time to send both the test alert and its resolution.
-const TEST_TIMEOUT: Duration = Duration::from_secs(90);
+/// The timeout of `alert test`. It gives the daemon enough time to send the test alert, its resolution and a
+/// heartbeat.
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 const VIEW: TableView = TableView {
     table: "{{.ID}}\t{{.Severity}}\t{{.State}}\t{{.Since}}\t{{.Notified}}\t{{.Message}}",
@@ -38,7 +39,7 @@ pub(crate) enum AlertCommand {
     /// List the swarm's current problems
     #[command(visible_alias = "list")]
     Ls(ShowArgs),
-    /// Send a test alert and its resolution to the webhook
+    /// Send a test alert and its resolution to the webhook, and a heartbeat to the monitor
     Test,
 }
 
@@ -48,6 +49,9 @@ pub(crate) struct AlertFlags {
     /// Secret that contains the URL of the webhook for alerts; an empty value removes the webhook
     #[arg(long, value_name = "secret")]
     alert_secret: Option<String>,
+    /// Secret that contains the heartbeat URL of an outside monitor; an empty value stops the heartbeats
+    #[arg(long, value_name = "secret")]
+    alert_heartbeat_secret: Option<String>,
     /// Format of alert messages ("slack", "ntfy", "alertmanager") (default "slack")
     #[arg(long, value_name = "string")]
     alert_format: Option<String>,
@@ -68,7 +72,14 @@ pub(crate) async fn run(ctx: &Context, command: AlertCommand) -> Result<(), CliE
         AlertCommand::Ls(args) => ls(ctx, &args).await,
         AlertCommand::Test => {
             ctx.client.send_slow("POST", &format!("{PATH}/test"), Default::default(), TEST_TIMEOUT).await?;
-            ctx.line("The webhook accepted a test alert and its resolution.")
+            let list: AlertList = ctx.client.get(PATH, &[]).await?;
+            if list.webhook.is_some() {
+                ctx.line("The webhook accepted a test alert and its resolution.")?;
+            }
+            if !list.heartbeat_secret.is_empty() {
+                ctx.line("The monitor accepted a heartbeat.")?;
+            }
+            Ok(())
         }
     }
 }
@@ -123,6 +134,7 @@ impl AlertFlags {
     pub(crate) fn apply(&self, labels: &mut BTreeMap<String, String>) {
         for (label, value) in [
             ("swarmlite.alert.secret", &self.alert_secret),
+            ("swarmlite.alert.heartbeat-secret", &self.alert_heartbeat_secret),
             ("swarmlite.alert.format", &self.alert_format),
             ("swarmlite.alert.delay", &self.alert_delay),
             ("swarmlite.alert.name", &self.alert_name),

@@ -289,6 +289,7 @@ async fn modify_node(
 ) -> Result<bool, CliError> {
     let mut node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, name).await?)), &[]).await?;
     let was_drained = node.spec.availability == "drain";
+    let labels = node.spec.labels.clone();
     if !change(&mut node.spec)? {
         return Ok(false);
     }
@@ -296,6 +297,11 @@ async fn modify_node(
     if plan.plan {
         plan::post(ctx, &path, &version, &node.spec, &[]).await?;
     } else {
+        if !was_drained && node.spec.availability == "drain" || node.spec.labels != labels {
+            // The update can evict tasks, so show what they leave behind. The update itself reports any error.
+            let report = plan::request(ctx, &path, &version, &node.spec, &[]).await.unwrap_or_default();
+            report.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
+        }
         ctx.client.post(&path, &version, &node.spec).await?;
         if !was_drained && node.spec.availability == "drain" {
             note_volumes(ctx, &node).await;

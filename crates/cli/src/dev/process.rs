@@ -42,6 +42,8 @@ pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, Process
         // All nodes use the same network directory, because they share the engine's single network driver.
         .arg("--network-dir")
         .arg(node.network_dir())
+        // A development cluster is short-lived, and may be on a tmpfs, where a reserve takes memory.
+        .env("SWARMLITE_RAFT_RESERVE", "0")
         // The daemon must not notify the systemd unit, if any, that runs this command.
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())

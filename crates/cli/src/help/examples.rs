@@ -153,6 +153,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("volume backups", "List the backups that you can restore", "db-data"),
     example("volume restore", "Restore the newest backup that is at least two hours old", "--at 2h db-data"),
     example("volume restore", "Restore the newest backup on another node", "--node node2 db-data"),
+    example("volume revert", "Continue from the copy that a move left on node1", "--node node1 db-data"),
     example("volume cancel", "Stop a move, and keep the volume on its current node", "db-data"),
     example("volume rm", "Delete the old copy after a move", "--stale db-data"),
     example("volume rm", "Delete all data of a volume that no service uses", "db-data"),

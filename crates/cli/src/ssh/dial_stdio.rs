@@ -26,6 +26,10 @@ pub(super) const EXIT_UNAVAILABLE: u8 = 69;
 pub(super) const EXIT_NO_LEADER: u8 = 75;
 /// The timeout for each of two checks: that the daemon is a manager, and that it can reach a leader.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which an open tunnel checks that the manager can still reach a leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// The number of consecutive failed checks after which the CLI is sent to another manager. An election is shorter.
+const MAX_FAILED_LEADER_CHECKS: u32 = 2;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Arguments of `dial-stdio`.
@@ -69,30 +73,64 @@ pub(crate) async fn run(ctx: &Context, args: DialStdioArgs) -> Result<(), CliErr
             Err(error) => return fail(EXIT_UNAVAILABLE, &error.to_string()),
         }
     }
-    // Check that the leader is reachable. This read omits the `stale` query parameter, so it succeeds only if the
-    // leader confirms it.
-    if args.require_manager
-        && !matches!(tokio::time::timeout(PING_TIMEOUT, ctx.client.get_raw("/swarm", &[])).await, Ok(Ok(_)))
-    {
+    if args.require_manager && !reaches_leader(&ctx.client).await {
         return fail(EXIT_NO_LEADER, "it has no contact with a leader");
     }
     ctx.out(READY_LINE)?;
     let tasks = Tasks::new();
-    let result = serve(tokio::io::join(tokio::io::stdin(), tokio::io::stdout()), &ctx.client, &tasks).await;
+    // Either flag shows that the CLI uses a context, which may list other managers.
+    let is_from_context = args.require_manager || args.swarm_id.is_some();
+    let leader_lost = async {
+        if is_from_context { wait_until_leader_is_lost(&ctx.client).await } else { std::future::pending().await }
+    };
+    let result =
+        serve(tokio::io::join(tokio::io::stdin(), tokio::io::stdout()), &ctx.client, &tasks, leader_lost).await;
     tasks.stop();
     result
 }
 
+/// Returns whether the daemon can reach a leader. This read omits the `stale` query parameter, so it succeeds only if
+/// the leader confirms it.
+async fn reaches_leader(client: &Client) -> bool {
+    matches!(tokio::time::timeout(PING_TIMEOUT, client.get_raw("/swarm", &[])).await, Ok(Ok(_)))
+}
+
+async fn wait_until_leader_is_lost(client: &Client) {
+    let mut failures = 0;
+    while failures < MAX_FAILED_LEADER_CHECKS {
+        tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+        failures = if reaches_leader(client).await { 0 } else { failures + 1 };
+    }
+}
+
 /// Connects each stream of the tunnel to the daemon. Closes the tunnel if the daemon is unreachable, so that the CLI
 /// fails over to another manager for its next request.
-pub(super) async fn serve(tunnel: impl Stream, client: &Client, tasks: &Tasks) -> Result<(), CliError> {
+///
+/// When `leader_lost` resolves, the tunnel accepts no new streams, with the same effect. Open streams continue, because
+/// a terminal session or a followed log needs no leader.
+pub(super) async fn serve(
+    tunnel: impl Stream,
+    client: &Client,
+    tasks: &Tasks,
+    leader_lost: impl Future<Output = ()>,
+) -> Result<(), CliError> {
     let broken = |error: h2::Error| CliError::text(format!("the tunnel failed: {error}"));
     let mut builder = h2::server::Builder::new();
     // A browser that leaves a dashboard page cancels many requests at once, which must not end the tunnel.
     builder.max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
     builder.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(TUNNEL_WINDOW_BYTES);
     let mut connection = builder.handshake::<_, Bytes>(tunnel).await.map_err(broken)?;
-    while let Some(accepted) = connection.accept().await {
+    let mut leader_lost = std::pin::pin!(futures::FutureExt::fuse(leader_lost));
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = &mut leader_lost => {
+                connection.graceful_shutdown();
+                continue;
+            }
+            accepted = connection.accept() => accepted,
+        };
+        let Some(accepted) = accepted else { return Ok(()) };
         let (request, mut respond) = accepted.map_err(broken)?;
         let daemon = client.connect().await?;
         // This fails if the CLI has already canceled the stream.
@@ -100,7 +138,6 @@ pub(super) async fn serve(tunnel: impl Stream, client: &Client, tasks: &Tasks) -
         tasks
             .spawn("tunneled connection", relay(Reader::Open(request.into_body(), Bytes::new()), Writer(body), daemon));
     }
-    Ok(())
 }
 
 /// Copies both directions independently, until both have ended or the CLI cancels the stream.

@@ -200,13 +200,16 @@ mod tests {
     use tokio::net::UnixListener;
 
     #[tokio::test]
-    async fn streams_are_independent_and_support_half_close() {
+    async fn streams_are_independent_support_half_close_and_outlive_the_leader() {
         let (directory, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
         let socket = directory.path().join("s");
         let listener = UnixListener::bind(&socket).unwrap();
         let client = Client::new(Host::Unix(socket), None, Arc::new(seams::real::TokioNet), tasks.clone());
         let ((near, far), relays) = (tokio::io::duplex(64 << 10), tasks.clone());
-        tasks.spawn("dial-stdio", async move { drop(serve(far, &client, &relays).await) });
+        let (lose_leader, leader_lost) = tokio::sync::oneshot::channel::<()>();
+        tasks.spawn("dial-stdio", async move {
+            drop(serve(far, &client, &relays, async { drop(leader_lost.await) }).await)
+        });
         let (link, connection) = handshake(near).await.unwrap();
         tasks.spawn("tunnel", async move { drop(connection.await) });
         let open = async || {
@@ -215,6 +218,15 @@ mod tests {
         };
         let (idle, mut idle_daemon) = open().await;
         let (mut stream, mut daemon) = open().await;
+
+        // Without a leader, the link becomes unusable, so the next request chooses a manager again.
+        drop(lose_leader);
+        let closed = async {
+            while link.clone().ready().await.is_ok() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), closed).await.expect("the link closes");
 
         // Send more than one flow-control window, then half-close. The daemon echoes the data only after EOF.
         let sent = vec![7; STREAM_WINDOW_BYTES as usize + 1];

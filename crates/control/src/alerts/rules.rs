@@ -1,8 +1,8 @@
-//! The rules that derive the swarm's current problems from a snapshot.
+//! The alert rules that need only a snapshot and the state of the Raft group.
 
 use super::capacity::missing_capacity;
 use super::condition::{AlertKind, Condition};
-use super::services;
+use super::{cluster, jobs, services, updates, volumes};
 use crate::backup_health::{self, BackupHealth};
 use crate::managers::quorum::RaftGroup;
 use crate::orchestrator::eligibility::down_since;
@@ -19,17 +19,21 @@ const CERTIFICATE_FAILURES_MIN: u32 = 3;
 /// A failing renewal is critical if the certificate expires within this time.
 const CERTIFICATE_CRITICAL_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Returns the current problems, critical ones first, with at most one per alert key. `delay` is the swarm's setting
-/// for how long a problem must last before its alert fires.
+/// Returns the problems that the stored state shows. Several can have the same alert key. `delay` is the swarm's
+/// setting for how long a problem must last before its alert fires.
 pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
     let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay)).collect();
     all.extend(quorum(snapshot, managers, delay));
     all.extend(capacity(snapshot, delay));
+    all.extend(cluster::conditions(snapshot, managers, delay, now));
+    all.extend(volumes::conditions(snapshot, delay));
     for service in snapshot.services() {
         let exit_loop = services::exit_loop(snapshot, service, delay, now);
         let degraded = exit_loop.or_else(|| services::degraded(snapshot, service, delay, now));
         all.extend(degraded.or_else(|| services::slow_crash_loop(snapshot, service, now)));
         all.extend(services::failed_update(service, now).or_else(|| services::stalled_canary(snapshot, service, now)));
+        all.extend(updates::conditions(snapshot, service, delay, now));
+        all.extend(jobs::conditions(snapshot, service, delay));
     }
     for (host, order) in certificate_health::failing(snapshot) {
         let is_critical = order.expires_at.is_some_and(|at| at.since(now) < CERTIFICATE_CRITICAL_VALIDITY);
@@ -45,9 +49,6 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
             all.extend(backup(volume.id.as_str(), backup_health::of_volume(snapshot, volume, now), delay));
         }
     }
-    all.sort_by(|a, b| (!a.is_critical, &a.key).cmp(&(!b.is_critical, &b.key)));
-    // Nodes with the same host name produce duplicate keys.
-    all.dedup_by(|a, b| a.key == b.key);
     all
 }
 
@@ -60,9 +61,10 @@ fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Conditio
     if node.spec.availability == Availability::Drain {
         return None;
     }
+    let advice = cluster::unlock_advice(snapshot, node);
     let summary = match node.status.message.as_str() {
-        "" => format!("node {name} is down"),
-        reason => format!("node {name} is down: {reason}"),
+        "" => format!("node {name} is down{advice}"),
+        reason => format!("node {name} is down: {reason}{advice}"),
     };
     Some(Condition { since: Some(down_since(node)), ..Condition::new(AlertKind::NodeDown.key(name), summary, delay) })
 }

@@ -4,7 +4,7 @@
 //! are timed per replica slot, so that rolling updates do not raise alerts. An update can keep a service one replica
 //! short for an hour, but each slot is empty only briefly.
 
-use super::condition::{AlertKind, Condition};
+use super::condition::{AlertKind, Condition, STARTUP_GRACE};
 use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
 use crate::orchestrator::restart::restart_delay;
 use crate::planning::slot::{self, Slot};
@@ -22,11 +22,8 @@ const SLOW_CRASH_WINDOW: Duration = Duration::from_secs(30 * 60);
 /// A task counts toward an [`exit_loop`] only if both its run time and its restart delay are within this limit. A task
 /// that cycles more slowly is assumed to do periodic work.
 const QUICK_EXIT: Duration = Duration::from_secs(10);
-/// How long a task may take to pull its image, wait for its dependencies and become healthy. A task that replaces a
-/// failed task gets no such grace period.
-const STARTUP_GRACE: Duration = Duration::from_secs(600);
 /// How long the alert for an automatic rollback lasts if the service is not deployed again.
-const ROLLBACK_ALERT_DURATION: Duration = Duration::from_secs(24 * 3600);
+pub(super) const ROLLBACK_ALERT_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// A slot without a stable running task.
 struct SlotOutage<'a> {

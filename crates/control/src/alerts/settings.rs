@@ -1,7 +1,7 @@
-//! The alert settings of the swarm. They are stored in swarm labels, except for the webhook's URL, which is stored in a
-//! secret.
+//! The alert settings of the swarm. They are stored in swarm labels, except for the URLs of the webhook and the
+//! heartbeat, which are stored in secrets.
 
-use super::condition::AlertKind;
+use super::condition::{AlertKind, OVERFLOW_SUBJECT};
 use crate::backup_settings::parse_duration;
 use model::AlertKey;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +9,13 @@ use std::time::Duration;
 use store::{Kind, Snapshot};
 
 const SECRET: &str = crate::change::secret::ALERT_SECRET_LABEL;
+const HEARTBEAT: &str = crate::change::secret::HEARTBEAT_SECRET_LABEL;
 const FORMAT: &str = "swarmlite.alert.format";
 const DELAY: &str = "swarmlite.alert.delay";
 const NAME: &str = "swarmlite.alert.name";
 const MUTE: &str = "swarmlite.alert.mute";
 /// The swarm labels of the alert settings.
-pub const LABELS: [&str; 5] = [SECRET, FORMAT, DELAY, NAME, MUTE];
+pub const LABELS: [&str; 6] = [SECRET, HEARTBEAT, FORMAT, DELAY, NAME, MUTE];
 
 const DELAY_DEFAULT: Duration = Duration::from_secs(60);
 const NAME_BYTES_MAX: usize = 63;
@@ -25,6 +26,8 @@ const URL_BYTES_MAX: usize = 2048;
 pub struct AlertSettings {
     /// The name of the secret that holds the webhook's URL.
     pub secret: Option<String>,
+    /// The name of the secret that holds the heartbeat URL.
+    pub heartbeat_secret: Option<String>,
     /// The format of messages.
     pub format: WebhookFormat,
     /// How long a problem must persist before its alert fires. The alert resolves once the problem has been absent for
@@ -71,9 +74,21 @@ pub fn parse_url(name: &str, data: &[u8]) -> Result<String, String> {
         return Ok(url.to_owned());
     }
     Err(format!(
-        "invalid alert secret {name}: it must contain only the webhook's http:// or https:// URL, of at most \
+        "invalid alert secret {name}: it must contain only an http:// or https:// URL, of at most \
          {URL_BYTES_MAX} characters"
     ))
+}
+
+/// Returns the URL in the secret `name`, and the version of the secret.
+fn read_url(snapshot: &Snapshot, name: &str) -> (Result<String, String>, u64) {
+    let secret = snapshot.named(Kind::Secret, name).and_then(|secret| secret.dependency());
+    let url = match secret.as_ref().and_then(|secret| snapshot.payload(&secret.payload_id())) {
+        Some(payload) => parse_url(name, payload.data.expose()),
+        None => {
+            Err(format!("the alert secret {name} does not exist: create it with `swarmlite secret create {name} FILE`"))
+        }
+    };
+    (url, secret.map_or(0, |secret| secret.meta.version))
 }
 
 // === impl AlertSettings ===
@@ -81,7 +96,14 @@ pub fn parse_url(name: &str, data: &[u8]) -> Result<String, String> {
 impl Default for AlertSettings {
     fn default() -> Self {
         let format = WebhookFormat::Slack;
-        AlertSettings { secret: None, format, delay: DELAY_DEFAULT, name: None, muted: BTreeSet::new() }
+        AlertSettings {
+            secret: None,
+            heartbeat_secret: None,
+            format,
+            delay: DELAY_DEFAULT,
+            name: None,
+            muted: BTreeSet::new(),
+        }
     }
 }
 
@@ -103,11 +125,11 @@ impl AlertSettings {
             format!("invalid swarm label {label} ({flag}): expected {expected}")
         };
         let mut settings = AlertSettings::default();
-        if let Some(secret) = get(SECRET) {
-            if secret.parse::<model::DependencyName>().is_err() {
-                return Err(invalid(SECRET, "the name of a secret that contains the URL, and not the URL itself"));
+        for (label, setting) in [(SECRET, &mut settings.secret), (HEARTBEAT, &mut settings.heartbeat_secret)] {
+            if get(label).is_some_and(|secret| secret.parse::<model::DependencyName>().is_err()) {
+                return Err(invalid(label, "the name of a secret that contains the URL, and not the URL itself"));
             }
-            settings.secret = Some(secret.to_owned());
+            *setting = get(label).map(str::to_owned);
         }
         if let Some(name) = get(FORMAT) {
             let format = WebhookFormat::ALL.into_iter().find(|format| format.as_str() == name);
@@ -133,27 +155,35 @@ impl AlertSettings {
         Ok(settings)
     }
 
-    /// Returns true if the alert must not be sent.
+    /// Returns true if the alert must not be sent. The summary of omitted alerts is muted only with its whole kind.
     pub fn mutes(&self, key: &AlertKey) -> bool {
-        self.muted.contains(&key.kind) || self.muted.contains(&format!("{}:{}", key.kind, key.subject))
+        self.muted.contains(&key.kind)
+            || (key.subject != OVERFLOW_SUBJECT && self.muted.contains(&format!("{}:{}", key.kind, key.subject)))
     }
 
     /// Returns the webhook, or `None` if the settings name no secret.
     pub fn webhook(&self, snapshot: &Snapshot) -> Option<Webhook> {
         let (name, cluster) = (self.secret.as_ref()?, snapshot.cluster()?);
-        let secret = snapshot.named(Kind::Secret, name).and_then(|secret| secret.dependency());
-        let url = match secret.as_ref().and_then(|secret| snapshot.payload(&secret.payload_id())) {
-            Some(payload) => parse_url(name, payload.data.expose()),
-            None => Err(format!(
-                "the alert secret {name} does not exist: create it with `swarmlite secret create {name} FILE`"
-            )),
-        };
+        let (url, secret_version) = read_url(snapshot, name);
         Some(Webhook {
             url,
             format: self.format,
             swarm: self.name.clone().unwrap_or_else(|| format!("swarm-{:.6}", cluster.id.as_str())),
-            version: cluster.meta.last_user_change().max(secret.map_or(0, |secret| secret.meta.version)),
+            version: cluster.meta.last_user_change().max(secret_version),
         })
+    }
+
+    /// Returns the heartbeat URL or the reason why the secret does not provide one, or `None` if the settings name no
+    /// secret. The URL is a credential.
+    pub fn heartbeat_url(&self, snapshot: &Snapshot) -> Option<Result<String, String>> {
+        Some(read_url(snapshot, self.heartbeat_secret.as_ref()?).0)
+    }
+
+    /// Describes a setting that release 0.2.0 does not understand, if there is one.
+    pub fn format_4_setting(&self) -> Option<String> {
+        let mut kinds = self.muted.iter().filter_map(|entry| AlertKind::parse(entry.split(':').next()?));
+        let mute = kinds.find(|kind| !kind.is_before_format_4()).map(|kind| format!("mute {}", kind.as_str()));
+        mute.or_else(|| self.heartbeat_secret.as_ref().map(|_| "set a heartbeat URL".to_owned()))
     }
 }
 

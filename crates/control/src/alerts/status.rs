@@ -1,11 +1,9 @@
 //! Builds the list of alerts that the API returns. Any manager can compute the list from its snapshot, even if no
 //! webhook is configured.
 
-use super::condition::Condition;
-use super::rules::conditions;
+use super::condition::{Condition, OVERFLOW_SUBJECT};
+use super::problems::{AlertInputs, problems};
 use super::settings::AlertSettings;
-use super::tracker::OVERFLOW_SUBJECT;
-use crate::managers::quorum::RaftGroup;
 use model::{Alert, AlertKey, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,15 +43,14 @@ pub enum AlertPhase {
 }
 
 /// Returns the most urgent alerts, and the number of alerts that were omitted.
-pub fn list(snapshot: &Snapshot, managers: &RaftGroup, now: Timestamp) -> (Vec<AlertStatus>, usize) {
+pub fn list(snapshot: &Snapshot, inputs: &AlertInputs, now: Timestamp) -> (Vec<AlertStatus>, usize) {
     let settings = AlertSettings::of(snapshot);
     let stored = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.alerts.alerts);
     let mut stored: BTreeMap<AlertKey, &Alert> = stored.map(|alert| (alert.key.clone(), alert)).collect();
     let mut all = Vec::new();
-    for condition in conditions(snapshot, managers, settings.delay, now) {
+    for condition in problems(snapshot, inputs, settings.delay, now) {
         let alert = stored.remove(&condition.key);
-        let is_due = condition.since.map_or(condition.wait < Duration::MAX, |since| now.since(since) >= condition.wait);
-        let phase = match alert.is_some() || is_due {
+        let phase = match alert.is_some() || condition.is_due(now) {
             _ if settings.mutes(&condition.key) => AlertPhase::Muted,
             true => AlertPhase::Firing,
             false => AlertPhase::Pending,

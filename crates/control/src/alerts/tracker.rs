@@ -3,13 +3,17 @@
 //! A [`Condition`] is a current problem. If it lasts long enough, the leader stores an [`Alert`] for it. The timers are
 //! kept in memory, so a brief problem causes no Raft write. A leader change restarts the timers. This can delay a
 //! webhook message, but does not duplicate or lose one.
+//!
+//! The number of stored alerts is limited. The leader keeps the excess in memory, and stores one summary per kind in
+//! its place. The summary is sent again whenever an omitted alert fires, so no new problem is silent. A new leader does
+//! not know which alerts the summary covered, and therefore repeats it once.
 
-use super::condition::{AlertKind, Condition, one_line};
-use super::rules::conditions;
+use super::condition::{AlertKind, Condition, OVERFLOW_SUBJECT, one_line};
+use super::problems::{AlertInputs, problems};
 use super::settings::{AlertSettings, Webhook};
-use crate::managers::quorum::RaftGroup;
 use model::{Alert, AlertKey, AlertState, DeliveryFailure, Timestamp};
 use seams::Backoff;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
@@ -17,8 +21,10 @@ use store::Snapshot;
 /// The maximum number of stored alerts of one kind. Alerts beyond the limit are replaced by one summary alert that says
 /// how many were omitted.
 pub const ALERTS_PER_KIND_MAX: usize = 30;
-/// The subject of the summary alert that replaces the alerts beyond [`ALERTS_PER_KIND_MAX`].
-pub(super) const OVERFLOW_SUBJECT: &str = "(others)";
+/// The maximum number of stored alerts of all kinds, not counting the summaries.
+pub const ALERTS_MAX: usize = 270;
+/// The number of omitted alerts that a summary names.
+const NAMED_MAX: usize = 5;
 /// How long to collect alert changes, so that related changes go into one message. The swarm's alert delay is used
 /// instead if it is shorter.
 const GROUP_WAIT: Duration = Duration::from_secs(10);
@@ -34,10 +40,18 @@ pub struct AlertTracker {
     /// The current conditions that have lasted long enough to fire. A condition stays due even if its `since` or `wait`
     /// changes later.
     due: BTreeSet<AlertKey>,
-    /// When the condition of each stored alert disappeared.
+    /// The alerts that have fired but are not stored. Their messages are empty.
+    omitted: BTreeMap<AlertKey, OmittedAlert>,
+    /// When the condition of each alert disappeared.
     cleared_at: BTreeMap<AlertKey, Timestamp>,
     /// When the current [`GROUP_WAIT`] period began, or `None` if no alert is due to fire or resolve.
     group_started_at: Option<Timestamp>,
+}
+
+#[derive(Debug)]
+struct OmittedAlert {
+    alert: Alert,
+    fired_at: Timestamp,
 }
 
 /// The reason why the webhook did not accept a message.
@@ -79,25 +93,19 @@ pub fn after_delivery(
     AlertState { failure: Some(failure), ..state.clone() }
 }
 
-/// Limits the conditions of each kind to [`ALERTS_PER_KIND_MAX`], and replaces the excess with one summary condition
-/// per kind. A condition that already has a stored alert is always kept.
-fn limit(conditions: Vec<Condition>, stored: &BTreeMap<AlertKey, Alert>, now: Timestamp) -> Vec<Condition> {
-    let (mut kept, mut new): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|c| stored.contains_key(&c.key));
-    let remaining = |c: &Condition| c.since.unwrap_or(now).plus(c.wait).since(now);
-    new.sort_by_key(remaining);
-    for kind in AlertKind::ALL {
-        let used = stored.keys().filter(|key| key.kind == kind.as_str() && key.subject != OVERFLOW_SUBJECT).count();
-        let mut of_kind = new.iter().filter(|c| c.key.kind == kind.as_str() && c.key.subject != OVERFLOW_SUBJECT);
-        kept.extend(of_kind.by_ref().take(ALERTS_PER_KIND_MAX.saturating_sub(used)).cloned());
-        if let Some(first) = of_kind.next() {
-            let summary = format!("too many {} alerts to list: {} more omitted", kind.as_str(), of_kind.count() + 1);
-            kept.push(Condition { key: kind.key(OVERFLOW_SUBJECT), summary, task: None, ..first.clone() });
-        }
-    }
-    kept
+/// Returns true if an alert with this key can be stored.
+fn has_room(stored: &BTreeMap<AlertKey, Alert>, key: &AlertKey) -> bool {
+    let individual = || stored.keys().filter(|key| key.subject != OVERFLOW_SUBJECT);
+    stored.contains_key(key)
+        || (individual().filter(|other| other.kind == key.kind).count() < ALERTS_PER_KIND_MAX
+            && individual().count() < ALERTS_MAX)
 }
 
-/// Returns true if the stored alert already reports the condition.
+fn summary_key(kind: &str) -> AlertKey {
+    AlertKey { kind: kind.to_owned(), subject: OVERFLOW_SUBJECT.to_owned() }
+}
+
+/// Returns true if the alert already reports the condition.
 fn covers(alert: &Alert, condition: &Condition) -> bool {
     let is_another_update =
         alert.key.kind == AlertKind::UpdateFailed.as_str() && condition.since.is_some_and(|since| since > alert.since);
@@ -108,7 +116,7 @@ fn covers(alert: &Alert, condition: &Condition) -> bool {
 
 impl AlertTracker {
     /// Advances the timers. Returns the new alert state for the leader to store, or `None` if it is unchanged.
-    pub fn step(&mut self, snapshot: &Snapshot, managers: &RaftGroup, now: Timestamp) -> Option<AlertState> {
+    pub fn step(&mut self, snapshot: &Snapshot, inputs: &AlertInputs, now: Timestamp) -> Option<AlertState> {
         let (before, settings) = (&snapshot.cluster()?.alerts, AlertSettings::of(snapshot));
         if settings.secret.is_none() {
             *self = AlertTracker::default();
@@ -116,12 +124,22 @@ impl AlertTracker {
         }
         let unmuted = before.alerts.iter().filter(|alert| !settings.mutes(&alert.key));
         let mut alerts: BTreeMap<AlertKey, Alert> = unmuted.map(|alert| (alert.key.clone(), alert.clone())).collect();
-        let mut current = conditions(snapshot, managers, settings.delay, now);
-        current.retain(|c| !settings.mutes(&c.key) && c.key.kind != AlertKind::QuorumLost.as_str());
-        let mut current = limit(current, &alerts, now);
-        self.observe(&current, &alerts, now);
-        current.retain(|c| !alerts.get(&c.key).is_some_and(|alert| covers(alert, c)));
-        self.due = current.iter().filter(|c| self.is_due(c, now)).map(|c| c.key.clone()).collect();
+        let mut current = problems(snapshot, inputs, settings.delay, now);
+        let unsent = [AlertKind::QuorumLost, AlertKind::WebhookFailing].map(AlertKind::as_str);
+        current.retain(|c| !settings.mutes(&c.key) && !unsent.contains(&c.key.kind.as_str()));
+        self.observe(&current, &alerts, settings.delay, now);
+        // An omitted alert fires again as soon as it can be stored, so that its resolution can be sent.
+        let mut room: BTreeMap<&str, bool> = BTreeMap::new();
+        let mut unreported: Vec<&Condition> = Vec::new();
+        for condition in &current {
+            let key = &condition.key;
+            let mut is_full = || !*room.entry(key.kind.as_str()).or_insert_with(|| has_room(&alerts, key));
+            let alert = alerts.get(key).or_else(|| self.omitted.get(key).filter(|_| is_full()).map(|o| &o.alert));
+            if !alert.is_some_and(|alert| covers(alert, condition)) {
+                unreported.push(condition);
+            }
+        }
+        self.due = unreported.iter().filter(|c| self.is_due(c, now)).map(|c| c.key.clone()).collect();
 
         let has_change = !self.due.is_empty() || self.cleared_at.values().any(|at| at.plus(settings.delay) <= now);
         self.group_started_at = has_change.then(|| self.group_started_at.unwrap_or(now).min(now));
@@ -133,17 +151,8 @@ impl AlertTracker {
                     (alert.resolved_at, alert.is_delivered) = (Some(*at), false);
                 }
             }
-            for condition in current.iter().filter(|c| self.is_due(c, horizon)) {
-                let alert = Alert {
-                    key: condition.key.clone(),
-                    is_critical: condition.is_critical,
-                    message: condition.message(snapshot, now),
-                    since: self.since(condition),
-                    resolved_at: None,
-                    is_delivered: false,
-                };
-                alerts.insert(condition.key.clone(), alert);
-            }
+            unreported.retain(|c| self.is_due(c, horizon));
+            self.fire(snapshot, &unreported, &mut alerts, now);
             self.group_started_at = None;
         }
         let failure = before.failure.clone().filter(|_| alerts.values().any(|alert| !alert.is_delivered));
@@ -151,14 +160,70 @@ impl AlertTracker {
         (after != *before).then_some(after)
     }
 
-    /// Records when conditions appear and disappear.
-    fn observe(&mut self, current: &[Condition], stored: &BTreeMap<AlertKey, Alert>, now: Timestamp) {
+    /// Stores an alert for each condition, or else covers it with the summary of its kind.
+    fn fire(
+        &mut self,
+        snapshot: &Snapshot,
+        due: &[&Condition],
+        stored: &mut BTreeMap<AlertKey, Alert>,
+        now: Timestamp,
+    ) {
+        // The first newly omitted condition of each kind. Critical conditions come first.
+        let mut examples: BTreeMap<&str, &Condition> = BTreeMap::new();
+        let mut full: BTreeSet<&str> = BTreeSet::new();
+        for &condition in due {
+            let (key, is_critical, since) = (&condition.key, condition.is_critical, self.since(condition));
+            let (kind, alert) = (key.kind.as_str(), Alert { key: key.clone(), is_critical, since, ..Alert::default() });
+            if stored.contains_key(key) || (!full.contains(kind) && has_room(stored, key)) {
+                self.omitted.remove(key);
+                stored.insert(key.clone(), Alert { message: condition.message(snapshot, now), ..alert });
+                continue;
+            }
+            full.insert(kind);
+            if !self.omitted.get(key).is_some_and(|omitted| covers(&omitted.alert, condition)) {
+                self.omitted.insert(key.clone(), OmittedAlert { alert, fired_at: now });
+                examples.entry(kind).or_insert(condition);
+            }
+        }
+        for (kind, example) in examples {
+            let mut omitted: Vec<&OmittedAlert> = self.omitted.values().filter(|o| o.alert.key.kind == kind).collect();
+            omitted.sort_by_key(|o| Reverse((o.fired_at, o.alert.since)));
+            let names: Vec<&str> = omitted.iter().take(NAMED_MAX).map(|o| o.alert.key.subject.as_str()).collect();
+            let (count, names, example) = (omitted.len(), names.join(", "), example.message(snapshot, now));
+            let message =
+                format!("too many {kind} alerts to list: {count} more omitted; most recent: {names}; {example}");
+            // The start time is that of the newest alert, so that a receiver does not discard a new summary as a duplicate.
+            let summary = Alert {
+                key: summary_key(kind),
+                is_critical: omitted.iter().any(|o| o.alert.is_critical),
+                message: one_line(&message),
+                since: omitted.first().map_or(now, |o| o.alert.since),
+                ..Alert::default()
+            };
+            stored.insert(summary.key.clone(), summary);
+        }
+    }
+
+    /// Records when conditions appear and disappear, and forgets the omitted alerts that have ended.
+    fn observe(&mut self, current: &[Condition], stored: &BTreeMap<AlertKey, Alert>, delay: Duration, now: Timestamp) {
         let started = |timers: &BTreeMap<AlertKey, Timestamp>, key: &AlertKey| {
             (key.clone(), timers.get(key).map_or(now, |at| now.min(*at)))
         };
         self.seen_at = current.iter().map(|condition| started(&self.seen_at, &condition.key)).collect();
-        let cleared = stored.values().filter(|a| a.resolved_at.is_none() && !self.seen_at.contains_key(&a.key));
-        self.cleared_at = cleared.map(|alert| started(&self.cleared_at, &alert.key)).collect();
+        let has_ended = |key: &AlertKey| self.cleared_at.get(key).is_some_and(|at| at.plus(delay) <= now);
+        let has_summary = |key: &AlertKey| stored.get(&summary_key(&key.kind)).is_some_and(|a| a.resolved_at.is_none());
+        self.omitted.retain(|key, _| has_summary(key) && (!has_ended(key) || self.seen_at.contains_key(key)));
+        // A summary lasts while a problem of its kind needs an alert and has no stored one.
+        let needs_alert = |c: &&Condition| c.is_due(now) || self.omitted.contains_key(&c.key);
+        let unstored = current.iter().filter(needs_alert).filter(|c| !stored.contains_key(&c.key));
+        let unstored: BTreeSet<&str> = unstored.map(|c| c.key.kind.as_str()).collect();
+        let is_present = |key: &AlertKey| match key.subject == OVERFLOW_SUBJECT {
+            true => unstored.contains(key.kind.as_str()),
+            false => self.seen_at.contains_key(key),
+        };
+        let firing = stored.values().filter(|alert| alert.resolved_at.is_none()).map(|alert| &alert.key);
+        let cleared = firing.chain(self.omitted.keys()).filter(|key| !is_present(key));
+        self.cleared_at = cleared.map(|key| started(&self.cleared_at, key)).collect();
     }
 
     fn since(&self, condition: &Condition) -> Timestamp {

@@ -11,6 +11,7 @@ mod autoscaler;
 pub mod driver;
 mod policy;
 mod recommendation;
+mod saturation;
 
 pub use autoscaler::Autoscaler;
 pub use model::AUTOSCALE_LABEL as LABEL;
@@ -20,3 +21,4 @@ pub use recommendation::describe_load;
 pub(crate) use autoscaler::{Restriction, restriction, sleep_obstacle};
 pub(crate) use policy::{set_bounded_count, validate};
 pub(crate) use recommendation::ProxyCoverage;
+pub(crate) use saturation::saturated_services;

@@ -102,6 +102,8 @@ fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> 
         generic: Vec::new(),
         attachments: Vec::new(),
         required_volumes: Vec::new(),
+        inherited_volumes: model::AnonymousVolumes::new(),
+        parked: None,
         desired: if is_done { TaskState::Complete } else { TaskState::Shutdown },
         run_after: None,
         failures: 0,

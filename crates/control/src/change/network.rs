@@ -89,10 +89,33 @@ fn build_network(
 }
 
 /// Removes a network. If a service starts to use it concurrently, the transaction fails with `Conflict::Referenced`.
+/// Apply [`prepare_removal`] first.
 ///
 /// # Errors
 /// Fails if services, tasks or containers are attached to it.
 pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Transaction, Rejection> {
+    check_unused(state, network)?;
+    let (id, mut tx) = (ObjectId::from(&network.id), Transaction::new(now));
+    tx.check(Check::Unreferenced { id: id.clone() });
+    tx.remove(id, network.meta.version);
+    Ok(tx)
+}
+
+/// Releases the network's VIPs that services no longer need, if the control loops have not done so yet. This is a
+/// separate transaction, so that [`remove`] can require that no service at all refers to the network.
+///
+/// # Errors
+/// As for [`remove`].
+pub fn prepare_removal(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Transaction, Rejection> {
+    check_unused(state, network)?;
+    let mut tx = Transaction::new(now);
+    for service in crate::allocator::ingress::without_virtual_ips(state, network) {
+        tx.update(service);
+    }
+    Ok(tx)
+}
+
+fn check_unused(state: &Snapshot, network: &Network) -> Result<(), Rejection> {
     if let Some(user) = state.services().find(|s| network.spec.ingress && s.needs_ingress()) {
         return Err(Rejection::IngressInUse(user.id.clone()));
     }
@@ -115,16 +138,7 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
         });
         return Err(Rejection::NetworkInUse { network: network.id.clone(), by: by.clone(), container });
     }
-    let mut tx = Transaction::new(now);
-    // The control loops may not have released the VIPs that services no longer need, so release them here.
-    for service in crate::allocator::ingress::without_virtual_ips(state, network) {
-        tx.update(service);
-    }
-    if tx.is_empty() {
-        tx.check(Check::Unreferenced { id: id.clone() });
-    }
-    tx.remove(id, network.meta.version);
-    Ok(tx)
+    Ok(())
 }
 
 fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> Result<Vec<Subnet>, SubnetError> {

@@ -11,6 +11,8 @@ use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 /// The swarm label that names the secret with the alert webhook. It is defined here because `alerts` depends on this
 /// module.
 pub(crate) const ALERT_SECRET_LABEL: &str = "swarmlite.alert.secret";
+/// The swarm label that names the secret with the heartbeat URL.
+pub(crate) const HEARTBEAT_SECRET_LABEL: &str = "swarmlite.alert.heartbeat-secret";
 
 /// A request to update a secret or config.
 #[derive(Debug, Clone)]
@@ -100,8 +102,10 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     let (kind, name) = kind_and_name(old);
     let is_backup_secret = SwarmBackup::of(state).is_some_and(|settings| settings.secret == name);
     let acme_flag = AcmeSettings::of(state).secrets().find(|(secret, _)| *secret == name).map(|(_, flag)| flag);
-    let alert_secret = state.cluster().and_then(|cluster| cluster.spec.labels.get(ALERT_SECRET_LABEL));
-    let swarm_flag = acme_flag.or(alert_secret.filter(|secret| secret.trim() == name).map(|_| "--alert-secret"));
+    let is_named_by =
+        |label: &str| state.cluster().and_then(|c| c.spec.labels.get(label)).is_some_and(|s| s.trim() == name);
+    let alert_flags = [(ALERT_SECRET_LABEL, "--alert-secret"), (HEARTBEAT_SECRET_LABEL, "--alert-heartbeat-secret")];
+    let swarm_flag = acme_flag.or(alert_flags.into_iter().find(|(label, _)| is_named_by(label)).map(|(_, flag)| flag));
     if kind == Kind::Secret && (is_backup_secret || swarm_flag.is_some()) {
         return Err(Rejection::InUse(InUse {
             kind,

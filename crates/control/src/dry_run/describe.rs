@@ -94,6 +94,7 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     labels(&b.labels, &a.labels, &mut out);
     out.extend(task(&b.task, &a.task));
     let others = [
+        ("registry credentials", b.task.registry_auth() != a.task.registry_auth()),
         ("update configuration", b.update != a.update),
         ("rollback configuration", b.rollback != a.rollback),
         ("published ports", b.endpoint != a.endpoint),

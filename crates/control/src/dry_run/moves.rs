@@ -58,6 +58,7 @@ fn start_drain_move(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
         stopped_at: Some(now),
         released_at: None,
         outcome: None,
+        details: model::OperationDetails::default(),
     });
     Some(transaction)
 }

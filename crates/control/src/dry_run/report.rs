@@ -56,6 +56,7 @@ pub(super) fn compare(
     }));
     let updated = affected.keys().filter_map(|id| run_result.end.service(id));
     warnings.extend(updated.filter_map(|service| crate::volumes::anonymous_volumes::warning(base, service)));
+    warnings.extend(volumes::anonymous_volumes::relocation_warnings(base, &run_result.end, affected.keys()));
     DryRun {
         changes: !objects.is_empty() || !steps.is_empty(),
         objects,

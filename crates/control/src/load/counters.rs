@@ -1,5 +1,6 @@
 //! Counters of requests and restarts. Each provides a total, and the increase over a recent period.
 
+use super::failures::FailureTracker;
 use model::{RequestCounts, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ const HOURS_PER_DAY: u64 = 24;
 pub struct RequestMeter {
     /// The requests since this manager started.
     pub total: RequestCounts,
+    pub(crate) failures: FailureTracker,
     pub(super) updated_at: Timestamp,
     /// The totals at the start of the previous and the current history interval. A history interval is the time between
     /// two calls to `advance`.
@@ -44,11 +46,17 @@ impl RequestMeter {
     /// that interval.
     pub(super) fn new(now: Timestamp, interval: Duration) -> RequestMeter {
         let mark = (Timestamp(now.0.saturating_sub(Timestamp::from_unix(interval).0)), RequestCounts::default());
-        RequestMeter { total: RequestCounts::default(), updated_at: now, marks: [mark.clone(), mark] }
+        RequestMeter {
+            total: RequestCounts::default(),
+            failures: FailureTracker::default(),
+            updated_at: now,
+            marks: [mark.clone(), mark],
+        }
     }
 
     pub(super) fn record(&mut self, counts: &RequestCounts, now: Timestamp) {
         self.total.merge(counts);
+        self.failures.record(counts, now);
         self.updated_at = now;
     }
 

@@ -17,7 +17,7 @@ use store::Snapshot;
 
 /// The state of one slot of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SlotState {
+pub(crate) enum SlotState {
     Complete,
     Failed,
     InProgress,
@@ -106,7 +106,7 @@ fn slot_states(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) 
     of_run.map(move |s| slot_state(snapshot, service, s))
 }
 
-fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState {
+pub(crate) fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState {
     let open =
         || slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible);
     let succeeded = |i: &SlotTask| i.task.status.state == TaskState::Complete;

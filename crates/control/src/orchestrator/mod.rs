@@ -10,6 +10,7 @@ pub(crate) mod enforce;
 pub(crate) mod global;
 pub(crate) mod inherit;
 pub(crate) mod job;
+mod paused_update;
 pub(crate) mod placement;
 pub mod promotion;
 pub(crate) mod reaper;

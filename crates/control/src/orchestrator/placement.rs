@@ -11,7 +11,7 @@ use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{
     ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements,
 };
-use crate::volumes::{Affinity, previous_node, required_volumes};
+use crate::volumes::{Affinity, local_data, previous_node, required_volumes};
 use model::{Attachment, NodeId, Task, TaskState, UpdateState, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,9 +78,11 @@ pub(crate) fn place_tasks(
         let mut kept = kept_by(slot);
         let previous = previous_node(slot);
         let full_nodes = earlier_full_nodes(snapshot, slot);
+        let home = local_data::home(context.service, slot).filter(|home| planner.view().takes_tasks(&home.node));
         let origin = node_before_migration(slot).filter(|node| planner.view().takes_tasks(node));
         for item in slot.present_mut().filter(|i| i.is_unplaced()) {
-            let affinity = match (Affinity::of(context, planner, &item.task, previous.as_ref()), &origin) {
+            let affinity = Affinity::of(context, planner, &item.task, previous.as_ref());
+            let affinity = match (affinity.or_home(home.as_ref(), &item.task.spec), &origin) {
                 (Affinity::None, Some(node)) => {
                     Affinity::Preferred { nodes: vec![node.clone()], specs: Vec::new(), otherwise: None }
                 }
@@ -131,6 +133,7 @@ pub(crate) fn place_tasks(
     }
     fall_back_to_stop_first(context, slots, planner, &mut spread);
     standby::resolve_deadlocks(context, slots, planner, &spread);
+    local_data::inherit(context, slots);
 }
 
 /// Returns the node on which the slot ran before the migration from Docker Swarm. That node is preferred because it has

@@ -3,6 +3,7 @@
 use crate::orchestrator::eligibility::{down_since, is_down};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask, Slots};
+use crate::volumes::local_data;
 use crate::{orchestrator::restart, orchestrator::update};
 use model::{Task, TaskId, TaskState, UpdateState, limits};
 use std::collections::BTreeSet;
@@ -32,9 +33,17 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
 }
 
 /// Deletes the tasks of removed slots once they have ended, or once no node can report on them. They must be kept until
-/// then: if the slot is created again, its new task has to wait for them to stop.
+/// then: if the slot is created again, its new task has to wait for them to stop. A parked task is kept for as long as
+/// a later task may need its data.
 pub(crate) fn reap_removed(context: &mut ServiceContext<'_>, slots: &mut Slots) {
-    reap(slots, |task| restart::has_ended(context, task));
+    let mut needed = BTreeSet::new();
+    for slot in slots.values_mut() {
+        local_data::park(context, slot);
+        if slot.present().any(|i| i.task.parked.is_some()) {
+            needed.extend(local_data::retained(context, slot));
+        }
+    }
+    reap(slots, |task| !(task.parked.is_some() && needed.contains(&task.id)) && restart::has_ended(context, task));
 }
 
 /// Deletes the tasks of a removed service. They have no successors, so tasks on nodes that are down are deleted
@@ -70,7 +79,10 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
         // An update can complete although it failed in some slots. If such a slot still runs its outdated task, the
         // updater keeps trying to replace that task.
         let is_retrying = updating || update.is_some() && update::keeps_old(context, slot);
-        let evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
+        let mut evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
+        if slot.items.len() > limit.max(1) {
+            evidence.extend(local_data::retained(context, slot));
+        }
         let counted = restart::history_needed(context, slot).min(share);
         prune_slot(slot, limit.max(counted), &evidence, counted > 0);
     }

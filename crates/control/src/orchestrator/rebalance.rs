@@ -18,7 +18,7 @@
 //! This rule guarantees that rebalancing terminates. Each move evens out the deciding count: the sum of its squares
 //! over all branches or nodes falls. The counts that are compared before it do not become less even.
 //!
-//! A task is never moved if a volume ties it to its node.
+//! A task is never moved if a volume or a writable bind mount ties it to its node.
 
 use crate::orchestrator::placement::assign;
 use crate::planning::context::ServiceContext;
@@ -26,6 +26,7 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
 use crate::volume_location::pinned_volumes;
+use crate::volumes::local_data::ties_to_node;
 use model::{
     Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, limits,
 };
@@ -159,6 +160,9 @@ struct CandidateMove {
 fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<CandidateMove> {
     let tasks = active_tasks(slots);
     if tasks.iter().any(|task| pinned_volumes(task, &context.service.spec.mode).next().is_some()) {
+        return None;
+    }
+    if tasks.iter().any(|task| ties_to_node(context.service, task)) {
         return None;
     }
     let view = planner.view_after_moves();

@@ -4,6 +4,7 @@
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
 use crate::volume_location::VolumeLocator;
+use crate::volumes::local_data;
 use model::{SlotId, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,10 @@ pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
 fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect();
     let keys = (1..).map(|n| SlotKey { run: None, slot: SlotId::Number(n) });
-    let free: Vec<SlotKey> = keys.filter(|k| !taken.contains(k)).take(count).collect();
+    // Slots that have kept their data come first.
+    let parked = local_data::parked_slots(context.service, slots);
+    let taken: BTreeSet<&SlotKey> = taken.into_iter().chain(&parked).collect();
+    let free: Vec<SlotKey> = parked.iter().cloned().chain(keys.filter(|k| !taken.contains(k))).take(count).collect();
     for key in free {
         slot::get_or_insert(slots, key).add(context, RestartState::default());
     }

@@ -1,14 +1,13 @@
 //! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
 
 use crate::orchestrator::eligibility::{down_since, is_down};
-use crate::orchestrator::enforce;
+use crate::orchestrator::{enforce, paused_update};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::volume_location::hold_on;
 use crate::volumes::awaits_move;
 use model::{
-    Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, UpdateState,
-    limits,
+    Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, limits,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +32,13 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             continue;
         }
         let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)) else { continue };
+        let repeated = paused_update::task_to_repeat(context, slot);
+        let newest = repeated.unwrap_or(newest);
         if !may_restart(slot, newest) {
             continue;
         }
-        let carry = carryover(context, newest);
-        let interrupted = keeps_its_spec(context, newest).then(|| newest.task.clone());
+        let carry = restart_state(context, newest, repeated.is_some());
+        let repeated = repeated.map(|item| item.task.clone());
         let is_migrated = newest.was_stopped_for_migration();
         slot.add(context, carry);
         if let Some(new) = slot.items.last_mut().filter(|_| is_migrated) {
@@ -45,26 +46,10 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             // migration from Docker Swarm must not upgrade the service.
             std::sync::Arc::make_mut(new.edit().inherited.get_or_insert_default()).prefers_local_image = true;
         }
-        if let (Some(old), Some(new)) = (interrupted, slot.items.last_mut()) {
-            let new = new.edit();
-            (new.spec, new.spec_version) = (old.spec.clone(), old.spec_version);
-            (new.host_ports, new.inherited) = (old.host_ports.clone(), old.inherited.clone());
+        if let (Some(old), Some(new)) = (repeated, slot.items.last_mut()) {
+            paused_update::repeat(context, &old, new.edit());
         }
     }
-}
-
-/// Returns true if the replacement must use the old task's spec instead of the service's. This applies to a task that
-/// was stopped for a volume operation, such as a backup, while an update is paused. The update was paused because the
-/// service's new spec failed, so the restart must not roll that spec out.
-fn keeps_its_spec(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
-    let state = context.service.current_update().map(|update| update.state);
-    item.was_stopped_for_volume()
-        && matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
-        // The old task must still be active in the store. Otherwise, the secret and config data that its spec
-        // references may be deleted.
-        && context.snapshot.task(&item.task.id).is_some_and(|stored| stored.is_active())
-        // Both specs must have the same networks, because addresses are allocated from the service's spec.
-        && item.task.spec.swarm_networks().eq(context.service.spec.task.swarm_networks())
 }
 
 /// Shuts down the tasks that have ended or cannot stay on their node.
@@ -165,13 +150,18 @@ pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize
 /// Returns the replacement's earliest start time (`None`: as soon as the slot is free) and its count of consecutive
 /// failures.
 pub(crate) fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
+    restart_state(context, newest, false)
+}
+
+/// Like [`carryover`]. `keeps_spec` is whether the replacement gets the spec of `newest` instead of the service's.
+fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, keeps_spec: bool) -> RestartState {
     if !newest.ended_on_its_own() {
         // The task was evicted, so pass on its delay unchanged. Moving to another node must not shorten the delay of a
         // task that has not started yet.
         return RestartState { run_after: newest.task.run_after, failures: newest.task.failures };
     }
     // A spec change may have fixed the cause, so reset the backoff.
-    let failures = if newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
+    let failures = if !keeps_spec && newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
     let wait = restart_delay(context.service, failures);
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }

@@ -231,6 +231,8 @@ impl Slot {
             attachments: Vec::new(),
             desired: TaskState::Ready,
             required_volumes: Vec::new(),
+            inherited_volumes: model::AnonymousVolumes::new(),
+            parked: None,
             run_after: next.run_after,
             status: TaskStatus {
                 state: TaskState::Pending,

@@ -8,6 +8,7 @@ use super::hold::{describe_operation, hold_reason, operation_in_progress};
 use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::pinned_volumes;
 use crate::backup_settings::{RESTORE_AFTER_DEFAULT, RESTORE_AFTER_LABEL, SwarmBackup};
+use crate::orchestrator::eligibility::is_down;
 use model::{
     Availability, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
     VolumeCopy, VolumeName,
@@ -196,7 +197,7 @@ fn waiting_target(
     if obstacle.is_node_loss() {
         waiting.extend(waiting_services(snapshot, &service.spec.name, first));
     }
-    let data_remedy = match obstacle {
+    let mut data_remedy = match obstacle {
         Obstacle::Down | Obstacle::Removed if on_node_loss(snapshot, service) == OnNodeLoss::Restore => {
             return PlacementTarget::Blocked(match restore_obstacle(snapshot, volume, &first.copy) {
                 Some(reason) => {
@@ -212,6 +213,14 @@ fn waiting_target(
         Obstacle::Excluded | Obstacle::Paused => format!(", or {}", first.move_remedy()),
         _ => String::new(),
     };
+    let is_usable = |copy: &&VolumeCopy| copy.services.is_empty() && !is_down(snapshot.node(&copy.node));
+    let stale = snapshot.volume(volume).and_then(|record| record.copies.iter().rfind(is_usable));
+    if let Some(stale) = stale.filter(|_| matches!(obstacle, Obstacle::Down | Obstacle::Removed)) {
+        data_remedy += &format!(
+            ", or continue from the older copy with `swarmlite volume revert --node {} {volume}`",
+            host(stale)
+        );
+    }
     PlacementTarget::Blocked(obstacle.explain(first, &data_remedy, &waiting))
 }
 

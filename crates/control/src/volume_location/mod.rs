@@ -5,13 +5,14 @@
 //! tasks that mount it. `locator` decides where the next task may run. `hold` finds the move, backup or restore that
 //! keeps a task from running.
 
+pub(crate) mod anonymous;
 mod hold;
 mod locator;
 mod observe;
 
 pub(crate) use hold::{describe_operation, hold_on, hold_reason, node_name, operation_in_progress};
 pub(crate) use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle};
-pub(crate) use observe::{Evidence, observe, on_node_loss};
+pub(crate) use observe::{Evidence, can_set_aside, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};
 

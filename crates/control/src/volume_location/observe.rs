@@ -6,8 +6,8 @@
 use super::pinned_volumes;
 use crate::orchestrator::eligibility::{down_since, is_down};
 use model::{
-    Availability, Node, NodeId, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId, ServiceName, Task,
-    TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
+    Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
+    ServiceName, Task, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +84,7 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
         }
     }
     follow_hosts(snapshot, &mut volume);
+    recall_forgotten(snapshot, &mut volume);
     volume
 }
 
@@ -176,6 +177,23 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
             copy.engine_id.clone_from(&description.engine.id);
         }
     }
+}
+
+/// Lists a forgotten copy as a stale copy if its node is back, so that no task starts on its data.
+fn recall_forgotten(snapshot: &Snapshot, volume: &mut Volume) {
+    for copy in std::mem::take(&mut volume.forgotten) {
+        let node = rejoined(snapshot, &copy).or_else(|| snapshot.node(&copy.node));
+        match node.filter(|node| node.status.state == NodeState::Ready && node.supports_volumes()) {
+            None => volume.forgotten.push(copy),
+            Some(node) if volume.copies.iter().any(|known| known.node == node.id) => {}
+            Some(node) => volume.copies.insert(0, VolumeCopy { node: node.id.clone(), ..copy }),
+        }
+    }
+}
+
+/// Returns true if the swarm can rename a stale copy on the node, to make room for an empty volume.
+pub(crate) fn can_set_aside(snapshot: &Snapshot, node: &NodeId) -> bool {
+    snapshot.node(node).is_none_or(|node| node.supports_volumes()) && snapshot.manager_before_format_4().is_none()
 }
 
 /// Returns the new node of the copy's host, if the host left and joined again.

@@ -5,6 +5,7 @@
 //! restore first writes to a staging volume on the target node. It then *activates* that data by swapping it into the
 //! real volume. While an operation *holds* its volumes, the tasks that use them may not run.
 
+use super::arrival::{self, Arrival};
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate, unfinished_tasks};
 use super::target::Targets;
@@ -16,8 +17,8 @@ use model::OperationPhase::{
 };
 use model::{
     Availability, BackupInfo, BackupMethod, NodeId, NodeState, OperationKind, OperationOutcome, OperationPhase,
-    OperationTrigger, OperationVolume, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation, VolumeOperationId,
-    limits,
+    OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation,
+    VolumeOperationId, limits,
 };
 use seams::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,8 @@ pub(super) enum Step {
     Wait(Timestamp),
     /// Send the requests of the current phase.
     Run,
+    /// Take the volumes back, because the tasks do not run on the target for this reason.
+    Return(String),
 }
 
 /// The result of the requests of one phase.
@@ -84,7 +87,8 @@ pub(super) struct PhaseResult {
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
 ///
 /// A restore that is replacing the current copies can be canceled only after repeated failures. It then counts as
-/// failed, because some of its volumes may already have the restored data.
+/// failed, because some of its volumes may already have the restored data. An operation that only
+/// waits for its tasks on the target stops waiting, and the volumes stay there.
 ///
 /// # Errors
 /// Fails if the operation does not exist, has ended, or has begun a step that cannot be undone.
@@ -92,6 +96,9 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
     let operation = snapshot
         .volume_operation(id)
         .ok_or_else(|| OperationError::NotFound(format!("volume operation {id} not found")))?;
+    if operation.awaits_tasks() {
+        return Ok(arrival::confirm(operation, now));
+    }
     let reason = if !operation.is_in_progress() {
         "it has already ended"
     } else if is_replacing_in_place(operation) {
@@ -116,6 +123,13 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
 
 /// Decides what an unfinished operation does next.
 pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> Step {
+    if operation.awaits_tasks() {
+        return match arrival::judge(snapshot, operation, now) {
+            Arrival::Confirmed => Step::Commit(arrival::confirm(operation, now)),
+            Arrival::Pending(until) => Step::Wait(until),
+            Arrival::Failed(reason) => Step::Return(reason),
+        };
+    }
     let deadline = operation.phase_since.plus(timeout(operation));
     if operation.phase == CleaningUp {
         let node = operation.target.as_ref().or(operation.source.as_ref());
@@ -199,7 +213,12 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
             !operation.holds_tasks() && source.is_some_and(|node| node.spec.availability != Availability::Drain)
         }
         OperationTrigger::NodeLoss => {
-            operation.phase < Activating && source.is_some_and(|node| node.status.state == NodeState::Ready)
+            // A service with the policy `start-empty` also leaves a drained node.
+            let is_back = |node: &model::Node| match operation.details.restore_from {
+                RestoreFrom::Empty => node.is_schedulable(),
+                _ => node.status.state == NodeState::Ready,
+            };
+            operation.phase < Activating && source.is_some_and(|node| is_back(node))
         }
         OperationTrigger::User | OperationTrigger::Schedule => false,
     };
@@ -276,13 +295,14 @@ fn needs_another_pass(before: &VolumeOperation, after: &VolumeOperation) -> bool
 }
 
 /// Enters the next phase, or fails the operation if its assumptions no longer hold.
-fn proceed(snapshot: &Snapshot, operation: VolumeOperation, phase: OperationPhase, now: Timestamp) -> Transaction {
+fn proceed(snapshot: &Snapshot, mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) -> Transaction {
     let mut transaction = Transaction::new(now);
     let group = match verify(snapshot, &operation) {
         Ok(group) => group,
         Err(reason) => return abort(snapshot, &operation, OperationOutcome::Failed(reason), now),
     };
     if phase == Stopping {
+        operation.details.awaited = arrival::awaited_services(snapshot, &operation);
         // The control loops assign no task once they see that the operation holds the volumes. An assignment that was
         // planned earlier may still be in flight. Incrementing the nodes' versions makes its commit fail, so the
         // operation only has to wait for tasks that already exist.
@@ -351,8 +371,12 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
                  task's volumes must be on the same node"
             ));
         }
-        let targets = Targets::new(snapshot, &group, operation.source.as_ref(), VolumeOperation::holds_tasks);
-        group.require_pinned().and_then(|()| targets.validate(target)).map_err(|error| error.to_string())?;
+        group.require_pinned().map_err(|error| error.to_string())?;
+        // A return takes the volumes to the node on which their services last ran, even if that node is drained.
+        if operation.details.undoes.is_none() {
+            let targets = Targets::new(snapshot, &group, operation.source.as_ref(), VolumeOperation::holds_tasks);
+            targets.validate(target).map_err(|error| error.to_string())?;
+        }
     }
     Ok(group)
 }
@@ -370,11 +394,14 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         for name in operation.volumes.keys() {
             let (source, since) = (operation.source.as_ref(), operation.meta.created_at);
             let mut volume = records::relocated(snapshot, name, source, target, since);
+            let staging = staging_name(&operation, name);
+            volume.replaced.retain(|copy| copy.node != *target || copy.name != staging);
             if result.replaced.contains(name) {
-                records::add_replaced(snapshot, &mut volume, target, &staging_name(&operation, name), now);
+                records::add_replaced(snapshot, &mut volume, target, &staging, now);
             }
             records::write(snapshot, &mut transaction, volume);
         }
+        arrival::revive_services(snapshot, &mut transaction, &operation);
     } else if let OperationKind::Remove { copies, .. } = &operation.kind {
         operation.volumes.keys().for_each(|name| remove::commit(snapshot, &mut transaction, name, copies));
         phase = Finished;
@@ -525,8 +552,13 @@ fn enter(mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) 
 
 /// Returns the name of the operation's staging volume for a volume: `NAME.SUFFIX`, where the suffix contains the start
 /// of the operation's ID. A name that is too long is shortened, and the volume's position in the operation is added to
-/// keep the name unique.
+/// keep the name unique. A restore from a stale copy uses that copy instead.
 pub(super) fn staging_name(operation: &VolumeOperation, volume: &VolumeName) -> VolumeName {
+    if let RestoreFrom::StaleCopies(copies) = &operation.details.restore_from
+        && let Some(copy) = copies.get(volume)
+    {
+        return copy.clone();
+    }
     let suffix: String = operation.id.as_str().chars().take(8).collect();
     format!("{volume}.{suffix}").parse().unwrap_or_else(|_| {
         let position = operation.volumes.keys().take_while(|name| *name != volume).count();

@@ -5,15 +5,16 @@
 //! otherwise.
 
 use super::group::{Group, current_copies, locate, used_copies, users};
+use super::revert::stale_nodes;
 use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle, require_upgraded_managers};
 use super::target::Targets;
 use super::{records, settings};
 use crate::backup_settings::BackupSchedule;
 use crate::orchestrator::eligibility::{down_since, is_down};
-use crate::volume_location::{node_name, on_node_loss};
+use crate::volume_location::{can_set_aside, node_name, on_node_loss};
 use model::{
     Availability, BackupMethod, BackupStatus, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome,
-    OperationPhase, OperationTrigger, Timestamp, Volume, VolumeName, VolumeOperation, VolumeOperationId,
+    OperationPhase, OperationTrigger, RestoreFrom, Timestamp, Volume, VolumeName, VolumeOperation, VolumeOperationId,
 };
 use seams::Backoff;
 use std::cmp::Reverse;
@@ -28,6 +29,8 @@ const RELOCATION_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), 
 /// an outage, so it counts as two failures and quadruples the delay. The delays are 1, 4, 16 and 64 minutes, and then 4
 /// hours.
 const OUTAGE_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(30), max: Duration::from_hours(4) };
+/// How often to look for a task that can fail over only to a node with a stale copy.
+const PENDING_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay after a failed scheduled backup.
 const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: Duration::from_mins(16) };
 /// The maximum number of attempts for one scheduled backup. The retry delays add up to 30 minutes. That is long enough
@@ -113,7 +116,7 @@ pub(crate) fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, 
 }
 
 /// Chooses a target on which no recent attempt failed. If attempts have failed on every suitable node, avoids only the
-/// node that was tried last.
+/// node that was tried last, and above all the nodes on which the tasks did not run.
 fn choose_target(
     snapshot: &Snapshot,
     group: &Group<'_>,
@@ -122,14 +125,22 @@ fn choose_target(
 ) -> Result<NodeId, String> {
     group.require_pinned().map_err(|error| error.to_string())?;
     let choose = |count: usize| {
-        let avoid: BTreeSet<NodeId> = failed_attempts.iter().take(count).filter_map(|o| o.target.clone()).collect();
+        let mut avoid = rejecting_nodes(failed_attempts);
+        avoid.extend(failed_attempts.iter().take(count).filter_map(|o| o.target.clone()));
         let target = Targets::new(snapshot, group, Some(source), |_| true).choose(&avoid).map_err(|e| e.to_string())?;
         Ok::<_, String>((avoid.contains(&target), target))
     };
-    match choose(failed_attempts.len())? {
-        (true, _) => choose(1).map(|(_, target)| target),
-        (false, target) => Ok(target),
+    for count in [failed_attempts.len(), 1] {
+        if let (false, target) = choose(count)? {
+            return Ok(target);
+        }
     }
+    choose(0).map(|(_, target)| target)
+}
+
+/// Returns the nodes that received the volumes in one of the attempts, but did not run their tasks.
+fn rejecting_nodes(attempts: &[&Arc<VolumeOperation>]) -> BTreeSet<NodeId> {
+    attempts.iter().filter(|o| o.details.start_failure.is_some()).filter_map(|o| o.target.clone()).collect()
 }
 
 /// Returns the unsuccessful attempts to take the volume off `source`, newest first. Ignores attempts made before that
@@ -146,7 +157,7 @@ fn failed_attempts<'a>(
     };
     let mut attempts: Vec<_> = snapshot.operations_of(name).filter(is_attempt).collect();
     attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
-    attempts.into_iter().take_while(|operation| operation.outcome != Some(OperationOutcome::Succeeded)).collect()
+    attempts.into_iter().take_while(|o| o.outcome != Some(OperationOutcome::Succeeded) || o.error().is_some()).collect()
 }
 
 /// Returns true if a move or a restore put a volume on another node after `since`, and no later than `now`.
@@ -169,6 +180,9 @@ impl Scan<'_> {
                 .node(id)
                 .is_some_and(|n| n.status.state != NodeState::Down && n.spec.availability != Availability::Drain)
         };
+        if is_idle && let Some(transaction) = records::follow_returned_nodes(snapshot, stored, self.now) {
+            return Some(transaction);
+        }
         if is_idle && current_copies(stored).any(|copy| !is_usable(&copy.node)) {
             let volume = locate(snapshot, name);
             let copies = used_copies(snapshot, &volume);
@@ -180,6 +194,7 @@ impl Scan<'_> {
                 } else {
                     self.drain(snapshot, name, node)
                 };
+                let operation = operation.or_else(|| self.start_empty(snapshot, name, node));
                 if let Some(mut started) = operation.and_then(|operation| create(snapshot, operation, self.now).ok()) {
                     records::require_unchanged(snapshot, &mut started.transaction, node.into());
                     return Some(started.transaction);
@@ -203,6 +218,10 @@ impl Scan<'_> {
         }
         let MovePlan { volumes, target } = drain_plan(snapshot, node, name, self.now).ok()?;
         require_idle(snapshot, &volumes).ok()?;
+        // Each move that has to go back is an outage, and leaves stale copies on both nodes.
+        if rejecting_nodes(&attempts).contains(&target) {
+            return None;
+        }
         let operation = new_operation((self.new_id)(), OperationKind::Move, &volumes, self.now);
         Some(VolumeOperation { trigger, source: Some(node.clone()), target: Some(target), ..operation })
     }
@@ -228,6 +247,35 @@ impl Scan<'_> {
         require_idle(snapshot, &group.volumes).ok()?;
         let target = choose_target(snapshot, &group, node, &failed_attempts).ok()?;
         let operation = new_operation((self.new_id)(), OperationKind::Restore { at: None }, &group.volumes, self.now);
+        Some(VolumeOperation { trigger, source: Some(node.clone()), target: Some(target), ..operation })
+    }
+
+    /// Fails services with the policy `start-empty` over to a node that has a stale copy, if no other node suits them.
+    /// The scheduler does not use such a node, because the tasks would start with the old data.
+    fn start_empty(&mut self, snapshot: &Snapshot, name: &VolumeName, node: &NodeId) -> Option<VolumeOperation> {
+        let (trigger, group) = (OperationTrigger::NodeLoss, Group::of(snapshot, name, Some(node)).ok()?);
+        let stale: BTreeSet<_> = group.volumes.iter().flat_map(|v| stale_nodes(&locate(snapshot, v), v)).collect();
+        if stale.is_empty() || group.services.iter().any(|s| on_node_loss(snapshot, s) != OnNodeLoss::StartEmpty) {
+            return None;
+        }
+        require_idle(snapshot, &group.volumes).ok()?;
+        let best = Targets::new(snapshot, &group, Some(node), |_| true).choose(&stale).ok()?;
+        if !stale.contains(&best) {
+            return None;
+        }
+        if !snapshot.tasks_mounting(name).any(|task| task.should_run() && task.node_id.is_none()) {
+            // A new task does not trigger a scan.
+            self.is_due(self.now.plus(PENDING_CHECK_INTERVAL));
+            return None;
+        }
+        let attempts = failed_attempts(snapshot, name, node, trigger);
+        let target = choose_target(snapshot, &group, node, &attempts).ok()?;
+        if !can_set_aside(snapshot, &target) || !self.may_retry(&attempts, RELOCATION_BACKOFF) {
+            return None;
+        }
+        let mut operation =
+            new_operation((self.new_id)(), OperationKind::Restore { at: None }, &group.volumes, self.now);
+        operation.details.restore_from = RestoreFrom::Empty;
         Some(VolumeOperation { trigger, source: Some(node.clone()), target: Some(target), ..operation })
     }
 

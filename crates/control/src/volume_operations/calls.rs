@@ -4,9 +4,15 @@
 //! volume puts that data into the real volume. Volumes that the same task mounts are linked: one operation handles them
 //! together.
 
-use super::advance::{PhaseResult, is_on_lost_node, staging_name};
+mod checks;
+mod local_restore;
+
+use super::advance::{PhaseResult, staging_name};
+use super::arrival::arriving_tasks;
+use super::backup_choice::Criteria;
 use super::executor::VolumeExecutor;
 use super::group::{Group, unfinished_tasks};
+use super::hidden_data;
 use super::settings;
 use super::start::state_key;
 use crate::backup_settings::credentials;
@@ -14,13 +20,12 @@ use crate::injected_bugs::InjectedBugs;
 use crate::volume_location::node_name;
 use futures::future::{Either, select};
 use model::{
-    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, Mount,
-    MountKind, NodeId, OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, ServiceName,
+    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
+    OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom, ServiceName,
     StagingVolume, TaskState, Timestamp, VolumeCall, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
     VolumeResponse, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 use store::Snapshot;
@@ -52,8 +57,11 @@ impl Attempt<'_> {
         use OperationKind::{Backup, Move, Remove, Restore, StateBackup};
         use OperationPhase::{Activating, CleaningUp, Copying, Preparing};
         let mut result = PhaseResult { volumes: self.operation.volumes.clone(), ..PhaseResult::default() };
-        let out = &mut result;
+        let (out, from) = (&mut result, &self.operation.details.restore_from);
         match (&self.operation.kind, self.operation.phase) {
+            // A stale copy takes the place of the staging volume, and must survive a failure.
+            (_, CleaningUp) if matches!(from, RestoreFrom::StaleCopies(_)) => Ok(()),
+            (_, Copying) if *from != RestoreFrom::Backup => Ok(()),
             (Move | Restore { .. }, Activating | CleaningUp) => self.resolve_staging(out).await,
             (Move, Preparing) => self.prepare_move(out).await,
             (Move, Copying) => self.copy(CopyPass::Live, out).await,
@@ -76,7 +84,7 @@ impl Attempt<'_> {
     // === Moves and restores ===
 
     async fn prepare_move(&self, result: &mut PhaseResult) -> Outcome {
-        require_no_hidden_data(self.snapshot, self.operation)?;
+        self.require_no_hidden_data().await?;
         let usage = self.inspect_source(false, result).await?;
         if let Some(reason) = usage.values().find_map(|usage| usage.unsupported.clone()) {
             return Err(VolumeFailure::permanent(reason));
@@ -85,38 +93,26 @@ impl Attempt<'_> {
     }
 
     async fn prepare_restore(&self, at: Option<Timestamp>, result: &mut PhaseResult) -> Outcome {
-        require_no_hidden_data(self.snapshot, self.operation)?;
+        self.require_no_hidden_data().await?;
+        match &self.operation.details.restore_from {
+            RestoreFrom::Backup => {}
+            RestoreFrom::StaleCopies(copies) => return self.prepare_stale_copies(copies, result).await,
+            RestoreFrom::Empty => return self.prepare_empty_volumes(result).await,
+        }
         let (repository, swarm) = (self.repository()?, self.swarm()?);
-        let is_own = |backup: &BackupInfo| backup.swarm == swarm.as_str();
         let mut candidates = Vec::new();
         for name in self.operation.volumes.keys() {
             let request = VolumeRequest::ListBackups { volume: name.clone(), repository: repository.clone() };
-            let VolumeResponse::Backups(mut backups) = self.call(self.target()?, request).await? else {
+            let VolumeResponse::Backups(backups) = self.call(self.target()?, request).await? else {
                 return Err(unexpected_response());
             };
-            let has_backups = !backups.is_empty();
-            backups.retain(|backup| at.is_none_or(|at| backup.time <= at));
-            // Another swarm can have an unrelated volume with the same name. Use another swarm's backups only if a user
-            // requested the restore and this swarm has no suitable backup.
-            if self.operation.trigger != OperationTrigger::User || backups.iter().any(is_own) {
-                backups.retain(is_own);
-            }
-            if backups.is_empty() {
-                let when = if at.is_some() { " from the requested time or earlier" } else { "" };
-                let advice = if at.is_some() && has_backups {
-                    "choose a later time"
-                } else {
-                    "check the volume's name and the swarm's backup-repository policy"
-                };
-                return Err(VolumeFailure::permanent(format!(
-                    "the repository has no backup of volume {name}{when} to restore; {advice}"
-                )));
-            }
-            candidates.push(backups);
+            candidates.push((name, backups));
         }
-        for (volume, backup) in result.volumes.values_mut().zip(choose_backups(candidates)) {
-            volume.bytes = backup.as_ref().and_then(|backup| backup.bytes);
-            volume.backup = backup;
+        let allows_other_swarms = self.operation.trigger == OperationTrigger::User;
+        let chosen = Criteria { at, swarm: swarm.as_str(), allows_other_swarms }.choose(candidates);
+        for (volume, backup) in result.volumes.values_mut().zip(chosen.map_err(VolumeFailure::permanent)?) {
+            volume.bytes = backup.bytes;
+            volume.backup = Some(backup);
         }
         let group = self.group()?;
         let mounts = group.services.iter().filter_map(|service| service.spec.task.container()).flat_map(|c| &c.mounts);
@@ -131,38 +127,47 @@ impl Attempt<'_> {
         self.stage(usage, result).await
     }
 
-    /// Creates the staging volumes and pulls the services' images. Each `Stage` request requires enough free space for
-    /// all volumes together. Checking each volume's size separately would not suffice, because the staging volumes are
-    /// still empty.
+    /// Checks the tasks, creates the staging volumes and pulls the services' images. Each `Stage` request requires
+    /// enough free space for all volumes together, and for the data that other operations have yet to copy to the
+    /// target. Checking each volume's size separately would not suffice, because the staging volumes are still empty.
     async fn stage(&self, mut usage: BTreeMap<VolumeName, VolumeUsage>, result: &mut PhaseResult) -> Outcome {
         let target = self.target()?;
-        let required_bytes = usage.values().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
-        let required_files = usage.values().map(|usage| usage.files).fold(0, u64::saturating_add);
+        self.check_tasks().await?;
+        let transfers_data = self.operation.details.restore_from == RestoreFrom::Backup;
+        let incoming = if transfers_data { self.incoming_data().await } else { Vec::new() };
+        let required_bytes = usage.values().chain(&incoming).map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
+        let required_files = usage.values().chain(&incoming).map(|usage| usage.files).fold(0, u64::saturating_add);
         for (name, volume) in &mut result.volumes {
-            let (staging, labels) = (staging_name(self.operation, name), usage.remove(name).unwrap_or_default().labels);
+            let Some(VolumeUsage { labels, .. }) = usage.remove(name) else { continue };
+            let staging = staging_name(self.operation, name);
             let request =
                 VolumeRequest::Stage { volume: name.clone(), staging, labels, required_bytes, required_files };
-            let VolumeResponse::Staged(staging) = self.call(target, request).await? else {
-                return Err(unexpected_response());
-            };
+            let response = self.call(target, request).await.map_err(|mut error| {
+                if !incoming.is_empty() {
+                    error.message += " (the space that other moves and restores to this node need counts too)";
+                }
+                error
+            });
+            let VolumeResponse::Staged(staging) = response? else { return Err(unexpected_response()) };
             volume.staging = Some(staging);
         }
-        if self.operation.source == self.operation.target { Ok(()) } else { self.pull_images().await }
+        let has_images = self.operation.source == self.operation.target || self.operation.details.undoes.is_some();
+        if has_images { Ok(()) } else { self.pull_images().await }
     }
 
-    /// Pulls the services' images on the target. A move fails if the target cannot pull the image of a running task,
-    /// because that task's replacement could not start there.
+    /// Pulls the services' images on the target. Fails if the target cannot pull the image of a task that is to start
+    /// there.
     async fn pull_images(&self) -> Outcome {
-        let is_move = self.operation.kind == OperationKind::Move;
-        let running = unfinished_tasks(self.snapshot, self.operation)
-            .filter(|task| is_move && task.should_run() && task.status.state == TaskState::Running);
-        let in_use: BTreeSet<_> = running.filter_map(|task| Some(task.spec.container()?.engine_image())).collect();
+        let tasks = arriving_tasks(self.snapshot, self.operation);
+        let in_use = tasks.iter().filter_map(|task| task.spec.container());
+        let in_use: BTreeMap<_, _> = in_use.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
         let specs = self.group()?.services.into_iter().filter_map(|service| service.spec.task.container());
         let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
-        let (required, optional): (Vec<_>, Vec<_>) = images.into_iter().partition(|(image, _)| in_use.contains(image));
+        let optional: Vec<_> = images.into_iter().filter(|(image, _)| !in_use.contains_key(image)).collect();
+        let required: Vec<_> = in_use.into_iter().collect();
         if !required.is_empty() {
             self.call(self.target()?, VolumeRequest::Pull { images: required }).await.map_err(|error| {
-                let message = format!("{error}; make the images available on that node, or choose another node");
+                let message = format!("{error}; make the images available on that node, {}", checks::REMEDIES);
                 if error.retryable { error } else { VolumeFailure::permanent(message) }
             })?;
         }
@@ -209,6 +214,10 @@ impl Attempt<'_> {
         let activates = self.operation.phase == OperationPhase::Activating;
         for (name, progress) in &self.operation.volumes {
             let volume = name.clone();
+            // The volume is used as it is on the target.
+            if progress.staging.is_none() && activates && self.operation.details.restore_from != RestoreFrom::Backup {
+                continue;
+            }
             let request = if activates {
                 VolumeRequest::Activate { volume, staging: self.staging(name)? }
             } else {
@@ -238,7 +247,7 @@ impl Attempt<'_> {
     // === Backups and removals ===
 
     async fn prepare_backup(&self, method: &BackupMethod, result: &mut PhaseResult) -> Outcome {
-        require_no_hidden_data(self.snapshot, self.operation)?;
+        self.require_no_hidden_data().await?;
         if let BackupMethod::Command { service, command } = method {
             self.run_command(service, command).await?;
         }
@@ -362,6 +371,9 @@ impl Attempt<'_> {
     }
 
     async fn remove(&self, copies: &[(NodeId, VolumeName)]) -> Outcome {
+        if self.operation.details.requires_current {
+            self.check_current_copy(copies).await?;
+        }
         for (node, volume) in copies {
             self.call(node, VolumeRequest::Remove { volume: volume.clone() }).await?;
         }
@@ -370,6 +382,22 @@ impl Attempt<'_> {
 
     // === Helpers ===
 
+    /// Fails if the operation would omit or lose the data in an anonymous volume.
+    async fn require_no_hidden_data(&self) -> Outcome {
+        let declared = hidden_data::declared(self.snapshot, self.operation);
+        let mut volumes: Vec<VolumeName> = declared.iter().filter_map(|volume| volume.name().cloned()).collect();
+        let mut usage = BTreeMap::new();
+        if !volumes.is_empty() {
+            volumes.extend(self.operation.volumes.keys().cloned());
+            let request = VolumeRequest::Inspect { volumes, allow_cached: false, allow_partial: false };
+            let VolumeResponse::Usage { volumes, .. } = self.call(self.source()?, request).await? else {
+                return Err(unexpected_response());
+            };
+            usage = volumes;
+        }
+        declared.iter().try_for_each(|volume| volume.check(self.snapshot, self.operation, &usage))
+    }
+
     /// Measures the volumes on the source. Fails if one does not exist.
     async fn inspect_source(
         &self,
@@ -377,10 +405,7 @@ impl Attempt<'_> {
         result: &mut PhaseResult,
     ) -> Outcome<BTreeMap<VolumeName, VolumeUsage>> {
         let source = self.source()?;
-        let request = VolumeRequest::Inspect { volumes: result.volumes.keys().cloned().collect(), allow_cached };
-        let VolumeResponse::Usage { volumes, .. } = self.call(source, request).await? else {
-            return Err(unexpected_response());
-        };
+        let volumes = self.inspect(source, result.volumes.keys().cloned().collect(), allow_cached).await?;
         for (name, volume) in &mut result.volumes {
             let usage = volumes.get(name).ok_or_else(|| {
                 VolumeFailure::permanent(format!(
@@ -391,6 +416,19 @@ impl Attempt<'_> {
             volume.bytes = Some(usage.bytes);
         }
         Ok(volumes)
+    }
+
+    /// Measures those of the volumes that exist on the node.
+    async fn inspect(
+        &self,
+        node: &NodeId,
+        volumes: Vec<VolumeName>,
+        allow_cached: bool,
+    ) -> Outcome<BTreeMap<VolumeName, VolumeUsage>> {
+        match self.call(node, VolumeRequest::Inspect { volumes, allow_cached, allow_partial: false }).await? {
+            VolumeResponse::Usage { volumes, .. } => Ok(volumes),
+            _ => Err(unexpected_response()),
+        }
     }
 
     /// Sends a request with the operation's version, which lets the node reject outdated requests. Adds the node's name
@@ -428,31 +466,6 @@ impl Attempt<'_> {
     }
 }
 
-/// Fails if a task's image declares a `VOLUME` below the mount point of a named volume. The files there appear to be in
-/// the named volume, but are stored in an anonymous volume. A move or backup would omit them, and replacing the task
-/// would discard them.
-fn require_no_hidden_data(snapshot: &Snapshot, operation: &VolumeOperation) -> Outcome {
-    // A task on a lost node must not block a restore, because the user cannot copy its files out.
-    let tasks = unfinished_tasks(snapshot, operation).filter(|task| !is_on_lost_node(snapshot, task));
-    for task in tasks.filter(|task| task.job_iteration.is_none()) {
-        let (Some(spec), Some(status)) = (task.spec.container(), &task.status.container) else { continue };
-        for path in &status.anonymous_volumes {
-            let parents = spec.mounts.iter().filter(|mount| Path::new(path).starts_with(&mount.target));
-            let nearest = parents.max_by_key(|mount| Path::new(&mount.target).components().count());
-            let is_named = |mount: &&Mount| mount.kind == MountKind::Volume && !mount.source.is_empty();
-            if let Some(mount) = nearest.filter(is_named).filter(|mount| Path::new(&mount.target) != Path::new(path)) {
-                return Err(VolumeFailure::permanent(format!(
-                    "the files in {path} of service {} are not in volume {}: the image declares that path as an \
-                     anonymous volume, which is lost when the task is replaced; copy the files out of the task, and \
-                     then add a mount at {path}",
-                    task.service_name, mount.source
-                )));
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Runs both ends of a transfer and returns the receiver's response. When one end fails, its peer sees only a retryable
 /// connection error. If either end reports a permanent error, that error is the cause and is returned.
 async fn both_ends(
@@ -481,16 +494,6 @@ fn join_errors(first: &str, second: &str) -> String {
         (_, Some((_, cause))) if first.ends_with(cause) => second.to_owned(),
         _ => format!("{first}; {second}"),
     }
-}
-
-/// Chooses one backup from each volume's list. Prefers the latest timestamp that all lists share. If they share none,
-/// chooses the newest backup of each volume.
-fn choose_backups(candidates: Vec<Vec<BackupInfo>>) -> impl Iterator<Item = Option<BackupInfo>> {
-    let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect::<BTreeSet<_>>());
-    let common = times.reduce(|a, b| &a & &b).and_then(|times| times.last().copied());
-    candidates.into_iter().map(move |backups| {
-        backups.into_iter().filter(|backup| common.is_none_or(|time| backup.time == time)).max_by_key(|b| b.time)
-    })
 }
 
 /// Returns the retryable failure of a restore that has replaced the data of some volumes, but not that of `failed`.

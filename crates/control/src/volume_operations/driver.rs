@@ -2,6 +2,7 @@
 //! phase of each operation.
 
 use super::advance::{self, Step};
+use super::arrival;
 use super::automatic::Scan;
 use super::calls::Attempt;
 use super::executor::VolumeExecutor;
@@ -124,7 +125,7 @@ impl Driver {
     async fn start_automatic(&self) -> Result<Infallible, Stopped> {
         let mut changed = self.objects_changed.subscribe();
         let mut removed_since = BTreeMap::new();
-        let new_id = || self.rand.id25().parse().expect("a random ID is valid");
+        let new_id = || self.new_id();
         loop {
             let names: Vec<VolumeName> = self.client.local().volumes().map(|volume| volume.id.clone()).collect();
             let mut scan = Scan { now: self.now(), wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
@@ -196,6 +197,10 @@ impl Driver {
                 Step::Commit(transaction) => _ = self.propose(transaction, &mut failures).await?,
                 Step::Wait(until) => self.wait(&mut changed, Some(until)).await,
                 Step::Run => self.run_phase(&snapshot, operation, &mut changed).await?,
+                Step::Return(reason) => {
+                    let transaction = arrival::give_up(&snapshot, operation, &reason, self.new_id(), self.now());
+                    self.propose(transaction, &mut failures).await?;
+                }
             }
         }
     }
@@ -289,6 +294,10 @@ impl Driver {
         }
     }
 
+    fn new_id(&self) -> VolumeOperationId {
+        self.rand.id25().parse().expect("a random ID is valid")
+    }
+
     fn now(&self) -> Timestamp {
         Timestamp::from_unix(self.clock.unix_now())
     }
@@ -298,16 +307,18 @@ impl Driver {
 fn log(delta: &Delta) {
     let Some(Object::VolumeOperation(after)) = &delta.after else { return };
     let before = if let Some(Object::VolumeOperation(before)) = &delta.before { Some(before) } else { None };
-    let (operation, kind, trigger) = (&after.id, after.kind.as_str(), after.trigger.as_str());
+    let (operation, kind, trigger) = (&after.id, after.kind.as_str(), after.trigger_name());
     let volumes = after.volumes.keys().map(VolumeName::as_str).collect::<Vec<_>>().join(",");
     match (&after.outcome, &after.last_failure) {
-        (Some(outcome), _) if before.is_none_or(|before| before.is_in_progress()) => match outcome {
-            OperationOutcome::Succeeded => tracing::info!(%operation, kind, volumes, "volume operation succeeded"),
-            OperationOutcome::Canceled => tracing::info!(%operation, kind, volumes, "volume operation canceled"),
-            OperationOutcome::Failed(error) => {
-                tracing::warn!(%operation, kind, volumes, error, "volume operation failed")
+        (Some(outcome), _) if after.has_result() && before.is_none_or(|before| !before.has_result()) => {
+            match (outcome, after.error()) {
+                (_, Some(error)) => tracing::warn!(%operation, kind, volumes, error, "volume operation failed"),
+                (OperationOutcome::Canceled, _) => {
+                    tracing::info!(%operation, kind, volumes, "volume operation canceled")
+                }
+                _ => tracing::info!(%operation, kind, volumes, "volume operation succeeded"),
             }
-        },
+        }
         (_, Some((_, error))) if after.phase == OperationPhase::Finished => {
             tracing::warn!(%operation, kind, volumes, error, "volume operation ended without completing its cleanup");
         }

@@ -32,8 +32,13 @@ pub(super) fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
             transfer_nodes(snapshot, operation).for_each(|node| *transfers.entry(node).or_default() += 1);
         }
     }
+    // The size of a restore is unknown until it is prepared, so the next operation could not leave room for it.
+    let is_unsized =
+        |o: &VolumeOperation| o.phase == OperationPhase::Preparing && matches!(o.kind, OperationKind::Restore { .. });
+    let awaiting_size: Vec<_> = snapshot.volume_operations().filter(|o| is_unsized(o)).map(|o| &o.target).collect();
     let has_room = |operation: &VolumeOperation| {
-        !(backup_runs && is_backup(operation))
+        let must_wait = backup_runs && is_backup(operation) || awaiting_size.contains(&&operation.target);
+        !must_wait
             && transfer_nodes(snapshot, operation).all(|n| transfers.get(n).is_none_or(|n| *n < TRANSFERS_PER_NODE))
     };
     let queued = snapshot.volume_operations().filter(|o| o.phase == OperationPhase::Queued && has_room(o));

@@ -4,6 +4,7 @@
 //! services is stale. A replaced copy is earlier data that a node keeps under another volume name.
 
 use super::group::{locate, users};
+use crate::orchestrator::eligibility::is_down;
 use crate::volume_location::{Evidence, node_name, observe};
 use model::{
     BackupStatus, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation,
@@ -42,6 +43,21 @@ pub(super) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: 
     }
 }
 
+/// Updates the record if the node of a stale or forgotten copy has returned, possibly as a new node. No task would
+/// update the record, because none runs on such a copy.
+pub(super) fn follow_returned_nodes(snapshot: &Snapshot, stored: &Volume, now: Timestamp) -> Option<Transaction> {
+    let is_lost = |copy: &VolumeCopy| copy.services.is_empty() && is_down(snapshot.node(&copy.node));
+    if stored.forgotten.is_empty() && !stored.copies.iter().any(is_lost) {
+        return None;
+    }
+    let volume = read(snapshot, &stored.id);
+    let is_unchanged = volume.forgotten == stored.forgotten
+        && volume.copies.iter().map(|copy| &copy.node).eq(stored.copies.iter().map(|copy| &copy.node));
+    let mut transaction = (!is_unchanged).then(|| Transaction::new(now))?;
+    write(snapshot, &mut transaction, volume);
+    Some(transaction)
+}
+
 /// Removes the volume's record if it has no content and no other operation needs it. A failed restore of a mistyped name
 /// would otherwise leave such a record.
 pub(super) fn remove_if_empty(
@@ -51,7 +67,10 @@ pub(super) fn remove_if_empty(
     ending: &VolumeOperation,
 ) {
     let Some(stored) = snapshot.volume(name) else { return };
-    let is_empty = read(snapshot, name).copies.is_empty() && stored.replaced.is_empty() && stored.backup.is_empty();
+    let is_empty = read(snapshot, name).copies.is_empty()
+        && stored.replaced.is_empty()
+        && stored.forgotten.is_empty()
+        && stored.backup.is_empty();
     if is_empty && !snapshot.operations_of(name).any(|other| other.id != ending.id && other.is_in_progress()) {
         transaction.remove(name, stored.meta.version);
     }

@@ -1,15 +1,18 @@
 //! Validates the removal of a volume's copies, and takes deleted copies out of its record.
 //!
 //! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
-//! otherwise. Forgetting a copy removes it from the record but leaves its data on the node.
+//! otherwise. Forgetting a copy removes it from the record but leaves its data on the node. The record
+//! remembers the copy, which becomes a stale copy again if its node returns.
 
 use super::error::OperationError::{self, Conflict, NotFound};
-use super::group::users;
+use super::group::{current_copies, users};
 use super::records;
 use super::start::{Started, new_operation, require_idle, require_upgraded_managers};
 use super::target::require_reachable;
-use crate::volume_location::node_name;
-use model::{NodeId, OperationKind, Timestamp, Volume, VolumeName, VolumeOperationId};
+use crate::volume_location::{host, node_name};
+use model::{
+    BackupStatus, NodeId, OperationKind, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperationId, limits,
+};
 use std::collections::BTreeSet;
 use store::{Check, Snapshot, Transaction};
 
@@ -20,7 +23,8 @@ pub struct Removal {
     pub stale_only: bool,
     /// If set, only the copies on this node are deleted.
     pub node: Option<NodeId>,
-    /// Whether to forget the copies on nodes that cannot be reached, and leave their data there.
+    /// Whether to forget the copies on nodes that cannot be reached, and leave their data there. Also allows
+    /// deleting stale copies that may be the volume's only data.
     pub force: bool,
 }
 
@@ -28,7 +32,7 @@ pub struct Removal {
 ///
 /// # Errors
 /// Fails if no copy matches, if the volume is busy, if a current copy is selected while a service uses the volume, or
-/// if a node cannot be reached and the removal is not forced.
+/// if the removal is not forced and a node cannot be reached or no current copy would remain.
 pub fn start_remove(
     snapshot: &Snapshot,
     name: &VolumeName,
@@ -38,7 +42,7 @@ pub fn start_remove(
 ) -> Result<Started, OperationError> {
     let Removal { stale_only, node, force } = removal;
     let volume = records::read(snapshot, name);
-    if volume.copies.is_empty() && snapshot.volume(name).is_none() {
+    if volume.is_forgotten() || volume.copies.is_empty() && snapshot.volume(name).is_none() {
         return Err(NotFound(format!("volume {name} not found; `swarmlite volume ls` lists the volumes")));
     }
     require_upgraded_managers(snapshot)?;
@@ -71,6 +75,11 @@ pub fn start_remove(
         }
         transaction.check(Check::Unreferenced { id: name.into() });
     }
+    // A request for all copies, or for a current one, is the explicit choice to delete the volume's data.
+    let requires_current = !force && !includes_current && (stale_only || node.is_some());
+    if requires_current && selected.iter().any(|(node, _)| snapshot.node(node).is_some()) {
+        require_current_copy(snapshot, &volume)?;
+    }
     let (mut copies, mut forgotten) = (Vec::new(), Vec::new());
     for copy in selected {
         let hostname = node_name(snapshot, &copy.0);
@@ -94,11 +103,37 @@ pub fn start_remove(
         }
     }
     records::fence_nodes(snapshot, &mut transaction, copies.iter().map(|(node, _)| node));
-    let volume = without(snapshot, &mut transaction, name, &forgotten);
-    records::write(snapshot, &mut transaction, volume);
-    let operation = new_operation(id, OperationKind::Remove { copies, includes_current }, &names, now);
+    let mut kept = without(snapshot, &mut transaction, name, &forgotten);
+    let left_behind = volume.copies.iter().filter(|copy| forgotten.contains(&(copy.node.clone(), name.clone())));
+    kept.forgotten.extend(left_behind.map(|copy| VolumeCopy { services: BTreeSet::new(), ..copy.clone() }));
+    kept.forgotten.drain(..kept.forgotten.len().saturating_sub(limits::VOLUME_HISTORY_MAX));
+    records::write(snapshot, &mut transaction, kept);
+    let requires_current = requires_current && !copies.is_empty();
+    let mut operation = new_operation(id, OperationKind::Remove { copies, includes_current }, &names, now);
+    operation.details.requires_current = requires_current;
     transaction.create(operation.clone());
     Ok(Started { operation, transaction })
+}
+
+/// Fails unless a node that is up has a current copy. The stale copies may otherwise be the volume's only data.
+fn require_current_copy(snapshot: &Snapshot, volume: &Volume) -> Result<(), OperationError> {
+    let is_up =
+        |copy: &VolumeCopy| snapshot.node(&copy.node).is_some_and(|n| n.status.state == model::NodeState::Ready);
+    if current_copies(volume).any(is_up) {
+        return Ok(());
+    }
+    let cause = match current_copies(volume).last() {
+        None => "it has no current copy".to_owned(),
+        Some(copy) if snapshot.node(&copy.node).is_none() => {
+            format!("its current copy is on node {}, which was removed", host(copy))
+        }
+        Some(copy) => format!("its current copy is on node {}, which is not ready", host(copy)),
+    };
+    Err(Conflict(format!(
+        "the stale copies of volume {0} may be its only remaining data, because {cause}; to continue from a stale \
+         copy, run `swarmlite volume revert {0}`, or add --force to delete them",
+        volume.id
+    )))
 }
 
 /// Takes the deleted copies out of the record, and removes the record if no copy is left.
@@ -111,6 +146,8 @@ pub(super) fn commit(
     let volume = without(snapshot, transaction, name, deleted);
     if !volume.copies.is_empty() || !volume.replaced.is_empty() {
         records::write(snapshot, transaction, volume);
+    } else if volume.is_forgotten() {
+        records::write(snapshot, transaction, Volume { backup: BackupStatus::default(), ..volume });
     } else if snapshot.volume(name).is_some() {
         transaction.remove(name, volume.meta.version);
     }

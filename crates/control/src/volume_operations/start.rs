@@ -69,7 +69,7 @@ pub fn start_move(
     let targets = Targets::new(snapshot, &group, Some(&source.node), |_| true);
     let target = match target {
         Some(target) => targets.validate(target).map(|()| target.clone()),
-        None => targets.choose(&BTreeSet::new()),
+        None => targets.choose(&failed_targets(snapshot, name)),
     }?;
     let operation = new_operation(id, OperationKind::Move, &group.volumes, now);
     create(snapshot, VolumeOperation { source: Some(source.node.clone()), target: Some(target), ..operation }, now)
@@ -142,7 +142,7 @@ pub fn start_restore(
             .map(|()| target)
             .map_err(|reason| Conflict(format!("cannot restore volume {name}: {reason}, or choose another node"))),
         Some(target) => targets.validate(&target).map(|()| target),
-        None => targets.choose(&BTreeSet::new()),
+        None => targets.choose(&failed_targets(snapshot, name)),
     }?;
     let operation = new_operation(id, OperationKind::Restore { at }, &group.volumes, now);
     create(snapshot, VolumeOperation { source: source.cloned(), target: Some(target), ..operation }, now)
@@ -209,12 +209,12 @@ pub fn estimate_downtime(
 }
 
 /// Returns the copies that existing services use. If there are none, returns all current copies.
-fn relevant_copies<'v>(snapshot: &Snapshot, volume: &'v Volume) -> Vec<&'v VolumeCopy> {
+pub(super) fn relevant_copies<'v>(snapshot: &Snapshot, volume: &'v Volume) -> Vec<&'v VolumeCopy> {
     let used = used_copies(snapshot, volume);
     if used.is_empty() { current_copies(volume).collect() } else { used }
 }
 
-fn only_copy<'v>(
+pub(super) fn only_copy<'v>(
     snapshot: &Snapshot,
     volume: &Volume,
     copies: &[&'v VolumeCopy],
@@ -236,6 +236,11 @@ fn only_copy<'v>(
     }
 }
 
+/// Returns the nodes on which a move or a restore of the volume has failed.
+fn failed_targets(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<NodeId> {
+    snapshot.operations_of(name).filter(|o| o.error().is_some()).filter_map(|o| o.target.clone()).collect()
+}
+
 /// Returns the node of a linked volume: another volume mounted by one of this volume's services.
 fn node_of_linked_volume(snapshot: &Snapshot, volume: &Volume) -> Option<NodeId> {
     let users = users(snapshot, volume, None);
@@ -243,10 +248,10 @@ fn node_of_linked_volume(snapshot: &Snapshot, volume: &Volume) -> Option<NodeId>
     mounts.find_map(|mount| current_copies(&locate(snapshot, &mount.name)).last().map(|copy| copy.node.clone()))
 }
 
-/// Fails if one of the volumes has an operation in progress. An operation in its cleanup phase does not count.
+/// Fails if one of the volumes has an operation without a result. An operation that is cleaning up does not count.
 pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) -> Result<(), OperationError> {
     for name in volumes {
-        if let Some(other) = snapshot.operations_of(name).find(|other| other.is_in_progress()) {
+        if let Some(other) = snapshot.operations_of(name).find(|other| !other.has_result()) {
             return Err(Conflict(format!(
                 "volume {name} has an unfinished {} operation ({}); wait until it has finished, or try \
                  `swarmlite volume cancel {name}`",
@@ -291,6 +296,7 @@ pub(super) fn new_operation(
         stopped_at: None,
         released_at: None,
         outcome: None,
+        details: model::OperationDetails::default(),
     }
 }
 

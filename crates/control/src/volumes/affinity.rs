@@ -5,13 +5,14 @@
 //! the current copy. A service's volume policy ([`OnNodeLoss`]) decides what happens when that node is lost.
 
 use super::drain;
+use super::local_data::{Home, expects_data};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slot;
 use crate::scheduler::{ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements};
 use crate::volume_location::{
-    Evidence, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, hold_reason, host, observe,
-    on_node_loss, pinned_volumes,
+    Evidence, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, hold_reason, host,
+    observe, on_node_loss, pinned_volumes,
 };
 use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskSpec, VolumeName};
 use std::collections::BTreeSet;
@@ -43,15 +44,18 @@ pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
     task.node_id.clone().filter(|_| task.spec.has_local_volumes())
 }
 
-/// Returns the task's pinned volumes that must already exist on `node`: those that have a backup, and whose current
-/// copy is on that node. If such a volume is missing, its data was lost, and an empty volume would hide the loss.
+/// Returns the task's pinned volumes that must already exist on `node`: those that have a backup or were in use,
+/// and whose current copy is on that node. If such a volume is missing, its data was lost, and an empty volume would
+/// hide the loss.
 ///
-/// A volume without a backup is not required, so that users can still reset it with `docker volume rm`.
+/// A volume without a backup is not required after its service was removed or scaled to zero, so that users can still
+/// reset it with `docker volume rm`.
 pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: &NodeId) -> Vec<VolumeName> {
     let snapshot = context.snapshot;
     let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
     let keeps_data = |service: &Service| on_node_loss(snapshot, service) != OnNodeLoss::StartEmpty;
     let has_backup = |name: &VolumeName| snapshot.volume(name).is_some_and(|v| v.backup.last_success.is_some());
+    let had_data = |name: &VolumeName| has_backup(name) || expects_data(snapshot, service, name);
     let is_required = |name: &VolumeName| {
         let volume = observe(snapshot, name, Evidence::Started);
         let copy = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty());
@@ -62,7 +66,7 @@ pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: 
             keeps_data(service) || users.any(|user| keeps_data(user))
         })
     };
-    pinned_volumes(task, &service.spec.mode).filter(has_backup).filter(is_required).collect()
+    pinned_volumes(task, &service.spec.mode).filter(had_data).filter(is_required).collect()
 }
 
 impl Affinity {
@@ -119,8 +123,28 @@ impl Affinity {
             }
             PlacementTarget::Any => Affinity::None,
         };
-        let may_use_stale = on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty;
-        affinity.avoiding(&stale_copies(&mut planner.volumes, service, task), &task.spec, may_use_stale)
+        let stale = stale_copies(&mut planner.volumes, service, task);
+        // Nodes of earlier releases cannot give a task an empty volume in place of a stale copy.
+        let may_use_stale = on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty
+            && stale.iter().all(|location| !can_set_aside(snapshot, &location.copy.node));
+        affinity.avoiding(&stale, &task.spec, may_use_stale)
+    }
+
+    /// Prefers the node with the slot's anonymous volumes or bind mounts, unless named volumes decide.
+    pub(crate) fn or_home(self, home: Option<&Home>, spec: &TaskSpec) -> Affinity {
+        let Some(home) = home else { return self };
+        let (nodes, mut specs) = match self {
+            Affinity::None => (vec![home.node.clone()], Vec::new()),
+            Affinity::Preferred { nodes, specs, otherwise: None } if nodes == [home.node.clone()] => (nodes, specs),
+            other => return other,
+        };
+        if home.despite_failures {
+            let mut spec = spec.clone();
+            let constraint = format!("node.id=={}", home.node).parse::<Constraint>().ok();
+            spec.placement.get_or_insert_default().constraints.extend(constraint);
+            specs.insert(0, spec);
+        }
+        Affinity::Preferred { nodes, specs, otherwise: None }
     }
 
     /// Keeps the task off the nodes with stale copies. If `is_last_resort` is set, the task may use such a node when no
@@ -130,9 +154,9 @@ impl Affinity {
         let refusal = |VolumeLocation { volume, copy }: &VolumeLocation| {
             (!is_last_resort).then(|| {
                 format!(
-                    "node {} {} {volume}, and no other node can run the task; see `swarmlite volume inspect {volume}` \
-                     for its copies, or, if that node is otherwise suitable, delete all stale copies and start with an \
-                     empty volume: `swarmlite volume rm --stale {volume}`",
+                    "node {0} {1} {volume}, and no other node can run the task; to continue from that copy, run \
+                     `swarmlite volume revert --node {0} {volume}`, or see `swarmlite volume inspect {volume}` for \
+                     the other copies",
                     host(copy),
                     Self::STALE_COPY
                 )

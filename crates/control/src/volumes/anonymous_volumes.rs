@@ -1,30 +1,140 @@
-//! The warning for updates that discard data in anonymous volumes.
+//! Warnings about data in anonymous volumes and bind mounts that a change discards or leaves behind.
 
+use super::local_data::{is_disposable, is_same_container, ties_to_node};
+use super::report::bounded;
 use crate::orchestrator::dirty::SpecMatchCache;
-use model::{Service, TaskState, limits};
-use std::collections::BTreeSet;
+use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
+use crate::volume_location::node_name;
+use model::{NodeId, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder, VolumeOperation, limits};
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
-/// Returns a warning if the new spec of `service` would replace existing tasks whose containers have anonymous volumes.
-/// Agents report those volumes, because a manager's own engine may not have the image that declares them.
-pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
+/// Returns true if the task has the data of its slot: it is running, or it is kept for a later task.
+fn has_data(task: &Task) -> bool {
+    let is_running = matches!(task.status.state, TaskState::Starting | TaskState::Running);
     // Each run of a job starts from scratch anyway.
-    if service.spec.mode.is_job() {
-        return None;
-    }
-    let spec_cache = SpecMatchCache::default();
-    let started = snapshot
-        .tasks_of_service(&service.id)
-        .filter(|t| matches!(t.status.state, TaskState::Starting | TaskState::Running));
-    let replaced = started.filter(|t| !spec_cache.is_up_to_date(snapshot, service, t));
-    let containers = replaced.filter_map(|t| t.status.container.as_ref());
-    let paths: BTreeSet<&str> = containers.flat_map(|c| &c.anonymous_volumes).map(String::as_str).collect();
+    task.job_iteration.is_none() && (is_running || task.parked.is_some())
+}
+
+fn starts_first(spec: &ServiceSpec) -> bool {
+    spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
+}
+
+fn list<'a>(paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    let paths: BTreeSet<&str> = paths.into_iter().collect();
     let paths: Vec<&str> = paths.into_iter().take(limits::STATUS_ANONYMOUS_VOLUMES_MAX).collect();
-    let example = paths.first()?;
+    (!paths.is_empty()).then(|| paths.join(", "))
+}
+
+/// Describes where the tasks keep data outside named volumes, if they do.
+fn places<'a>(tasks: impl Iterator<Item = &'a Task> + Clone) -> Option<String> {
+    let volumes = list(tasks.clone().flat_map(anonymous_paths)).map(|paths| format!("anonymous volumes ({paths})"));
+    let binds = list(tasks.flat_map(|task| task.spec.data_binds())).map(|paths| format!("bind mounts ({paths})"));
+    [volumes, binds].into_iter().flatten().reduce(|first, second| format!("{first} and {second}"))
+}
+
+/// Returns a warning if the new spec of `service` would replace or remove existing tasks without keeping their
+/// anonymous volumes. Agents report those volumes, because a manager's own engine may not have the image that declares
+/// them.
+pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
+    let (spec, cache) = (&service.spec, SpecMatchCache::default());
+    let is_scaled_down = service.previous_spec.as_ref().is_some_and(|before| before.replicas() > spec.replicas());
+    let mut support = BTreeMap::new();
+    let is_discarded = |task: &&Task| {
+        let node = task.node_id.as_ref();
+        let is_supported = *support.entry(task.node_id.clone()).or_insert_with(|| is_supported_on(snapshot, node));
+        let may_stay = node.and_then(|id| snapshot.node(id)).is_some_and(|node| spec.task.is_allowed_on(node));
+        let is_inherited =
+            || is_supported && may_stay && !starts_first(spec) && is_same_container(&task.spec, &spec.task);
+        !cache.is_up_to_date(snapshot, service, task) && !is_inherited()
+            || is_scaled_down && (!is_supported || is_disposable(service))
+    };
+    let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
+    let tasks = tasks.filter(|task| has_data(task) && !anonymous_paths(task).is_empty());
+    let paths = list(tasks.filter(is_discarded).flat_map(anonymous_paths))?;
     Some(format!(
-        "service {}: this update discards the data in {}, because an anonymous volume is not passed on to the next \
-         task. To keep such data in later updates, mount a named volume at {example}",
-        service.spec.name,
-        paths.join(", "),
+        "service {}: this update discards the data in {paths}, because the affected tasks do not pass their anonymous \
+         volumes on. To keep such data in later updates, mount a named volume at each path",
+        spec.name,
     ))
+}
+
+/// Returns a dry run's warnings about slots that end up on another node than their data. `base` is the state before
+/// the change, and `end` the final state.
+pub(crate) fn relocation_warnings<'a>(
+    base: &Snapshot,
+    end: &Snapshot,
+    affected: impl Iterator<Item = &'a ServiceId>,
+) -> Vec<String> {
+    let mut lines = BTreeSet::new();
+    for service in affected.filter_map(|id| end.service(id)) {
+        let wanted = end.tasks_of_service(&service.id).filter(|task| task.should_run() && !service.is_canary(task));
+        let nodes: BTreeMap<SlotKey, &NodeId> =
+            wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect();
+        for task in base.tasks_of_service(&service.id).filter(|task| has_data(task) && ties_to_node(service, task)) {
+            if nodes.get(&task.slot_key()).is_some_and(|node| Some(*node) != task.node_id.as_ref()) {
+                lines.extend(left_behind(base, task));
+            }
+        }
+    }
+    bounded(lines, "task would leave its data behind", "tasks would leave their data behind")
+}
+
+fn left_behind(snapshot: &Snapshot, task: &Task) -> Option<String> {
+    Some(format!(
+        "{}.{} would start on another node without the data in its {}, which stays on node {}",
+        task.service_name,
+        task.slot,
+        places([task].into_iter())?,
+        node_name(snapshot, task.node_id.as_ref()?)
+    ))
+}
+
+/// Returns the warnings for a move or restore that takes tasks to another node.
+pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> Vec<String> {
+    if !operation.is_in_progress() || operation.target.is_none() || operation.target == operation.source {
+        return Vec::new();
+    }
+    let lines = tasks_with_data(snapshot, operation).into_iter().filter_map(|task| {
+        let declared = list(anonymous_paths(task).into_iter().filter(|path| task.spec.mount_at(path).is_none()));
+        let refusal =
+            declared.map(|paths| format!("; unless that node is down, files in {paths} prevent the operation"));
+        Some(left_behind(snapshot, task)? + &refusal.unwrap_or_default())
+    });
+    bounded(lines.collect(), "task would leave its data behind", "tasks would leave their data behind")
+}
+
+/// Returns the lines of `service why` about the data outside named volumes.
+pub(crate) fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
+    let all: Vec<&Task> = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref).collect();
+    let tasks = all.iter().copied().filter(|task| has_data(task) && ties_to_node(service, task));
+    let Some(places) = places(tasks.clone()) else { return Vec::new() };
+    let mut lines = Vec::new();
+    if !service.spec.mode.is_global() {
+        lines.push(format!(
+            "the data in {places} is neither backed up nor moved: tasks return to their node and are not rebalanced, \
+             but start elsewhere without that data if the node cannot run them; use named volumes to prevent this"
+        ));
+    }
+    let has_rollouts = service.spec.task.payloads().next().is_some();
+    let overlaps = starts_first(&service.spec) || crate::canary::CanaryPolicy::of(&service.spec).is_some();
+    if has_rollouts && overlaps && tasks.clone().any(|task| !task.anonymous_volumes().is_empty()) {
+        lines.push(
+            "new secret or config data replaces the tasks without their anonymous volumes, because old and new tasks \
+             run together"
+                .into(),
+        );
+    }
+    let in_use: BTreeSet<_> =
+        all.iter().filter(|task| task.should_run()).flat_map(|task| task.anonymous_volumes().values()).collect();
+    let earlier = all.iter().filter(|task| is_same_container(&task.spec, &service.spec.task));
+    let unused = earlier.flat_map(|task| {
+        let volumes = task.anonymous_volumes().iter().filter(|(_, name)| !in_use.contains(name));
+        volumes.filter_map(move |(path, name)| {
+            let node = node_name(snapshot, task.node_id.as_ref()?);
+            Some(format!("an earlier task's data in {path} is kept in anonymous volume {name} on node {node}"))
+        })
+    });
+    lines.extend(bounded(unused.collect(), "anonymous volume is kept", "anonymous volumes are kept"));
+    lines
 }

@@ -2,11 +2,13 @@
 //!
 //! The `record` module stores a volume's location once a task has started there, so a task that never starts does not
 //! tie the volume to its node. `affinity` passes the location to the scheduler, and `report` explains it to users.
-//! `drain` keeps a task on a drained node until its volumes have moved.
+//! `drain` keeps a task on a drained node until its volumes have moved. `local_data` keeps a task with its
+//! anonymous volumes and bind mounts, and `anonymous_volumes` warns when it cannot.
 
 mod affinity;
 pub mod anonymous_volumes;
 mod drain;
+pub(crate) mod local_data;
 mod record;
 mod report;
 

@@ -98,8 +98,9 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
             && !volume.copies.iter().flat_map(|copy| &copy.services).any(has_slots)
     };
     let mut unused: Vec<&Arc<Volume>> = snapshot.volumes().filter(is_unused).collect();
-    // Records that list a backup or replaced data are deleted last.
-    unused.sort_by_key(|volume| (volume.backup.is_empty() && volume.replaced.is_empty(), Reverse(volume.meta.version)));
+    // Records that list a backup or stale data are deleted last.
+    let is_plain = |v: &Volume| v.backup.is_empty() && v.replaced.is_empty() && v.copies.len() + v.forgotten.len() <= 1;
+    unused.sort_by_key(|volume| (is_plain(volume), Reverse(volume.meta.version)));
     for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
         if planner.is_full() {
             break;

@@ -184,6 +184,16 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             OnNodeLoss::LABEL
         ));
     }
+    let unpinned = mounts.iter().filter(|mount| !mount.is_pinned_in(&spec.mode) && spec.replicas() != Some(0));
+    warnings.extend(unpinned.take(LINES_MAX).filter_map(|mount| {
+        let stale = snapshot.volume(&mount.name)?.copies.iter().rfind(|copy| copy.services.is_empty())?;
+        Some(format!(
+            "a task of service {name} that runs on node {} starts with the old data in that node's stale copy of volume {}, \
+             because the service is global or has several replicas; exclude that node, or delete the copy first",
+            host(stale),
+            mount.name
+        ))
+    }));
     warnings.extend(backup_warnings(snapshot, service));
     warnings
 }
@@ -311,7 +321,7 @@ pub(crate) fn dry_run_notes<'a>(
 }
 
 /// Returns the first lines, followed by the number of omitted ones.
-fn bounded(lines: BTreeSet<String>, singular: &str, plural: &str) -> Vec<String> {
+pub(super) fn bounded(lines: BTreeSet<String>, singular: &str, plural: &str) -> Vec<String> {
     let omitted = lines.len().checked_sub(LINES_MAX).filter(|count| *count > 0);
     let rest = omitted.map(|count| format!("{count} more {}", if count == 1 { singular } else { plural }));
     lines.into_iter().take(LINES_MAX).chain(rest).collect()

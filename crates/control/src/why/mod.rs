@@ -238,6 +238,7 @@ impl<'a> Explainer<'a> {
             lines.push(excluded);
         }
         lines.extend(volumes::lines(self.snapshot, self.service, slots, self.now));
+        lines.extend(crate::volumes::anonymous_volumes::explain(self.snapshot, self.service));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
         lines.extend(autoscale::lines(self.snapshot, self.service, self.now));
         lines

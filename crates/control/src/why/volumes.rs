@@ -10,8 +10,8 @@ use crate::volume_location::{
 };
 use crate::volumes::stays_behind;
 use model::{
-    Availability, OnNodeLoss, OperationKind, OperationOutcome, Service, SlotId, Timestamp, Volume, VolumeCopy,
-    VolumeName,
+    Availability, OnNodeLoss, OperationKind, OperationOutcome, Service, SlotId, TaskState, Timestamp, Volume,
+    VolumeCopy, VolumeName,
 };
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -46,12 +46,18 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
         }
         lines.extend(backups(snapshot, &volume, now));
         lines.extend(failed_expiry(snapshot, &volume.id));
-        lines.extend(other_copies(&volume, own));
+        lines.extend(other_copies(snapshot, &volume, own));
     }
     lines
 }
 
 fn running_operation(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
+    if let Some(operation) = snapshot.operations_of(volume).find(|operation| operation.awaits_tasks()) {
+        return Some(format!(
+            "volume {volume} goes back if its tasks do not run on the new node (operation {})",
+            operation.id
+        ));
+    }
     let operation = operation_in_progress(snapshot, volume)?;
     let retry = operation.last_failure.as_ref().map(|(_, error)| format!("; the last attempt failed: {error}"));
     Some(format!(
@@ -63,20 +69,30 @@ fn running_operation(snapshot: &Snapshot, volume: &VolumeName) -> Option<String>
     ))
 }
 
-/// Describes the volume's last move or restore if that operation failed and the volume's node is still down, drained or
-/// removed.
+/// Describes the volume's last move or restore if that operation failed and still matters: the volume's node is down,
+/// drained or removed, or the volume is on a node that did not run its tasks.
 fn failed_relocation(snapshot: &Snapshot, volume: &VolumeName, own: &VolumeCopy, now: Timestamp) -> Option<String> {
-    let node = snapshot.node(&own.node);
-    if !is_down(node) && node.is_some_and(|node| node.spec.availability != Availability::Drain) {
-        return None;
-    }
     let relocations = snapshot
         .operations_of(volume)
-        .filter(|o| matches!(o.kind, OperationKind::Move | OperationKind::Restore { .. }));
+        .filter(|o| matches!(o.kind, OperationKind::Move | OperationKind::Restore { .. }))
+        .filter(|o| o.details.undoes.is_none() || o.error().is_some());
     let last = relocations.max_by_key(|operation| operation.meta.created_at)?;
-    let Some(OperationOutcome::Failed(error)) = &last.outcome else { return None };
+    let (error, node) = (last.error()?, snapshot.node(&own.node));
+    let is_drained = node.is_some_and(|node| node.spec.availability == Availability::Drain);
+    let did_not_run = last.details.start_failure.is_some();
+    let is_stranded = last.details.undoes.is_some() || did_not_run && last.target.as_ref() == Some(&own.node);
+    if !is_down(node) && !is_drained && !is_stranded {
+        return None;
+    }
     let age = format_duration(now.since(last.phase_since));
-    Some(format!("the last {} of volume {volume} failed {age} ago: {error}", last.kind.as_str()))
+    let advice = if is_drained && did_not_run {
+        format!(
+            "; the drain does not try that node again, so correct the cause and run `swarmlite volume move {volume}`"
+        )
+    } else {
+        String::new()
+    };
+    Some(format!("the last {} of volume {volume} failed {age} ago: {error}{advice}", last.kind.as_str()))
 }
 
 /// Describes what happens next to a volume whose node is lost or drained.
@@ -137,18 +153,36 @@ fn failed_expiry(snapshot: &Snapshot, volume: &VolumeName) -> Option<String> {
     Some(format!("old backups of volume {volume} were not deleted: {error}"))
 }
 
-fn other_copies(volume: &Volume, own: &VolumeCopy) -> Vec<String> {
+/// Describes the other copies. Suggests deleting the stale ones only while a task runs with the current copy.
+fn other_copies(snapshot: &Snapshot, volume: &Volume, own: &VolumeCopy) -> Vec<String> {
     let id = &volume.id;
-    let remedy = format!("to delete all stale copies, run `swarmlite volume rm --stale {id}`");
+    let mut tasks = snapshot.tasks_mounting(id).filter(|task| task.node_id.as_ref() == Some(&own.node));
+    let is_in_use = !is_down(snapshot.node(&own.node))
+        && tasks.any(|task| task.should_run() && task.status.state == TaskState::Running);
+    let remedy = |selection: String| {
+        if is_in_use {
+            format!(
+                "once you have checked the current data, `swarmlite volume rm --stale {id}` deletes all stale copies"
+            )
+        } else {
+            format!(
+                "keep it in case the current data is lost: `swarmlite volume revert {selection} {id}` continues from it"
+            )
+        }
+    };
     let copies = volume.copies.iter().filter(|copy| copy.node != own.node).map(|copy| match copy.services.first() {
-        None => format!("node {} has an older copy of volume {id}, which is no longer used; {remedy}", host(copy)),
+        None => {
+            let remedy = remedy(format!("--node {}", host(copy)));
+            format!("node {} has an older copy of volume {id}, which is no longer used; {remedy}", host(copy))
+        }
         Some(other) => format!("node {} has a separate copy of volume {id}, used by service {other}", host(copy)),
     });
     let replaced = volume.replaced.iter().map(|copy| {
         format!(
-            "volume {} on node {} is left over from a move or restore of volume {id}, and may have its earlier data; \
-             {remedy}",
-            copy.name, copy.hostname
+            "volume {} on node {} is left over from a move or restore of volume {id}, and may have its earlier data; {}",
+            copy.name,
+            copy.hostname,
+            remedy(format!("--copy {}", copy.name))
         )
     });
     copies.chain(replaced).take(DESCRIBED_MAX).collect()

@@ -14,6 +14,7 @@ mod pull;
 mod raw;
 mod remount;
 mod sockets;
+mod start_check;
 mod tmpfs;
 mod usage;
 mod volumes;
@@ -395,6 +396,10 @@ impl Engine for DockerEngine {
         }
     }
 
+    async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError> {
+        start_check::obstacle(self, container).await
+    }
+
     async fn start(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
         // bollard treats "Not Modified" (already running) as success.
@@ -513,6 +518,15 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let options = query::KillContainerOptionsBuilder::new().signal(signal).build();
         self.call_with_timeout("signal a container", READ_TIMEOUT, client.kill_container(id, Some(options))).await
+    }
+
+    async fn containers_mounting(&self, path: &Path) -> Result<Vec<ContainerSummary>, EngineError> {
+        let client = self.client().await?;
+        let filters = [("volume", vec![path.display().to_string()])].into();
+        let options = query::ListContainersOptionsBuilder::new().filters(&filters).build();
+        let found =
+            self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
+        Ok(found.into_iter().map(observe::summary).collect())
     }
 
     async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError> {

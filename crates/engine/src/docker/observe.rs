@@ -9,7 +9,7 @@ use bollard::models::{
 };
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use model::{PortStatus, Protocol};
+use model::{AnonymousVolumes, PortStatus, Protocol, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -56,23 +56,16 @@ fn is_sandbox(runtime: &str) -> bool {
     !runtime.is_empty() && !runtime.split(['.', '-']).any(uses_host_kernel)
 }
 
-/// Returns true if the name has the form that the engine gives to anonymous volumes: 64 hexadecimal digits.
-fn is_anonymous_name(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
-}
-
 /// Returns the driver of each named volume of a container.
 pub(super) fn named_volumes(response: &ContainerInspectResponse) -> BTreeMap<String, String> {
     let volumes = response.mounts.iter().flatten().filter_map(|m| Some((m.name.clone()?, m.driver.clone()?)));
-    volumes.filter(|(name, _)| !name.is_empty() && !is_anonymous_name(name)).collect()
+    volumes.filter(|(name, _)| name.parse::<VolumeName>().is_ok_and(|name| !name.is_anonymous())).collect()
 }
 
-fn anonymous_volumes(mounts: Vec<MountPoint>) -> Vec<String> {
-    let anonymous =
-        mounts.into_iter().filter(|m| m.rw != Some(false) && m.name.as_deref().is_some_and(is_anonymous_name));
-    let mut paths: Vec<String> = anonymous.filter_map(|m| m.destination).collect();
-    paths.sort();
-    paths
+fn anonymous_volumes(mounts: Vec<MountPoint>) -> AnonymousVolumes {
+    let writable = mounts.into_iter().filter(|m| m.rw != Some(false));
+    let volumes = writable.filter_map(|m| Some((m.destination?, m.name?.parse::<VolumeName>().ok()?)));
+    volumes.filter(|(_, name)| name.is_anonymous()).collect()
 }
 
 /// True when a listed container mounts the volume writable.
@@ -221,7 +214,7 @@ mod tests {
                 stop_grace: Some(Duration::from_secs(80)),
                 health: Health::Unhealthy,
                 ports: vec![port(Protocol::Udp, 53, 5353), port(Protocol::Tcp, 80, 8080)],
-                anonymous_volumes: vec!["/db".into()],
+                anonymous_volumes: [("/db".into(), "0123456789abcdef".repeat(4).parse().unwrap())].into(),
                 non_local_volumes: Vec::new(),
             }
         );

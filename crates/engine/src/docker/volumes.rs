@@ -7,13 +7,14 @@
 //! stores its index of received files next to `_data`.
 
 mod directories;
+mod keeper;
 mod threads;
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
 use crate::volumes::{FreeSpace, check_volume_name, no_such_volume, unsupported_reason};
 use crate::{
-    DiskSpace, EngineError, NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
-    VolumeWork, Volumes,
+    DiskSpace, Engine as _, EngineError, NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState,
+    VolumeUser, VolumeWork, Volumes,
 };
 use async_trait::async_trait;
 use bollard::models::{MountPoint, Volume, VolumeCreateRequest};
@@ -158,12 +159,36 @@ impl Volumes for DockerEngine {
 
     async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure> {
         check_volume_name(name)?;
+        for keeper in self.list(&format!("{}={name}", keeper::VOLUME_LABEL)).await? {
+            self.remove(&keeper.id).await?;
+        }
         let client = self.client().await?;
         let call = client.remove_volume(name.as_str(), None::<query::RemoveVolumeOptions>);
         match self.call_with_timeout("remove a volume", REMOVE_TIMEOUT, call).await {
             Ok(()) | Err(EngineError::NotFound(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    async fn volume_keep(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure> {
+        // A plugin's volume is not on this node's disk.
+        if self.inspect_volume(name).await?.is_some_and(|volume| volume.driver == "local") {
+            self.start_keeper(owner, name).await?;
+        }
+        Ok(())
+    }
+
+    async fn volume_release(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure> {
+        // A volume with an invalid name cannot have a keeper.
+        if check_volume_name(name).is_ok() {
+            self.remove(&keeper::container_name(owner, name)).await?;
+        }
+        Ok(())
+    }
+
+    async fn kept_volumes(&self, owner: &str) -> Result<Vec<VolumeName>, VolumeFailure> {
+        let keepers = self.list(&format!("{}={owner}", keeper::OWNER_LABEL)).await?;
+        Ok(keepers.iter().filter_map(|c| c.labels.get(keeper::VOLUME_LABEL)?.parse().ok()).collect())
     }
 
     async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure> {
@@ -182,7 +207,7 @@ impl Volumes for DockerEngine {
             let can_write = listed.mounts.iter().flatten().filter(is_of_volume).map(|m| m.rw != Some(false)).max()?;
             Some(VolumeUser { container: observe::summary(listed), can_write })
         });
-        Ok(users.collect())
+        Ok(users.filter(|user| !user.container.labels.contains_key(keeper::VOLUME_LABEL)).collect())
     }
 
     async fn volume_free_space(&self) -> Result<FreeSpace, VolumeFailure> {

@@ -92,20 +92,19 @@ impl Containers {
         let mut labels = new.spec.labels.clone();
         labels.extend(new.labels.clone());
         let (name, stop_grace) = (new.name.clone(), new.spec.stop_grace_period);
-        let anonymous = new.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && m.source.is_empty());
-        let mut anonymous_volumes: Vec<String> = anonymous.filter(|m| !m.read_only).map(|m| m.target.clone()).collect();
-        anonymous_volumes.sort();
+        let mut new = new.clone();
+        for (index, mount) in new.spec.mounts.iter_mut().enumerate() {
+            if mount.kind == MountKind::Volume && mount.source.is_empty() {
+                mount.source = format!("{id:0>56.56}{index:08x}");
+            }
+        }
+        let writable = new.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.read_only);
+        let volumes = writable.filter_map(|m| Some((m.target.clone(), m.source.parse::<model::VolumeName>().ok()?)));
+        let anonymous_volumes = volumes.filter(|(_, name)| name.is_anonymous()).collect();
         let state =
             ContainerState { id: id.clone(), name, labels, stop_grace, anonymous_volumes, ..ContainerState::default() };
-        let record = ContainerRecord {
-            state,
-            new: new.clone(),
-            behavior,
-            exit_due: None,
-            health_due: None,
-            log: VecDeque::new(),
-            lines: 0,
-        };
+        let record =
+            ContainerRecord { state, new, behavior, exit_due: None, health_due: None, log: VecDeque::new(), lines: 0 };
         self.by_id.insert(id.clone(), record);
         self.record_event(&id, "create");
         Ok(id)

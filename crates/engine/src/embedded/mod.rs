@@ -306,9 +306,16 @@ impl Engine for EmbeddedEngine {
         let id = self.new_id();
         self.call(EngineCall::Create, Duration::from_millis(10), |s, _| {
             container.networks.iter().take(1).try_for_each(|endpoint| s.networks.check(endpoint))?;
-            s.containers.create(id, container).inspect(|_| s.volumes.create_for(container))
+            let id = s.containers.create(id, container)?;
+            s.containers.created(&id).into_iter().for_each(|created| s.volumes.create_for(created));
+            Ok(id)
         })
         .await
+    }
+
+    async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError> {
+        let is_rejected = Behavior::for_image(&container.spec.image).create_fails;
+        Ok(is_rejected.then(|| "bind source path does not exist".to_owned()))
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {
@@ -470,6 +477,11 @@ impl Engine for EmbeddedEngine {
             Ok(())
         })
         .await
+    }
+
+    async fn containers_mounting(&self, _path: &Path) -> Result<Vec<ContainerSummary>, EngineError> {
+        // Embedded containers have no real mounts.
+        Ok(Vec::new())
     }
 
     async fn remount(&self, _id: &str, _path: &Path) -> Result<(), EngineError> {

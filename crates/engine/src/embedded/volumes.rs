@@ -17,7 +17,7 @@ use model::{
     BackupInfo, BackupPass, BackupRetention, ClusterId, CopyPass, Mount, MountKind, VolumeFailure, VolumeName,
 };
 use seams::BoxStream;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,6 +35,7 @@ pub(crate) struct VolumeTable {
     by_name: BTreeMap<String, VolumeRecord>,
     last_directory_id: u64,
     free_bytes: Option<u64>,
+    unreadable: Option<String>,
     transfer_time: Duration,
     backups: BackupStorage,
 }
@@ -42,6 +43,8 @@ pub(crate) struct VolumeTable {
 struct VolumeRecord {
     state: VolumeState,
     directory: Directory,
+    /// The owners of its keepers.
+    keepers: BTreeSet<String>,
 }
 
 #[derive(Clone)]
@@ -53,7 +56,7 @@ struct Directory {
 // === impl VolumeTable ===
 
 impl VolumeTable {
-    /// Creates the named volumes of a new container, unless they exist.
+    /// Creates the volumes of a new container, unless they exist.
     pub(crate) fn create_for(&mut self, container: &NewContainer) {
         for mount in container.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.source.is_empty()) {
             let has_options = !mount.volume_driver_opts.is_empty();
@@ -65,7 +68,8 @@ impl VolumeTable {
     fn create(&mut self, name: &str, state: VolumeState) -> &mut VolumeRecord {
         self.by_name.entry(name.to_owned()).or_insert_with(|| {
             self.last_directory_id += 1;
-            VolumeRecord { state, directory: Directory { id: self.last_directory_id, writes: Vec::new() } }
+            let directory = Directory { id: self.last_directory_id, writes: Vec::new() };
+            VolumeRecord { state, directory, keepers: BTreeSet::new() }
         })
     }
 
@@ -144,9 +148,27 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.volumes.by_name.keys().cloned().collect())
     }
 
+    /// Removes the containers that are not running and then the unused volumes, as `docker system prune --volumes`
+    /// does.
+    pub fn prune_volumes(&self) {
+        self.inner.with(|s, now| {
+            let (running, stopped): (Vec<_>, Vec<_>) =
+                s.containers.all(now).into_iter().partition(|c| c.phase == ContainerPhase::Running);
+            stopped.iter().for_each(|container| s.containers.remove(&container.id, now));
+            let mounts = running.iter().filter_map(|c| s.containers.created(&c.id)).flat_map(|c| &c.spec.mounts);
+            let used: BTreeSet<&String> = mounts.map(|mount| &mount.source).collect();
+            s.volumes.by_name.retain(|name, record| used.contains(name) || !record.keepers.is_empty());
+        });
+    }
+
     /// Sets the free space that the engine reports. A transfer or restore fails if it needs more space than this.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.inner.with(|s, _| s.volumes.free_bytes = Some(bytes));
+    }
+
+    /// Makes every measurement of this volume fail.
+    pub fn break_measurement(&self, volume: &str) {
+        self.inner.with(|s, _| s.volumes.unreadable = Some(volume.to_owned()));
     }
 
     /// Sets how long the engine takes to send, receive, back up or restore a volume.
@@ -188,6 +210,23 @@ impl Volumes for EmbeddedEngine {
         .await
     }
 
+    async fn volume_keep(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure> {
+        self.inner.with(|s, _| s.volumes.by_name.get_mut(name.as_str()).map(|v| v.keepers.insert(owner.into())));
+        Ok(())
+    }
+
+    async fn volume_release(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure> {
+        self.inner.with(|s, _| s.volumes.by_name.get_mut(name.as_str()).map(|v| v.keepers.remove(owner)));
+        Ok(())
+    }
+
+    async fn kept_volumes(&self, owner: &str) -> Result<Vec<VolumeName>, VolumeFailure> {
+        Ok(self.inner.with(|s, _| {
+            let kept = s.volumes.by_name.iter().filter(|(_, record)| record.keepers.contains(owner));
+            kept.filter_map(|(name, _)| name.parse().ok()).collect()
+        }))
+    }
+
     async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure> {
         self.call(EngineCall::Volume, LATENCY, |s, now| {
             if let Some(user) = users(s, name, now).first() {
@@ -212,6 +251,9 @@ impl Volumes for EmbeddedEngine {
 
     async fn volume_measure(&self, name: &VolumeName, _: &VolumeWork) -> Result<VolumeSize, VolumeFailure> {
         self.volume_call(|table| {
+            if table.unreadable.as_deref() == Some(name.as_str()) {
+                return Err(VolumeFailure::permanent(format!("volume {name} cannot be read")));
+            }
             let writes = &table.by_name.get(name.as_str()).ok_or_else(|| no_such_volume(name))?.directory.writes;
             Ok(VolumeSize { bytes: size(writes), files: writes.len() as u64 })
         })

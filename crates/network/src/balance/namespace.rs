@@ -36,7 +36,7 @@ pub enum NamespaceError {
         source: io::Error,
     },
     /// `nft` is not installed.
-    #[error("`nft` is not installed on this node: install the `nftables` package, then restart the Swarmlite daemon")]
+    #[error("`nft` is not installed on this node: install the `nftables` package")]
     NftMissing,
     /// The kernel lacks nf_tables or one of its features, or cannot load the module.
     #[error("this node's kernel lacks nf_tables or a required nftables feature: {0}")]

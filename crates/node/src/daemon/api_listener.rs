@@ -141,6 +141,10 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
         set_group(&staged, gid, group)?;
         // Connecting to `path` failed at the start of this function, so any socket there was left by a dead daemon.
         remove_socket(path);
+        // Docker creates an empty directory if it starts a container with `-v PATH:…` while the socket is missing.
+        if path.extension().is_some_and(|extension| extension == "sock") {
+            let _only_if_empty = std::fs::remove_dir(path);
+        }
         // Never overwrites a file, in case --socket was mistyped.
         if std::fs::symlink_metadata(path).is_ok() {
             let reason = "a file with that name already exists; move the file, or choose another socket path";
@@ -357,6 +361,8 @@ mod tests {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("api.sock");
+        // Docker leaves such a directory when a container that mounts the socket starts before the daemon.
+        std::fs::DirBuilder::new().create(&path).expect("a directory");
         let own_group = std::fs::metadata(dir.path()).expect("metadata").gid().to_string();
         for _ in 0..2 {
             let socket = bind_socket(&path, Some(&own_group)).await.expect("a socket");

@@ -31,6 +31,9 @@ pub(crate) fn lock(data_dir: &Path) -> Result<File, DaemonError> {
         }
         Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
-    file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())).map_err(failed)?;
+    // The PID only improves an error message, so a full disk must not keep the daemon from starting.
+    if let Err(error) = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())) {
+        tracing::warn!(%error, "failed to write the daemon's process ID to the lock file in its data directory");
+    }
     Ok(file)
 }

@@ -11,7 +11,7 @@ use network::driver::AddressAllocator;
 use network::driver_server;
 use network::ipc::{self, DaemonSessions, DataPathLauncher, DataPathStatus, StandIn};
 use network::linux::LinuxFabric;
-use network::{DataPath, DesiredNetworks, Fabric};
+use network::{DataPath, DesiredNetworks, Fabric, FabricError};
 use seams::{Env, Tasks};
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
@@ -30,6 +30,10 @@ use tokio::time::{Instant, sleep};
 const KERNEL_NAME_PREFIX: &str = "swarmlite";
 /// Lists the upstream DNS servers for names outside the swarm.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The delay after the first failed attempt to connect to the data path process. It doubles with each failure.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The longest delay between attempts. Each attempt may start a process, which checks the host again.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long to wait for the previous data path process to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval for checking whether the previous data path process has exited.
@@ -51,43 +55,98 @@ pub struct DataPathConfig {
 
 // === Daemon side ===
 
-/// Starts the node's networking. If that fails, the node still runs containers, and tasks that need a network report
-/// the reason.
+/// Starts the node's networking. If that fails, the node still runs containers, tasks that need a network report the
+/// reason, and the daemon keeps trying.
 pub(crate) async fn start(engine: &str, config: Option<&DataPathConfig>, tasks: &Tasks) -> Arc<NodeNetworks> {
-    let mut networks = NodeNetworks::default();
-    if let Err(reason) = connect(engine, config, &mut networks, tasks).await {
-        tracing::warn!(
-            "containers on this node cannot use swarm networks (fix the cause, then restart the daemon): {reason}"
-        );
-        networks.unavailable = Some(reason);
-    }
-    Arc::new(networks)
+    let config = match usable_config(engine, config) {
+        Ok(config) => config,
+        Err(reason) => {
+            tracing::warn!(
+                "containers on this node cannot use swarm networks (fix the cause, then restart the daemon): {reason}"
+            );
+            return Arc::new(NodeNetworks { unavailable: watch::Sender::new(Some(reason)), ..NodeNetworks::default() });
+        }
+    };
+    let (errors, fabric_error) = watch::channel(None);
+    let networks = Arc::new(NodeNetworks {
+        fabric_error: Some(fabric_error),
+        underlay: Some(Arc::new(LinuxFabric::new(KERNEL_NAME_PREFIX, tasks.clone()))),
+        ..NodeNetworks::default()
+    });
+    let connector =
+        Connector { config, desired: networks.for_data_path(tasks), networks: networks.clone(), tasks: tasks.clone() };
+    let first = connector.connect().await;
+    tasks.spawn("data path connection", connector.run(first, errors));
+    networks
 }
 
-async fn connect(
-    engine: &str,
-    config: Option<&DataPathConfig>,
-    networks: &mut NodeNetworks,
-    tasks: &Tasks,
-) -> Result<(), String> {
+fn usable_config(engine: &str, config: Option<&DataPathConfig>) -> Result<DataPathConfig, String> {
     if engine.contains("://") && !engine.starts_with("unix://") {
         return Err(format!(
             "Docker Engine at {engine} may be on another host; run the swarmlite daemon on the engine's host and set \
              --docker-host to a Unix socket"
         ));
     }
-    let DataPathConfig { dir, command } =
-        config.cloned().ok_or("the daemon's --network-socket setting is empty, which disables swarm networks")?;
-    let (desired, heard) = (networks.for_data_path(tasks), networks.synced.subscribe());
-    let layout = Layout::new(&dir);
-    let stand_in = stand_in(layout.networks(), desired.clone(), tasks.clone());
-    let launcher =
-        DataPathLauncher { socket: layout.networks_socket(), start: Box::new(move || spawn(&command)), stand_in };
-    let connection = launcher.connect(desired, heard, networks.standalone.clone(), tasks).await?;
-    networks.standalone.follow(networks.desired.subscribe(), connection.state);
-    networks.fabric_error = Some(connection.last_error);
-    networks.underlay = Some(Arc::new(LinuxFabric::new(KERNEL_NAME_PREFIX, tasks.clone())));
-    Ok(())
+    config
+        .cloned()
+        .ok_or_else(|| "the daemon's --network-socket setting is empty, which disables swarm networks".into())
+}
+
+/// Makes the first connection to the data path process. That connection then restores itself whenever it is lost.
+struct Connector {
+    config: DataPathConfig,
+    desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+    networks: Arc<NodeNetworks>,
+    tasks: Tasks,
+}
+
+/// The kernel configuration errors that a connected data path reports.
+type FabricErrors = watch::Receiver<Option<FabricError>>;
+
+impl Connector {
+    /// Makes one attempt, and publishes whether networks are available.
+    async fn connect(&self) -> Option<FabricErrors> {
+        let Connector { config, desired, networks, tasks } = self;
+        let (layout, command) = (Layout::new(&config.dir), config.command.clone());
+        let stand_in = stand_in(layout.networks(), desired.clone(), tasks.clone());
+        let launcher =
+            DataPathLauncher { socket: layout.networks_socket(), start: Box::new(move || spawn(&command)), stand_in };
+        match launcher.connect(desired.clone(), networks.synced.subscribe(), networks.standalone.clone(), tasks).await {
+            Ok(connection) => {
+                networks.standalone.follow(networks.desired.subscribe(), connection.state);
+                if networks.unavailable.send_if_modified(|reason| reason.take().is_some()) {
+                    tracing::info!("containers on this node can now use swarm networks");
+                }
+                Some(connection.last_error)
+            }
+            Err(reason) => {
+                if networks.unavailable.borrow().as_ref() != Some(&reason) {
+                    tracing::warn!("containers on this node cannot use swarm networks (retrying): {reason}");
+                    networks.unavailable.send_replace(Some(reason));
+                }
+                None
+            }
+        }
+    }
+
+    /// Repeats a failed first attempt until it succeeds, and then forwards the data path's errors.
+    async fn run(self, mut connected: Option<FabricErrors>, errors: watch::Sender<Option<FabricError>>) {
+        let mut delay = FIRST_RETRY_DELAY;
+        let mut reported = loop {
+            if let Some(reported) = connected {
+                break reported;
+            }
+            sleep(delay).await;
+            delay = MAX_RETRY_DELAY.min(delay * 2);
+            connected = self.connect().await;
+        };
+        loop {
+            errors.send_replace(reported.borrow_and_update().clone());
+            if reported.changed().await.is_err() {
+                return;
+            }
+        }
+    }
 }
 
 /// Returns a callback to run while the data path process is being replaced. It lets the daemon answer containers' DNS
@@ -299,4 +358,31 @@ pub async fn start_data_path(
     networks.standalone.follow(networks.desired.subscribe(), data_path.state());
     networks.fabric_error = Some(data_path.last_error());
     Ok(data_path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn networks_become_available_after_a_failed_first_connection() {
+        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
+        let config = DataPathConfig { dir: dir.path().into(), command: vec![dir.path().join("missing").into()] };
+        let networks = start("unix:///engine.sock", Some(&config), &tasks).await;
+        let mut unavailable = networks.unavailable.subscribe();
+        assert!(unavailable.borrow().as_ref().is_some_and(|reason| reason.contains("failed to run")));
+
+        let listener = UnixListener::bind(Layout::new(dir.path()).networks_socket()).unwrap();
+        let last_error =
+            watch::Sender::new(Some(FabricError { what: "add a link".into(), why: "no kernel module".into() }));
+        let status = DataPathStatus { last_error: last_error.subscribe(), ..DataPathStatus::default() };
+        tasks.spawn("daemons", Arc::<DaemonSessions>::default().serve(listener, status, tasks.clone()));
+        let mut errors = networks.fabric_error.clone().unwrap();
+        let recovered = async {
+            unavailable.wait_for(Option::is_none).await.unwrap();
+            errors.wait_for(Option::is_some).await.unwrap();
+        };
+        tokio::time::timeout(2 * MAX_RETRY_DELAY, recovered).await.expect("the daemon connects");
+        tasks.stop();
+    }
 }

@@ -120,8 +120,8 @@ pub enum DaemonError {
     },
     /// Raft has stopped.
     #[error(
-        "this manager cannot continue: {0}.{advice} Containers keep running; restart the daemon unless systemd does",
-        advice = disk_advice(.0)
+        "this manager cannot continue: {0}. Containers keep running; restart the daemon unless systemd does. If its \
+         disk is damaged, see \"Full or damaged disks\" in the manual"
     )]
     Raft(String),
     /// The node's own state cannot be used.
@@ -138,11 +138,4 @@ fn route_port_advice(error: &io::Error) -> &'static str {
         io::ErrorKind::PermissionDenied => "; run the daemon as root, or choose another --http-port or --https-port",
         _ => "",
     }
-}
-
-/// Returns advice if Raft stopped because of a full disk or damaged data, or an empty string otherwise.
-fn disk_advice(reason: &str) -> &'static str {
-    let is_disk_error = ["No space left", "damaged"].into_iter().any(|text| reason.contains(text));
-    let advice = " Free up space if its disk is full; otherwise, see \"Full or damaged disks\" in the manual.";
-    if is_disk_error { advice } else { "" }
 }

@@ -87,7 +87,7 @@ impl HealthSource for NodeSource {
             engine_lost: networks.is_some_and(|networks| *networks.engine_lost.borrow()),
             has_networks: networks.is_some_and(|networks| {
                 let has_error = networks.fabric_error.as_ref().is_some_and(|trouble| trouble.borrow().is_some());
-                networks.unavailable.is_none() && !has_error
+                networks.unavailable.borrow().is_none() && !has_error
             }),
         }
     }

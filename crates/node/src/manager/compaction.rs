@@ -4,12 +4,27 @@
 use crate::storage::raft_store::RaftStore;
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, SNAPSHOT_INTERVAL_DEFAULT};
 use raft::{Raft, RaftView};
+use seams::Disk;
+use std::path::PathBuf;
 use std::sync::Arc;
 use store::StoreClient as _;
 use tokio::sync::watch;
 
+/// The free space that a snapshot needs in addition to twice the estimated size of the state.
+const SNAPSHOT_MARGIN_BYTES: u64 = 4 << 20;
+
 /// Triggers snapshots and purges when they are due, until the manager stops. Every manager compacts its own log.
-pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store: Arc<RaftStore>) {
+///
+/// A snapshot is postponed while the disk of `dir` has no space for it, because a failed snapshot stops Raft. The log
+/// can continue in its reserve.
+pub(crate) async fn run(
+    raft: Raft,
+    mut views: watch::Receiver<RaftView>,
+    store: Arc<RaftStore>,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+) {
+    let mut is_postponed = false;
     // The applied index at the last snapshot request. It prevents repeated requests while the snapshot is being
     // created.
     let mut requested = 0;
@@ -25,7 +40,19 @@ pub(crate) async fn run(raft: Raft, mut views: watch::Receiver<RaftView>, store:
             store.local().cluster().map_or((SNAPSHOT_INTERVAL_DEFAULT, KEPT_FOR_SLOW_FOLLOWERS_DEFAULT), |c| {
                 (c.spec.snapshot_interval, c.spec.raft.log_entries_for_slow_followers)
             });
-        if is_due(interval, applied, snapshot.max(requested)) {
+        let is_due = is_due(interval, applied, snapshot.max(requested));
+        if is_due {
+            let needed = 2 * store.local().bytes() + SNAPSHOT_MARGIN_BYTES;
+            let lacks_space = disk.free_bytes(&dir).await.is_some_and(|free| free < needed);
+            if lacks_space && !is_postponed {
+                tracing::warn!(
+                    "postponing a Raft snapshot until this manager's disk has {} MiB free",
+                    (needed >> 20) + 1
+                );
+            }
+            is_postponed = lacks_space;
+        }
+        if is_due && !is_postponed {
             requested = applied;
             if let Err(error) = raft.trigger_snapshot().await {
                 tracing::debug!(%error, "failed to request a Raft snapshot; stopping log compaction");

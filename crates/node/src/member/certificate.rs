@@ -16,7 +16,7 @@ use std::time::Duration;
 use store::StoreClient;
 
 /// The delay between attempts to start the manager.
-const START_RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(super) const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The certificate renewal state between two checks.
 pub(super) struct RenewalState {
@@ -25,7 +25,7 @@ pub(super) struct RenewalState {
     /// sends a `SessionInfo` with a lower version, its root CAs are stale.
     cluster_version: u64,
     /// Whether the manager failed to start, for example because its port was in use, and must be retried.
-    manager_is_missing: bool,
+    pub(super) manager_is_missing: bool,
 }
 
 fn desired(session_info: &SessionInfo) -> DesiredCertificate {
@@ -185,6 +185,7 @@ impl Member {
             }
             (Role::Manager, Role::Worker) => {
                 state.manager_is_missing = false;
+                self.waiting_for_space.store(false, std::sync::atomic::Ordering::Relaxed);
                 self.stop_manager().await;
                 // Remove the Raft log first, because it contains the swarm's secrets. As soon as `self.identity` has
                 // the worker role, autolock stops protecting this disk.
@@ -209,11 +210,11 @@ impl Member {
     }
 
     async fn try_start_manager(self: &Arc<Self>) -> bool {
-        let started = self.start_manager().await;
+        let started = self.start_manager_if_space().await;
         if let Err(e) = &started {
             tracing::error!(error = %e, "failed to start the manager on this node; retrying");
         }
-        started.is_ok()
+        started.unwrap_or(false)
     }
 
     /// Discards a demoted manager's log and Raft ID. If the node is promoted again, it joins as a new member.

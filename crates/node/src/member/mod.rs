@@ -3,6 +3,7 @@
 
 mod certificate;
 mod data_keys;
+mod full_disk;
 pub(crate) mod join;
 pub(crate) mod manager_link;
 pub(crate) mod probe;
@@ -19,7 +20,7 @@ use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::{Layout, Membership};
 
 use agent::{Agent, AgentConfig, NodeNetworks, SessionInfo, StateFileError};
-use api::{LocalState, LocalView, SwarmError};
+use api::{LocalState, LocalView, NotManager, SwarmError};
 use ca::Identity;
 use control::change::{Rejection, network};
 use gossip::{Gossip, GossipConfig, GossipError, GossipTimings, metadata_key};
@@ -30,6 +31,7 @@ use seams::{RandExt as _, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use store::{StoreClient as _, Transaction};
@@ -65,6 +67,8 @@ pub(crate) struct MemberParts {
     pub(crate) api_socket: Option<PathBuf>,
     pub(crate) raft: RaftConfig,
     pub(crate) injected_bugs: InjectedBugs,
+    /// Whether a manager on a full disk waits for space instead of failing to start. `init` and `join` fail.
+    pub(crate) waits_for_space: bool,
 }
 
 /// A running member.
@@ -85,6 +89,8 @@ pub struct Member {
     agent_config: AgentConfig,
     session: watch::Receiver<SessionInfo>,
     manager: RwLock<Option<Arc<Manager>>>,
+    /// Whether the manager is stopped because the disk is full.
+    waiting_for_space: AtomicBool,
     /// The duration of the last engine info call, or `None` if it failed.
     engine_latency: Mutex<Option<Duration>>,
     /// The time at which `gossip_liveness` first found each node missing from gossip.
@@ -132,6 +138,7 @@ impl Member {
             api_socket,
             raft,
             injected_bugs,
+            waits_for_space,
         } = parts;
         let is_manager = identity.role == Role::Manager;
         let (identity, _) = watch::channel(Some(Arc::new(identity)));
@@ -158,7 +165,6 @@ impl Member {
             hostname,
             api_socket,
             data_path: Some(membership.borrow().data_path()),
-            no_networks: context.networks.unavailable.clone(),
             injected_bugs: injected_bugs.agent,
             ..AgentConfig::new(membership.borrow().node_id.clone(), layout.agent().join("assignments"))
         };
@@ -180,11 +186,13 @@ impl Member {
             agent: Mutex::new(Some(agent)),
             agent_config,
             manager: RwLock::new(None),
+            waiting_for_space: AtomicBool::new(false),
             engine_latency: Mutex::default(),
             missing_since: Mutex::default(),
             tasks: tasks.clone(),
         });
         match is_manager {
+            true if waits_for_space => _ = member.start_manager_if_space().await?,
             true => member.start_manager().await?,
             false => member.finish_demotion().await,
         }
@@ -272,11 +280,28 @@ impl Member {
         nodes.map(liveness).collect()
     }
 
+    /// Records when each manager disappears from gossip, so that the first `node ls` afterward knows for how long.
+    async fn track_missing_managers(self: Arc<Self>, manager: Arc<Manager>) {
+        let mut live = self.gossip.live();
+        loop {
+            live.mark_unchanged();
+            let view = manager.raft.view();
+            let ids: Vec<NodeId> = view.nodes.values().filter_map(|member| member.node_id.parse().ok()).collect();
+            self.gossip_liveness(ids.iter());
+            if live.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     pub(crate) fn local_view(&self) -> LocalView {
         let membership = self.membership.borrow();
         LocalView {
             state: match (self.expiry_error(), self.identity().role) {
                 (Some(message), _) => LocalState::Error(message),
+                (None, Role::Manager) if self.is_waiting_for_space() => {
+                    LocalState::Error(NotManager::DiskFull.to_string())
+                }
                 (None, Role::Manager) => LocalState::Manager,
                 (None, Role::Worker) => LocalState::Worker,
             },
@@ -333,6 +358,7 @@ impl Member {
         let manager = Manager::start(parts, &self.tasks).await?;
         *self.manager.write().unwrap_or_else(PoisonError::into_inner) = Some(manager.clone());
         manager.tasks().spawn_graceful("autolock", self.clone().follow_autolock(manager.clone()));
+        manager.tasks().spawn("missing managers", self.clone().track_missing_managers(manager.clone()));
         let member = self.clone();
         manager.tasks().spawn("join Raft group", member.stay_in_group(manager.clone()));
         Ok(())
@@ -392,7 +418,8 @@ impl Member {
     async fn describe_node(&self) -> Option<NodeDescription> {
         let response = tokio::time::timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await;
         let described = self.agent_config.describe(response.ok()?.ok()?, Some(self.identity().tls()));
-        Some(NodeDescription { routes: self.context.networks.routes().await, ..described })
+        let no_networks = self.context.networks.unavailable.borrow().clone();
+        Some(NodeDescription { routes: self.context.networks.routes().await, no_networks, ..described })
     }
 
     // --- gossip ---

@@ -111,8 +111,9 @@ impl Prober {
     }
 
     async fn data_path(&self, request: &ProbeRequest) -> DataPathReport {
-        if let Some(reason) = &self.networks.unavailable {
-            return DataPathReport::Unavailable(reason.clone());
+        let unavailable = self.networks.unavailable.borrow().clone();
+        if let Some(reason) = unavailable {
+            return DataPathReport::Unavailable(reason);
         }
         let Some(underlay) = &self.networks.underlay else { return DataPathReport::Simulated };
         let (data_path, node) = self.local_endpoint();

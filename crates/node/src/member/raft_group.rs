@@ -110,6 +110,13 @@ impl Member {
 
     /// Leaves the Raft group, with the consent of the other managers.
     pub(crate) async fn leave(&self, force: bool) -> Result<(), SwarmError> {
+        if self.is_waiting_for_space() && !force {
+            return Err(SwarmError::Unavailable(
+                "this manager cannot leave the swarm safely, because its disk is full: free some space first, or use \
+                 --force, which deletes its copy of the swarm's state"
+                    .into(),
+            ));
+        }
         if let Some(manager) = self.manager()
             && let Err(reason) = self.leave_group(&manager, force).await
         {

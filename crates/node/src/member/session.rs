@@ -1,7 +1,7 @@
 //! Applies the updates that a manager sends over the agent's session: the list of managers, the gossip keys and the
 //! desired certificate.
 
-use super::certificate::RenewalState;
+use super::certificate::{RenewalState, START_RETRY_DELAY};
 use super::{Member, seeds};
 use crate::storage::state::KnownManager;
 use agent::SessionInfo;
@@ -15,12 +15,19 @@ impl Member {
     pub(super) async fn follow_session(self: Arc<Self>) {
         let mut session = self.session.clone();
         let mut renewal = RenewalState::new(&self.identity(), &*self.context.env.rand);
+        renewal.manager_is_missing = self.is_waiting_for_space();
         loop {
             let session_info = session.borrow_and_update().clone();
             self.update_membership(&session_info).await;
             let wait = self.maintain_certificate(&session_info, &mut renewal).await;
             tokio::select! {
                 biased;
+                () = self.manager_ran_out_of_space() => {
+                    self.suspend_manager().await;
+                    renewal.manager_is_missing = true;
+                    // The next start may succeed only to fail at the same write, such as a large snapshot.
+                    tokio::time::sleep(START_RETRY_DELAY).await;
+                }
                 changed = session.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(wait) => {}
             }

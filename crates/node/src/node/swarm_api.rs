@@ -41,6 +41,9 @@ impl Swarm for Node {
         if self.is_leaving() {
             return Err(NotManager::Leaving);
         }
+        if self.member().is_some_and(|member| member.is_waiting_for_space()) {
+            return Err(NotManager::DiskFull);
+        }
         let not_manager = match self.local_view().state {
             LocalState::Inactive => NotManager::NoSwarm,
             LocalState::Worker => NotManager::Worker,
@@ -62,6 +65,10 @@ impl Swarm for Node {
         alerts::send_test(&self.context().env, webhook).await.map_err(|error| error.reason)
     }
 
+    async fn send_heartbeat(&self, url: &str) -> Result<(), String> {
+        alerts::Sender::send_heartbeat(&alerts::HttpSender(self.context().env.clone()), url).await
+    }
+
     fn raft(&self) -> Option<RaftView> {
         let member = self.member()?;
         let manager = member.manager()?;
@@ -79,9 +86,7 @@ impl Swarm for Node {
                 // A follower exchanges Raft messages only with the leader. It therefore relies on the leader to report
                 // lagging members, and on gossip to report live members.
                 let is_alive = liveness.get(&node).copied().flatten();
-                is_alive.map_or(Reachability::Unknown, |is_alive| {
-                    to_reachability(is_alive && !manager.client.is_lagging(*raft_id))
-                })
+                reachability_from_follower(is_alive, manager.client.is_lagging(*raft_id))
             };
             let manager_view = ManagerView { addr: m.addr.clone(), voter: view.voters.contains(raft_id), reachability };
             Some((node, manager_view))
@@ -222,6 +227,11 @@ impl Node {
     }
 }
 
+/// Combines gossip's result for a manager, if it has one yet, with whether the leader reports the manager as lagging.
+fn reachability_from_follower(is_alive: Option<bool>, is_lagging: bool) -> Reachability {
+    if is_lagging { Reachability::Unreachable } else { is_alive.map_or(Reachability::Unknown, to_reachability) }
+}
+
 fn to_reachability(is_reachable: bool) -> Reachability {
     if is_reachable { Reachability::Reachable } else { Reachability::Unreachable }
 }
@@ -268,5 +278,23 @@ impl Node {
             counts: self.api_counts().clone(),
             tasks: tasks.clone(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follower_trusts_the_leader_before_gossip_has_a_result() {
+        for (is_alive, is_lagging, expected) in [
+            (None, true, Reachability::Unreachable),
+            (None, false, Reachability::Unknown),
+            (Some(true), true, Reachability::Unreachable),
+            (Some(true), false, Reachability::Reachable),
+            (Some(false), false, Reachability::Unreachable),
+        ] {
+            assert_eq!(reachability_from_follower(is_alive, is_lagging), expected, "{is_alive:?} {is_lagging}");
+        }
     }
 }

@@ -74,6 +74,7 @@ mod tests {
             stopped_at: None,
             released_at: None,
             outcome: (phase == OperationPhase::CleaningUp).then_some(OperationOutcome::Succeeded),
+            details: model::OperationDetails::default(),
         });
         store.apply(1, &tx).unwrap();
         let mut tx = Transaction::new(Timestamp(2));

@@ -5,6 +5,7 @@
 use super::Shared;
 use super::fence::{Fence, FenceFile};
 use super::writer::Writer;
+use crate::disk_full::is_out_of_space;
 use crate::log::{MetaKey, SyncCallback};
 use bytes::Bytes;
 use std::io;
@@ -19,6 +20,8 @@ const FLOOR_STEP: u64 = 1024;
 /// votes in quick succession. Without this delay, each vote would start a fence write, and the next vote would have to
 /// wait for that write.
 const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
+/// How often the idle thread tries to refill an incomplete disk reserve.
+const REFILL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A write operation.
 pub(super) enum WriteOp {
@@ -86,7 +89,7 @@ impl Flusher {
                 (Ok(op), _) => break op,
                 (Err(TryRecvError::Disconnected), _) => return None,
                 (Err(TryRecvError::Empty), Some(up_to)) => self.remove_some(up_to),
-                (Err(TryRecvError::Empty), None) if self.fence == self.durable => break queue.recv().ok()?,
+                (Err(TryRecvError::Empty), None) if self.fence == self.durable => break self.wait_idle(queue)?,
                 (Err(TryRecvError::Empty), None) => match queue.recv_timeout(FENCE_IDLE_DELAY) {
                     Ok(op) => break op,
                     Err(RecvTimeoutError::Timeout) => self.raise_fence(),
@@ -99,6 +102,21 @@ impl Flusher {
             batch.push(op);
         }
         Some(batch)
+    }
+
+    /// Waits for the next operation. Meanwhile, refills the disk reserve when space becomes free.
+    fn wait_idle(&mut self, queue: &Receiver<WriteOp>) -> Option<WriteOp> {
+        loop {
+            if let Err(error) = self.writer.refill_disk_reserve() {
+                tracing::warn!(%error, "failed to refill the Raft log's disk reserve; retrying at the next write");
+            } else if self.writer.disk_reserve().is_short() {
+                match queue.recv_timeout(REFILL_INTERVAL) {
+                    Err(RecvTimeoutError::Timeout) => continue,
+                    received => return received.ok(),
+                }
+            }
+            return queue.recv().ok();
+        }
     }
 
     fn commit(&mut self, batch: Vec<WriteOp>) {
@@ -119,6 +137,7 @@ impl Flusher {
     }
 
     fn fail(&mut self, error: &io::Error) {
+        self.shared.disk_full.record(error);
         tracing::error!(%error, "failed to sync the Raft log; this manager is stopping");
         self.failed = Some(format!("the Raft log could not be written to disk: {error}"));
         self.remove_up_to = None;
@@ -157,8 +176,17 @@ impl Flusher {
         self.durable = durable;
         match self.fence_exists {
             true => Ok(()),
-            false => self.write_fence(durable),
+            false => self.write_required_fence(durable),
         }
+    }
+
+    /// Writes a fence without which the log cannot continue. Uses the disk reserve if necessary.
+    fn write_required_fence(&mut self, fence: Fence) -> io::Result<()> {
+        match self.write_fence(fence) {
+            Err(error) if is_out_of_space(&error) => self.writer.disk_reserve().make_room()?,
+            written => return written,
+        }
+        self.write_fence(fence)
     }
 
     fn write_fence(&mut self, fence: Fence) -> io::Result<()> {
@@ -172,7 +200,7 @@ impl Flusher {
     /// entries are not mistaken for lost data after a crash.
     fn truncate(&mut self, from: u64) -> io::Result<()> {
         if self.fence.floor >= from {
-            self.write_fence(Fence { floor: from.saturating_sub(1), ..self.fence })?;
+            self.write_required_fence(Fence { floor: from.saturating_sub(1), ..self.fence })?;
         }
         self.writer.remove_from(from)?;
         self.shared.state.lock().truncate(from);
@@ -192,7 +220,10 @@ impl Flusher {
             return;
         }
         if let Err(e) = self.write_fence(self.durable) {
-            tracing::warn!(error = %e, "failed to update the Raft log's integrity check file (FENCE); retrying later");
+            // The reserve reports a full disk once, whereas this write would fail after every change.
+            if !is_out_of_space(&e) {
+                tracing::warn!(error = %e, "failed to update the Raft log's integrity check file (FENCE); retrying later");
+            }
             // Treat the fence as up to date, so that the write is not retried after every batch.
             self.fence = self.durable;
         }

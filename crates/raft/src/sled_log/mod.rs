@@ -14,6 +14,8 @@
 //!    database has lower values, it has lost data.
 //! 8. A panic in sled becomes an I/O error.
 //!
+//! The log also reserves disk space for itself (see [`reserve`]).
+//!
 //! # Why unsynced data must be limited
 //!
 //! sled (0.34.7) stores its pages in one file that is divided into segments of 512 KiB. It constantly moves pages to
@@ -51,11 +53,13 @@ mod db;
 mod fence;
 mod flush;
 mod open;
+mod reserve;
 mod rows;
 #[cfg(test)]
 mod tests;
 mod writer;
 
+use crate::disk_full::DiskFull;
 use crate::error::{OpenLogError, damaged};
 use crate::log::{LogStore, MetaKey, SyncCallback};
 use async_trait::async_trait;
@@ -88,6 +92,7 @@ pub struct SledLog {
 struct Shared {
     db: Arc<Db>,
     state: Mutex<State>,
+    disk_full: DiskFull,
 }
 
 /// The log as callers see it. The database lags behind it.
@@ -206,7 +211,15 @@ impl SledLog {
     /// [`OpenLogError::Damaged`] if data is missing or damaged; the member must then rejoin with a new ID.
     /// [`OpenLogError::InUse`] if the log is already open elsewhere.
     pub async fn open(dir: &Path) -> Result<SledLog, OpenLogError> {
-        open::open(dir).await
+        SledLog::open_with_reserve(dir, 0).await
+    }
+
+    /// Like [`SledLog::open`], but reserves `reserve_bytes` of disk space that only this log can use.
+    ///
+    /// # Errors
+    /// As for [`SledLog::open`], and [`OpenLogError::DiskFull`] if the disk is full and the reserve is used up.
+    pub async fn open_with_reserve(dir: &Path, reserve_bytes: u64) -> Result<SledLog, OpenLogError> {
+        open::open(dir, reserve_bytes).await
     }
 
     /// Queues the deferred writes, and then `op`.
@@ -242,6 +255,10 @@ impl Drop for SledLog {
 
 #[async_trait]
 impl LogStore for SledLog {
+    fn disk_full(&self) -> DiskFull {
+        self.shared.disk_full.clone()
+    }
+
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {
         Ok(self.shared.state.lock().bounds)
     }

@@ -6,9 +6,11 @@
 use super::db::Db;
 use super::fence::{Fence, FenceFile};
 use super::flush::Flusher;
+use super::reserve::Reserve;
 use super::rows::{self, RowError};
 use super::writer::Writer;
 use super::{MAX_QUEUED_OPS, Shared, SledLog, State};
+use crate::disk_full::{DiskFull, is_out_of_space};
 use crate::error::OpenLogError;
 use crate::log::MetaKey;
 use bytes::Bytes;
@@ -46,8 +48,9 @@ struct EntryVerifier {
     cut_off: Option<u64>,
 }
 
-pub(super) async fn open(dir: &Path) -> Result<SledLog, OpenLogError> {
+pub(super) async fn open(dir: &Path, reserve_bytes: u64) -> Result<SledLog, OpenLogError> {
     let paths = LogPaths { dir: dir.to_owned(), sled: dir.join("log") };
+    let reserve = paths.prepare(reserve_bytes).map_err(|e| paths.open_error(e))?;
     let mut retries = 0;
     let db = loop {
         match paths.open_db() {
@@ -58,7 +61,7 @@ pub(super) async fn open(dir: &Path) -> Result<SledLog, OpenLogError> {
             result => break result?,
         }
     };
-    paths.finish(Arc::new(db))
+    paths.finish(Arc::new(db), reserve)
 }
 
 // === impl LogPaths ===
@@ -68,6 +71,7 @@ impl LogPaths {
         match source.kind() {
             io::ErrorKind::InvalidData => self.damaged(source),
             io::ErrorKind::WouldBlock => OpenLogError::InUse { dir: self.dir.clone() },
+            _ if is_out_of_space(&source) => OpenLogError::DiskFull { dir: self.dir.clone() },
             _ => OpenLogError::Io { dir: self.dir.clone(), source },
         }
     }
@@ -76,13 +80,32 @@ impl LogPaths {
         OpenLogError::Damaged { dir: self.dir.clone(), reason: reason.to_string() }
     }
 
+    /// Creates the directories, and ensures that sled has the space that it needs to open the database.
+    fn prepare(&self, reserve_bytes: u64) -> io::Result<Reserve> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.sled)?;
+        // While it opens, sled writes its page table to a temporary file. If a crash or a full disk interrupts that,
+        // sled takes the partial file for the page table at the next start, and reports the database as corrupt.
+        for entry in std::fs::read_dir(&self.sled)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "generating") {
+                std::fs::remove_file(path)?;
+            }
+        }
+        let mut reserve = Reserve::open(&self.dir, reserve_bytes)?;
+        match File::options().write(true).open(self.sled.join("db")) {
+            Ok(db) => reserve.prepare_write(&db)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        reserve.make_room()?;
+        Ok(reserve)
+    }
+
     fn open_db(&self) -> Result<Db, OpenLogError> {
-        let mut builder = std::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.sled).map_err(|e| self.open_error(e))?;
         Db::open(&self.sled).map_err(|e| self.open_error(e))
     }
 
-    fn finish(&self, db: Arc<Db>) -> Result<SledLog, OpenLogError> {
+    fn finish(&self, db: Arc<Db>, reserve: Reserve) -> Result<SledLog, OpenLogError> {
         let open_error = |e| self.open_error(e);
         db.flush().and_then(|()| self.sync_files()).map_err(open_error)?;
         let fence_file = FenceFile::new(&self.dir);
@@ -90,13 +113,13 @@ impl LogPaths {
         let records = self.records(&db)?;
         let number = |key| records.get(&key).map(|(number, _)| *number);
         let (purged, votes) = (number(MetaKey::Purged), number(MetaKey::Vote).unwrap_or_default());
-        let mut writer = Writer::new(db.clone(), &self.sled).map_err(open_error)?;
+        let mut writer = Writer::new(db.clone(), &self.sled, reserve).map_err(open_error)?;
         let bounds = self.verify(&db, &mut writer, purged, fence.unwrap_or_default())?;
         if let Some(fence) = fence {
             self.check_fence(fence, votes, bounds, purged)?;
         }
         let state = State { bounds, records, pending: BTreeMap::new() };
-        let shared = Arc::new(Shared { db, state: Mutex::new(state) });
+        let shared = Arc::new(Shared { db, state: Mutex::new(state), disk_full: DiskFull::default() });
         let (queue, operations) = std::sync::mpsc::sync_channel(MAX_QUEUED_OPS);
         let flusher = Flusher::new(shared.clone(), writer, fence_file, fence, purged);
         let thread = std::thread::Builder::new()

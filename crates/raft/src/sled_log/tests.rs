@@ -238,3 +238,11 @@ async fn open_reports_a_log_in_use() {
     let error = SledLog::open(dir.path()).await.err().expect("must not open twice");
     assert!(matches!(error, OpenLogError::InUse { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn page_table_left_unfinished_by_a_full_disk_is_not_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    append(&SledLog::open(dir.path()).await.unwrap(), 1, &[b"entry"]).await;
+    std::fs::write(dir.path().join("log/snap.0000000000FFFFFF.generating"), "").unwrap();
+    assert_eq!(all(&SledLog::open(dir.path()).await.unwrap()).await, [Bytes::from("entry")]);
+}

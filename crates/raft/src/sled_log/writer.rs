@@ -2,6 +2,7 @@
 //! With more unsynced data, a power cut can also destroy older data. The parent module has the details.
 
 use super::db::{Db, RowInfo};
+use super::reserve::Reserve;
 use super::rows;
 use crate::log::MetaKey;
 use std::fs::File;
@@ -24,14 +25,27 @@ pub(super) struct Writer {
     /// A separate descriptor for sled's file, because sled's `flush` writes without making the data durable.
     file: File,
     unsynced: usize,
+    disk_reserve: Reserve,
 }
 
 // === impl Writer ===
 
 impl Writer {
     /// Creates a writer for the database in `dir`.
-    pub(super) fn new(db: Arc<Db>, dir: &Path) -> io::Result<Writer> {
-        Ok(Writer { db, file: File::open(dir.join("db"))?, unsynced: 0 })
+    pub(super) fn new(db: Arc<Db>, dir: &Path, mut disk_reserve: Reserve) -> io::Result<Writer> {
+        let file = File::options().write(true).open(dir.join("db"))?;
+        disk_reserve.prepare_write(&file)?;
+        Ok(Writer { db, file, unsynced: 0, disk_reserve })
+    }
+
+    /// Returns the log's disk reserve.
+    pub(super) fn disk_reserve(&mut self) -> &mut Reserve {
+        &mut self.disk_reserve
+    }
+
+    /// Refills the disk reserve as far as the free space allows.
+    pub(super) fn refill_disk_reserve(&mut self) -> io::Result<()> {
+        self.disk_reserve.refill(&self.file)
     }
 
     /// Makes all written data durable.
@@ -50,6 +64,9 @@ impl Writer {
     fn reserve(&mut self, bytes: usize) -> io::Result<()> {
         if !self.fits_before_sync(bytes) {
             self.sync()?;
+        }
+        if self.unsynced == 0 {
+            self.disk_reserve.prepare_write(&self.file)?;
         }
         self.unsynced += cost(bytes);
         Ok(())

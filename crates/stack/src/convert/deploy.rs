@@ -121,6 +121,7 @@ pub(super) struct LegacyResources {
 /// Converts the resources, and returns them with the GPU request: `all`, a number, or `device=` with IDs.
 pub(super) fn resources(
     resources: Option<Section<'_>>,
+    service: &Field<'_>,
     legacy: LegacyResources,
 ) -> (ResourceRequirements, Option<String>) {
     let (mut limits, mut reservations, mut gpus) = (legacy.limits, Resources::default(), None);
@@ -142,6 +143,9 @@ pub(super) fn resources(
             section.end();
         }
         resources.end();
+    }
+    if legacy.memory_and_swap.is_some_and(|both| (0..limits.memory_bytes).contains(&both)) {
+        service.error("`memswap_limit` is below the memory limit, which it includes: raise it, or use -1 for no limit");
     }
     let swap_bytes = legacy.memory_and_swap.map(|both| if both < 0 { both } else { both - limits.memory_bytes });
     let found = ResourceRequirements {

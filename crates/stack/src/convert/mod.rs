@@ -6,6 +6,7 @@ mod deploy;
 mod files;
 mod mounts;
 mod networks;
+mod one_shot;
 mod ports;
 mod reader;
 mod service;
@@ -131,6 +132,7 @@ pub fn convert_with(
                 .map(|(name, field)| service::service(scope, name, field, &definitions, builds, &variables));
             let mut all: Vec<StackService> = all.collect();
             check_dependencies(scope, &mut all, &entries);
+            one_shot::convert_to_jobs(&mut all, &entries);
             check_ports(scope, &all, &entries);
             stack.services = sort_by_dependencies(scope, all, |cycle| services.error(cycle));
             label_dependencies(&mut stack.services);
@@ -144,25 +146,16 @@ pub fn convert_with(
     report.end(stack)
 }
 
-/// Checks that all dependencies can be satisfied, and drops optional ones that are absent. `entries` holds the
+/// Checks that all dependencies are defined, and drops optional ones that are absent. `entries` holds the
 /// services' definitions, in the order of `all`.
 fn check_dependencies(scope: StackScope<'_>, all: &mut [StackService], entries: &[(&str, Field<'_>)]) {
-    let is_job = |spec: &ServiceSpec| spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
-    let jobs: BTreeMap<String, bool> = all.iter().map(|s| (s.spec.name.clone(), is_job(&s.spec))).collect();
+    let defined: BTreeSet<String> = all.iter().map(|service| service.spec.name.clone()).collect();
     for (StackService { depends_on, optional, .. }, (_, field)) in all.iter_mut().zip(entries) {
-        depends_on.retain(|name, _| jobs.contains_key(name) || !optional.contains(name));
-        for (name, condition) in depends_on {
-            let key = scope.key(name);
-            match jobs.get(name) {
-                None => field.error(format_args!(
-                    "depends on undefined service `{key}`: check its name and profile, or set `required: false`"
-                )),
-                Some(false) if *condition == DependencyCondition::Completed => field.error(format_args!(
-                    "needs `{key}` to complete, but only jobs complete: set `deploy: {{mode: replicated-job}}` \
-                     on that service"
-                )),
-                Some(_) => {}
-            }
+        depends_on.retain(|name, _| defined.contains(name) || !optional.contains(name));
+        for key in depends_on.keys().filter(|name| !defined.contains(*name)).map(|name| scope.key(name)) {
+            field.error(format_args!(
+                "depends on undefined service `{key}`: check its name and profile, or set `required: false`"
+            ));
         }
     }
 }

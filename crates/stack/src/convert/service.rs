@@ -109,7 +109,7 @@ pub(super) fn service(
         ));
     }
     let endpoint = EndpointSpec { mode: deploy.text_or("endpoint_mode", "vip"), ports: published };
-    let (resources, gpus) = deploy::resources(deploy.section("resources"), legacy);
+    let (resources, gpus) = deploy::resources(deploy.section("resources"), field, legacy);
     let mut placement = deploy::placement(deploy.section("placement"));
     if let Some((os, architecture)) = platform.split_once('/') {
         let architecture = architecture.split('/').next().unwrap_or_default().to_owned();

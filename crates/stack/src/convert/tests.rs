@@ -157,10 +157,27 @@ services:
             .into();
     assert_eq!(stack.services[2].depends_on, after);
     assert_eq!(stack.services[2].spec.labels["swarmlite.depends-on"], "shop_db,shop_job:complete");
-    let never = text.replace("mode: replicated-job", "replicas: 1");
-    assert!(errors_of(&never)[0].contains("services.web: needs `job` to complete, but only jobs complete"));
     let cycle = "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}";
     assert!(errors_of(cycle)[0].contains("circular `depends_on`"), "{:?}", errors_of(cycle));
+}
+
+#[test]
+fn service_that_must_complete_becomes_a_job() {
+    for (keys, completions, restart) in [
+        ("", Some(None), "none"),
+        ("restart: on-failure", Some(None), "on-failure"),
+        ("deploy: {replicas: 2, update_config: {order: start-first}}", Some(Some(2)), "none"),
+        ("deploy: {mode: global}", None, "none"),
+    ] {
+        let web = "{image: a, depends_on: {setup: {condition: service_completed_successfully}}}";
+        let (stack, notes) = convert_text(&format!("services: {{web: {web}, setup: {{image: b, {keys}}}}}")).unwrap();
+        assert!(notes.concat().contains("services.setup: is deployed as a job"), "{notes:?}");
+        let (job, web) = (&stack.services[0].spec, &stack.services[1].spec);
+        assert_eq!(job.mode.replicated_job.as_ref().map(|mode| mode.total_completions), completions, "{keys}");
+        assert_eq!(job.mode.global_job.is_some(), completions.is_none(), "{keys}");
+        assert_eq!(job.task_template.restart_policy.as_ref().unwrap().condition, restart, "{keys}");
+        assert!(job.update_config.is_none() && web.mode.replicated.is_some(), "{keys}");
+    }
 }
 
 #[test]
@@ -284,6 +301,14 @@ fn memswap_limit_of_zero_is_not_set() {
     for (limit, swap) in [("0", None), ("0m", None), ("-1", Some(-1)), ("1m", Some(0)), ("3m", Some(2 << 20))] {
         let service = read(&web(&format!("mem_limit: 1m\nmemswap_limit: {limit}"))).services.remove(0);
         assert_eq!(service.spec.task_template.resources.unwrap().swap_bytes, swap, "{limit}");
+    }
+}
+
+#[test]
+fn memswap_limit_below_the_memory_limit_is_rejected() {
+    // One byte less would become -1, which means unlimited swap.
+    for memory in ["mem_limit: 1m", "deploy: {resources: {limits: {memory: 1m}}}"] {
+        assert!(errors_of(&web(&format!("{memory}\nmemswap_limit: 1048575")))[0].contains("below the memory limit"));
     }
 }
 

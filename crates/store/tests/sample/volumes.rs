@@ -67,6 +67,7 @@ pub(crate) fn objects_with_operation() -> Vec<Object> {
         stopped_at: Some(Timestamp(94)),
         released_at: Some(Timestamp(95)),
         outcome: Some(OperationOutcome::Failed("the node is down".into())),
+        details: model::OperationDetails::default(),
     };
     let cluster = Cluster { state_backup: backup.clone(), ..cluster() };
     vec![cluster.into(), Volume { replaced: vec![replaced], backup, ..volume() }.into(), operation.into()]

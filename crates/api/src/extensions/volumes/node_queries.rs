@@ -47,15 +47,17 @@ pub(super) async fn call(
     }
 }
 
-/// Returns the usage of those volumes that exist on the node, and the node's free disk space.
+/// Returns the usage of those volumes that exist on the node, and the node's free disk space. With
+/// `allow_partial`, a volume that cannot be measured is omitted.
 pub(super) async fn inspect(
     api: &Api,
     state: &Snapshot,
     node: &NodeId,
     volumes: Vec<VolumeName>,
+    allow_partial: bool,
     limit: Duration,
 ) -> Result<(BTreeMap<VolumeName, VolumeUsage>, FreeSpace), String> {
-    match call(api, state, node, VolumeRequest::Inspect { volumes, allow_cached: true }, limit).await? {
+    match call(api, state, node, VolumeRequest::Inspect { volumes, allow_cached: true, allow_partial }, limit).await? {
         VolumeResponse::Usage { volumes, free_bytes, free_inodes } => {
             Ok((volumes, FreeSpace { bytes: free_bytes, inodes: free_inodes }))
         }
@@ -73,7 +75,7 @@ pub(super) async fn sizes(api: &Api, state: &Snapshot, volumes: &[&Arc<Volume>])
         }
     }
     let calls = by_node.into_iter().map(|(node, names)| async move {
-        let (usage, _) = inspect(api, state, &node, names, SIZE_TIMEOUT).await.ok()?;
+        let (usage, _) = inspect(api, state, &node, names, true, SIZE_TIMEOUT).await.ok()?;
         Some((node, usage))
     });
     let mut sizes = CopySizes::new();

@@ -5,7 +5,7 @@ use crate::transport::reply::{Reply, json, json_with};
 use crate::transport::request::Request;
 use crate::{Api, convert, state::lookup};
 use control::volume_operations::{self, OperationError, Removal, Started};
-use docker_api::{Failure, VolumeMoveRequest, VolumeRestoreRequest};
+use docker_api::{Failure, VolumeMoveRequest, VolumeRestoreRequest, VolumeRevertRequest};
 use http::StatusCode;
 use model::{NodeId, Timestamp, VolumeName, VolumeOperationId};
 use seams::RandExt as _;
@@ -73,6 +73,18 @@ pub(crate) async fn start_restore(api: &Api, mut request: Request, name: &str) -
     start(api, |state, id, now| {
         let (volume, node) = (lookup::volume_name(state, name)?, optional_node(state, &sent.node)?);
         volume_operations::start_restore(state, &volume, at, node.as_ref(), id, now).map_err(failure)
+    })
+    .await
+}
+
+/// `POST /swarmlite/volumes/{id}/revert`
+pub(crate) async fn start_revert(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
+    let sent: VolumeRevertRequest = request.json().await?;
+    start(api, |state, id, now| {
+        let volume = lookup::volume_name(state, name)?;
+        let node = optional_copy_node(state, &volume, &sent.node)?;
+        let copy = (!sent.copy.is_empty()).then(|| lookup::volume_name(state, &sent.copy)).transpose()?;
+        volume_operations::start_revert(state, &volume, node.as_ref(), copy.as_ref(), id, now).map_err(failure)
     })
     .await
 }

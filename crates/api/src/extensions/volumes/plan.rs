@@ -1,12 +1,16 @@
 //! The cost of volume moves in a dry run: the bytes to copy, the target's free space and the estimated downtime.
+//! Also asks the target whether the tasks could start there.
 
 use super::node_queries::{self, CONCURRENT_CALLS_MAX, hostname};
 use crate::{Api, convert};
 use control::volume_operations;
 use docker_api::{DryRunReport, VolumeMovePlan};
-use engine::staging::{inodes_needed, space_needed};
+use engine::VolumeSize;
+use engine::staging::{FreeSpace, inodes_needed, space_needed};
 use futures::{StreamExt as _, future, stream};
-use model::{NodeId, OperationKind, TaskState, VolumeName, VolumeOperation, VolumeUsage};
+use model::{
+    NodeId, OperationKind, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +18,16 @@ use store::{Change, Object, Snapshot, Transaction};
 
 /// The time that a node has to measure the volumes of one move.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The checks that only the move itself can make.
+const UNCHECKED: &str = "A plan neither pulls images nor starts containers. The move fails before it stops a task if the \
+                         target cannot pull an image, and goes back if a task does not run there.";
+
+/// A move whose space is not checked yet, with the space that it needs and the free space on its target.
+struct Measured {
+    plan: VolumeMovePlan,
+    space: Option<(VolumeSize, FreeSpace)>,
+}
 
 /// Returns the move that the changes start, if any.
 pub(crate) fn requested_move(changes: &[Transaction]) -> Option<Arc<VolumeOperation>> {
@@ -27,7 +41,7 @@ pub(crate) fn requested_move(changes: &[Transaction]) -> Option<Arc<VolumeOperat
 
 /// Returns the report for a move that a user requested.
 pub(crate) async fn move_report(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> DryRunReport {
-    let volume_moves: Vec<_> = measure(api, state, operation).await.into_iter().collect();
+    let volume_moves = measure_all(api, state, std::slice::from_ref(operation)).await;
     let objects = volume_moves.iter().flat_map(|plan| {
         let (source, target) = (&plan.source.hostname, &plan.target.hostname);
         plan.volumes.iter().map(move |name| format!("volume {name}: node {source} -> {target}"))
@@ -35,26 +49,50 @@ pub(crate) async fn move_report(api: &Api, state: &Snapshot, operation: &VolumeO
     DryRunReport {
         changes: true,
         objects: objects.collect(),
-        ends: "settled".into(),
+        ends: if volume_moves.iter().any(|plan| plan.fails) { "the move would fail" } else { "settled" }.into(),
+        notes: vec![UNCHECKED.into()],
+        warnings: control::anonymous_volumes::operation_warnings(state, operation),
         volume_moves,
         ..Default::default()
     }
 }
 
-/// Asks the nodes for the cost of each move.
+/// Asks the nodes for the cost of each move. Moves to the same node share its free space.
 pub(crate) async fn measure_all(api: &Api, state: &Snapshot, moves: &[VolumeOperation]) -> Vec<VolumeMovePlan> {
     let calls: Vec<_> = moves.iter().map(|operation| measure(api, state, operation)).collect();
     let plans: Vec<_> = stream::iter(calls).buffered(CONCURRENT_CALLS_MAX).collect().await;
-    plans.into_iter().flatten().collect()
+    let mut planned: BTreeMap<String, VolumeSize> = BTreeMap::new();
+    let check_space = |Measured { mut plan, space }: Measured| {
+        let Some((size, free)) = space else { return plan };
+        let (earlier, to) = (planned.entry(plan.target.id.clone()).or_default(), &plan.target.hostname);
+        let (bytes, files) = (earlier.bytes.saturating_add(size.bytes), earlier.files.saturating_add(size.files));
+        let has_bytes = space_needed(bytes) <= free.bytes;
+        let has_inodes = free.inodes.is_none_or(|inodes| inodes_needed(files) <= inodes);
+        if !has_bytes {
+            plan.problems
+                .push(format!("Node {to} has too little disk space: free some space, or choose another node."));
+        }
+        if !has_inodes {
+            plan.problems
+                .push(format!("Node {to} has too few free inodes: delete some files, or choose another node."));
+        }
+        let fits = has_bytes && has_inodes;
+        if fits {
+            *earlier = VolumeSize { bytes, files };
+        }
+        VolumeMovePlan { fits: Some(fits), fails: plan.fails || !fits, ..plan }
+    };
+    plans.into_iter().flatten().map(check_space).collect()
 }
 
 /// Queries the source and target nodes for the cost of a move. Returns `None` if there is no source or no target.
-async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Option<VolumeMovePlan> {
+async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Option<Measured> {
     let (source, target) = (operation.source.as_ref()?, operation.target.as_ref()?);
     let names: Vec<VolumeName> = operation.volumes.keys().cloned().collect();
-    let (on_source, on_target) = future::join(
-        node_queries::inspect(api, state, source, names.clone(), MEASURE_TIMEOUT),
-        node_queries::inspect(api, state, target, Vec::new(), MEASURE_TIMEOUT),
+    let (on_source, on_target, start_obstacles) = future::join3(
+        node_queries::inspect(api, state, source, names.clone(), false, MEASURE_TIMEOUT),
+        node_queries::inspect(api, state, target, Vec::new(), false, MEASURE_TIMEOUT),
+        start_obstacles(api, state, operation, target),
     )
     .await;
     let (from, to) = (hostname(state, source), hostname(state, target));
@@ -67,18 +105,17 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
         .inspect_err(|reason| problems.push(format!("The free space on node {to} is unknown: {reason}.")))
         .ok()
         .map(|(_, free)| free);
-    problems.extend(usage.iter().flat_map(|usage| obstacles(&names, usage, &from)));
+    let mut certain: Vec<_> = usage.iter().flat_map(|usage| obstacles(&names, usage, &from)).collect();
+    match start_obstacles {
+        Ok(found) => certain.extend(found.iter().map(|obstacle| format!("Node {to} cannot run {obstacle}."))),
+        Err(reason) => problems.push(format!("It is unknown whether the tasks can start on node {to}: {reason}.")),
+    }
+    let fails = !certain.is_empty();
+    problems.extend(certain);
     let total = |count: fn(&VolumeUsage) -> u64| Some(usage.as_ref()?.values().map(count).fold(0, u64::saturating_add));
     let (bytes, files) = (total(|usage| usage.bytes), total(|usage| usage.files));
-    let mut fits = total(VolumeUsage::disk_bytes).zip(free).map(|(bytes, free)| space_needed(bytes) <= free.bytes);
-    if fits == Some(false) {
-        problems.push(format!("Node {to} has too little disk space: free some space, or choose another node."));
-    }
-    if files.zip(free.and_then(|free| free.inodes)).is_some_and(|(files, inodes)| inodes < inodes_needed(files)) {
-        fits = Some(false);
-        problems.push(format!("Node {to} has too few free inodes: delete some files, or choose another node."));
-    }
-    Some(VolumeMovePlan {
+    let size = total(VolumeUsage::disk_bytes).zip(files).map(|(bytes, files)| VolumeSize { bytes, files });
+    let plan = VolumeMovePlan {
         volumes: names.iter().map(ToString::to_string).collect(),
         services: stopped_services(state, &names, [source, target]),
         source: convert::operation_node(state, operation, source),
@@ -86,10 +123,29 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
         bytes,
         files,
         free_bytes: free.map(|free| free.bytes),
-        fits,
+        fits: None,
+        fails,
         downtime: usage.map(|usage| volume_operations::estimate_downtime(state, operation, &usage).into()),
         problems,
-    })
+    };
+    Some(Measured { plan, space: size.zip(free) })
+}
+
+/// Asks the target for the reasons why the tasks could not start there.
+async fn start_obstacles(
+    api: &Api,
+    state: &Snapshot,
+    operation: &VolumeOperation,
+    target: &NodeId,
+) -> Result<Vec<String>, String> {
+    if !state.node(target).is_some_and(|node| node.supports_format_4()) {
+        return Err("the node runs an earlier release".into());
+    }
+    let request = VolumeRequest::CheckTasks { tasks: volume_operations::arriving_tasks(state, operation) };
+    match node_queries::call(api, state, target, request, MEASURE_TIMEOUT).await? {
+        VolumeResponse::Obstacles(obstacles) => Ok(obstacles),
+        _ => Err("the node sent an unexpected response".into()),
+    }
 }
 
 /// Describes the volumes that the source cannot send.

@@ -19,7 +19,7 @@ const LIST_BACKUPS_TIMEOUT: Duration = Duration::from_secs(120);
 /// `GET /swarmlite/volumes`
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
-    let volumes: Vec<_> = state.volumes().collect();
+    let volumes: Vec<_> = state.volumes().filter(|volume| !volume.is_forgotten()).collect();
     Ok(json(&describe(api, request, &state, &volumes, 1).await?))
 }
 
@@ -63,7 +63,8 @@ pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<
         .ok_or_else(|| failure(409, "no ready node runs a release that supports backups; start or upgrade a node"))?;
     let list = VolumeRequest::ListBackups { volume: volume.clone(), repository };
     let reason = match node_queries::call(api, &state, &node, list, LIST_BACKUPS_TIMEOUT).await {
-        Ok(VolumeResponse::Backups(backups)) => {
+        Ok(VolumeResponse::Backups(mut backups)) => {
+            control::volume_operations::make_times_distinct(&mut backups);
             return Ok(json(&backups.iter().map(convert::volume_backup).collect::<Vec<_>>()));
         }
         Ok(_) => "unexpected response; check that the node runs the same Swarmlite release".to_owned(),

@@ -1,6 +1,6 @@
 //! Reads the local engine's events on behalf of one client.
 
-use super::{EventLine, LineSender};
+use super::{EventLine, LineSender, exec_command};
 use crate::Api;
 use crate::transport::request::{ApiVersion, Request};
 use bytes::{Bytes, BytesMut};
@@ -16,7 +16,7 @@ use tokio::sync::mpsc::error::SendError;
 /// How long to wait for the engine's past events. The swarm's events are held back during this wait, so that the events
 /// from both sources can be merged in time order.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay before reconnecting to an unreachable engine.
+/// The delay before reconnecting to an engine that is unreachable or has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How far the live stream overlaps the replay of past events. The engine may deliver an event with a short delay.
 /// Without the overlap, the event could be too late for the replay, but have a timestamp before the start of the live
@@ -31,18 +31,24 @@ pub(super) struct EngineEvents {
     filters: String,
     /// The replayed events within the overlap, used to drop duplicates.
     replayed: BTreeSet<Bytes>,
+    /// Whether the engine did not answer the request for past events. The live stream then includes them.
+    has_missed_past: bool,
+    is_for_viewer: bool,
 }
 
 /// Splits a response body into lines.
 struct LineReader {
     body: Incoming,
     partial: BytesMut,
+    is_for_viewer: bool,
 }
 
 /// The reason why the engine's event stream could not be opened.
 enum SubscribeError {
     /// The engine cannot be reached.
     Unreachable,
+    /// The engine had an internal error, which may be temporary.
+    Failed,
     /// The engine rejected the request.
     Rejected,
 }
@@ -52,14 +58,29 @@ enum SubscribeError {
 impl EngineEvents {
     pub(super) fn new(api: &Api, request: &Request, filters: &Filters) -> EngineEvents {
         let (version, filters) = (request.path.version, filters.to_json());
-        EngineEvents { api: api.clone(), version, filters, replayed: BTreeSet::new() }
+        let is_for_viewer = request.caller.is_viewer();
+        EngineEvents {
+            api: api.clone(),
+            version,
+            filters,
+            replayed: BTreeSet::new(),
+            has_missed_past: false,
+            is_for_viewer,
+        }
     }
 
     /// Returns the events in the given time range.
     pub(super) async fn past(&mut self, since: u64, until: u64) -> Vec<EventLine> {
-        let mut lines = Vec::new();
+        let (mut lines, mut is_answered) = (Vec::new(), false);
         let read = async {
-            let Ok(mut body) = self.open(since, Some(until)).await else { return };
+            let mut body = loop {
+                match self.open(since, Some(until)).await {
+                    Ok(body) => break body,
+                    Err(SubscribeError::Failed) => tokio::time::sleep(RETRY_DELAY).await,
+                    Err(SubscribeError::Unreachable | SubscribeError::Rejected) => return,
+                }
+            };
+            is_answered = true;
             while let Some(text) = body.next().await {
                 lines.push(EventLine { at_unix_ns: time_of(&text), text });
             }
@@ -70,19 +91,20 @@ impl EngineEvents {
                  stream may omit some of them"
             );
         }
+        self.has_missed_past = !is_answered;
         let late = lines.iter().filter(|line| line.at_unix_ns >= until.saturating_sub(OVERLAP_NS));
         self.replayed = late.map(|line| line.text.clone()).collect();
         lines
     }
 
-    /// Forwards live events from `now` until the engine ends the stream. Retries while the engine is unreachable.
-    /// `since` is the start of the replay, if any.
+    /// Forwards live events from `now` until the engine ends the stream. Retries while the engine is unreachable or
+    /// fails. `since` is the start of the replay, if any.
     pub(super) async fn follow(self, since: Option<u64>, now: u64, lines: &LineSender) -> Result<(), SendError<Bytes>> {
-        let since = live_stream_start(since, now);
+        let since = since.filter(|_| self.has_missed_past).unwrap_or_else(|| live_stream_start(since, now));
         let mut body = loop {
             match self.open(since, None).await {
                 Ok(body) => break body,
-                Err(SubscribeError::Unreachable) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(SubscribeError::Unreachable | SubscribeError::Failed) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(SubscribeError::Rejected) => std::future::pending().await,
             }
         };
@@ -114,7 +136,11 @@ impl EngineEvents {
         let request = request.map_err(|_| SubscribeError::Rejected)?;
         match self.api.send_to_engine(request).await {
             Ok(reply) if reply.status().is_success() => {
-                Ok(LineReader { body: reply.into_body(), partial: BytesMut::new() })
+                Ok(LineReader { body: reply.into_body(), partial: BytesMut::new(), is_for_viewer: self.is_for_viewer })
+            }
+            Ok(reply) if reply.status().is_server_error() => {
+                tracing::debug!(status = %reply.status(), "the engine failed to open its event stream; retrying");
+                Err(SubscribeError::Failed)
             }
             Ok(reply) => {
                 tracing::debug!(
@@ -149,8 +175,18 @@ fn time_of(line: &[u8]) -> u64 {
 // === impl LineReader ===
 
 impl LineReader {
-    /// Returns the next line including its newline, or `None` at the end.
+    /// Returns the next line that the client may see, or `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            let line = self.read_line().await?;
+            if let Some(line) = if self.is_for_viewer { exec_command::redact(line) } else { Some(line) } {
+                return Some(line);
+            }
+        }
+    }
+
+    /// Returns the next line including its newline, or `None` at the end.
+    async fn read_line(&mut self) -> Option<Bytes> {
         let mut scanned = 0;
         loop {
             if let Some(end) = self.partial[scanned..].iter().position(|b| *b == b'\n') {

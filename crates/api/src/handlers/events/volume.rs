@@ -21,7 +21,7 @@ pub(super) fn events(
     let mut attributes = BTreeMap::from([
         ("operation".to_owned(), operation.id.to_string()),
         ("kind".to_owned(), operation.kind.as_str().to_owned()),
-        ("trigger".to_owned(), operation.trigger.as_str().to_owned()),
+        ("trigger".to_owned(), operation.trigger_name().to_owned()),
     ]);
     for (name, node) in [("source", &operation.source), ("target", &operation.target)] {
         if let Some(node) = node {
@@ -31,7 +31,7 @@ pub(super) fn events(
     if before.is_none() {
         events.extend(actors(operation, &attributes, None).into_iter().map(|actor| ("operation_start", actor)));
     }
-    if !operation.is_in_progress() && before.is_none_or(VolumeOperation::is_in_progress) {
+    if operation.has_result() && before.is_none_or(|before| !before.has_result()) {
         let (outcome, error) = convert::outcome(operation);
         attributes.insert("outcome".to_owned(), outcome.to_owned());
         if !error.is_empty() {

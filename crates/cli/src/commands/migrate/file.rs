@@ -88,6 +88,15 @@ pub(super) async fn export(ctx: &Context, args: &ExportArgs) -> Result<(), CliEr
     findings
         .differences
         .push("anonymous volumes will be empty after the import; check whether your services use any".into());
+    // Nothing on this machine blocks an export, because the import may be for other machines.
+    let mut local = Findings::default();
+    local.check_node(&swarm, swarm.hostname(&info.swarm.node_id), &Host::Local.inventory().await?);
+    findings.warnings.extend([local.blockers, local.warnings, local.firewall_rules].concat());
+    if swarm.nodes.len() > 1 {
+        let text =
+            "the export checked the firewall rules and standalone containers of this node only: check the others";
+        findings.warnings.push(text.into());
+    }
     report::print(ctx, &swarm, &findings)?;
     report::require_no_blockers(&findings).map_err(with_advice("No file was written."))?;
     let content = migrate::encrypt(&swarm, &key, &seams::real::OsRand);

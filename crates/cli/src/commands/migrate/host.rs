@@ -200,9 +200,12 @@ impl Host<'_> {
         Ok(reader.finish())
     }
 
-    /// Lists the engine's volumes and running containers.
+    /// Reads the engine's volumes, networks, images and containers, and the firewall.
     pub(super) async fn inventory(self) -> Result<Inventory, CliError> {
-        let (volumes, containers): (Value, Value) = (self.get("/volumes").await?, self.get("/containers/json").await?);
+        let (volumes, containers): (Value, Value) =
+            (self.get("/volumes").await?, self.get("/containers/json?all=1").await?);
+        let is_stopped =
+            |container: &&Value| !matches!(container["State"].as_str(), Some("running" | "paused" | "restarting"));
         let (mut inventory, mut anonymous) = (Inventory::default(), BTreeMap::new());
         for volume in items(&volumes["Volumes"]) {
             let name = text(&volume["Name"]);
@@ -216,19 +219,36 @@ impl Host<'_> {
         let networks: Value = self.get("/networks").await?;
         inventory.local_networks =
             items(&networks).filter(|n| n["Scope"] == "local").map(|n| text(&n["Name"])).collect();
+        let gateway = items(&networks).filter(|network| network["Name"] == migrate::GATEWAY_BRIDGE);
+        inventory.gateway_subnets =
+            gateway.flat_map(|n| items(&n["IPAM"]["Config"])).map(|c| text(&c["Subnet"])).collect();
+        inventory.firewall = Some(self.step("read the firewall", &["firewall"], b"").await?).filter(|t| !t.is_empty());
+        for image in items(&self.get("/images/json").await?) {
+            items(&image["RepoTags"]).for_each(|tag| inventory.add_image_tag(&text(tag), text(&image["Id"])));
+        }
         let directory = |mount: &Value| anonymous.get(mount["Name"].as_str()?).map(|path| format!("{path}\n"));
-        let mounted: String = items(&containers).flat_map(|c| items(&c["Mounts"])).filter_map(directory).collect();
+        let running = items(&containers).filter(|container| !is_stopped(container));
+        let mounted: String = running.flat_map(|c| items(&c["Mounts"])).filter_map(directory).collect();
         let with_files = self.step("inspect the anonymous volumes", &["with_files"], mounted.as_bytes()).await?;
         for container in items(&containers) {
             let has_files = |mount: &&Value| directory(mount).is_some_and(|line| with_files.contains(&line));
             let mounts = items(&container["Mounts"]).filter(has_files);
             let networks = container["NetworkSettings"]["Networks"].as_object();
-            inventory.containers.push(Container {
+            let found = Container {
                 name: text(&container["Names"][0]).trim_start_matches('/').into(),
                 service: container["Labels"]["com.docker.swarm.service.name"].as_str().map(Into::into),
                 networks: networks.into_iter().flat_map(|networks| networks.keys().cloned()).collect(),
                 anonymous_volumes: mounts.map(|mount| (text(&mount["Destination"]), text(&mount["Name"]))).collect(),
-            });
+                mounts_engine_socket: items(&container["Mounts"])
+                    .any(|m| text(&m["Source"]).ends_with("/run/docker.sock")),
+            };
+            if !is_stopped(&container) {
+                let task = container["Labels"]["com.docker.swarm.task.id"].as_str();
+                inventory.task_images.extend(task.map(|task| (task.to_owned(), text(&container["ImageID"]))));
+                inventory.containers.push(found);
+            } else if found.service.is_none() {
+                inventory.stopped_containers.push(found);
+            }
         }
         Ok(inventory)
     }

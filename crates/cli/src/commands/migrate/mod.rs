@@ -36,6 +36,9 @@ pub(crate) struct MigrateArgs {
     /// Migrate even if tasks have data in anonymous volumes, which their new containers do not mount
     #[arg(long)]
     ignore_anonymous_volumes: bool,
+    /// Migrate even if DOCKER-USER rules will match different packets, which can open a blocked port
+    #[arg(long)]
+    ignore_firewall_rules: bool,
     /// Name of the context to create for the new swarm
     #[arg(long, value_name = "NAME", value_parser = context_name, default_value = CONTEXT_NAME)]
     new_swarm: String,
@@ -66,6 +69,13 @@ enum MigrateCommand {
     /// Restore a Docker node's task database from its encrypted copy (run by `migrate --undo`)
     #[command(hide = true)]
     RestoreTasks(file::TaskDatabaseArgs),
+}
+
+impl MigrateArgs {
+    /// Returns whether the command is `migrate export`, which reads this machine's Docker swarm.
+    pub(crate) fn is_export(&self) -> bool {
+        matches!(self.command, Some(MigrateCommand::Export(_)))
+    }
 }
 
 fn pair(text: &str) -> Option<(String, String)> {

@@ -154,6 +154,15 @@ fn check(ctx: &Context, args: &MigrateArgs, swarm: &mut DockerSwarm) -> Findings
             findings.blockers.push(volume + ": copy it to a named volume, or pass --ignore-anonymous-volumes");
         }
     }
+    for rule in std::mem::take(&mut findings.firewall_rules) {
+        if args.ignore_firewall_rules {
+            findings.warnings.push(rule);
+        } else {
+            findings
+                .blockers
+                .push(rule + "; once the rules are right, pass --ignore-firewall-rules if this line remains");
+        }
+    }
     findings
 }
 

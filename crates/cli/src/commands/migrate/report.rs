@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::error::CliError;
 use api::import::Rehearsal;
-use docker_api::{Failure, Service};
+use docker_api::{Failure, Service, ServiceSpec};
 use migrate::{DockerSwarm, Findings, NodeIds};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +46,21 @@ pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
     findings
 }
 
+/// Returns the spec that each service has directly after its import, by service ID.
+pub(super) fn imported_specs(
+    ctx: &Context,
+    swarm: &DockerSwarm,
+    ids: &NodeIds,
+) -> Result<BTreeMap<String, ServiceSpec>, CliError> {
+    let specs = || {
+        let rehearsal = Rehearsal::new(swarm.init_request(), ctx.now())?;
+        let services = swarm.services.iter().map(|service| swarm.service_request(service, ids));
+        swarm.dependency_requests().into_iter().chain(services).try_for_each(|request| rehearsal.import(request))?;
+        Ok(swarm.services.iter().filter_map(|s| Some((s.id.clone(), rehearsal.service_spec(&s.id)?))).collect())
+    };
+    specs().map_err(|failure: Failure| CliError::text(crate::client::without_rpc_prefix(&failure.message)))
+}
+
 /// Prints what is carried over, and what is different afterward.
 pub(super) fn print(ctx: &Context, swarm: &DockerSwarm, findings: &Findings) -> Result<(), CliError> {
     let stacks: BTreeSet<_> =
@@ -63,6 +78,7 @@ pub(super) fn print(ctx: &Context, swarm: &DockerSwarm, findings: &Findings) -> 
     let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
     let sections = [
         ("Carried over", &vec![counts.join(", ")]),
+        ("Tasks after the migration", &findings.tasks),
         ("Data on the nodes", &findings.data),
         ("Differences", &findings.differences),
         ("Warnings", &findings.warnings),

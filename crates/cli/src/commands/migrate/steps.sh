@@ -101,6 +101,11 @@ step_with_files() {
     done
 }
 
+# Prints the filter table, or nothing if it cannot be read.
+step_firewall() {
+    PATH=$PATH:/usr/sbin:/sbin timeout 60 iptables -w -S 2>/dev/null || true
+}
+
 # Prints the machine's node ID in the Docker swarm, even if it has left.
 step_node_id() {
     cat "$saved/node-id" 2>/dev/null || engine '{{.Swarm.NodeID}}'

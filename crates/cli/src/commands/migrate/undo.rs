@@ -3,13 +3,13 @@
 use super::host::Host;
 use super::import::{START_TIMEOUT, is_running, moved_tasks};
 use super::migration::{DIRECTORY, MAX_NODES, Migration, Phase, new_node_id};
-use super::{MigrateArgs, prepare};
+use super::{MigrateArgs, prepare, report};
 use crate::commands::node::machine::{POLL_INTERVAL, run_all, with_advice};
 use crate::commands::plan::EXIT_CHANGES;
 use crate::context::Context;
 use crate::error::CliError;
 use docker_api::{Node, Service, SwarmVolume, Task};
-use migrate::NodeIds;
+use migrate::{DockerSwarm, NodeIds};
 use tokio::time::{Instant, sleep};
 
 /// Undoes a migration from any phase. `ctx` is connected to the Swarmlite daemon on the manager that the user named.
@@ -35,6 +35,17 @@ pub(super) async fn run(
                 )));
             }
         }
+        match discarded_changes(ctx, migration).await {
+            Ok(lines) if lines.is_empty() => {
+                ctx.line("No service, network, secret, config or node has changed since the migration.")?
+            }
+            Ok(lines) => ctx.line(format!("Changes that the undo discards:\n  {}", lines.join("\n  ")))?,
+            // The undo must also work if the Swarmlite swarm does not.
+            Err(error) => ctx.line(format!("Cannot list the changes that the undo discards: {error}"))?,
+        }
+        ctx.line(
+            "Swarmlite's routes, backups, alerts, pushed images and other settings do not exist in Docker Swarm.\n",
+        )?;
     }
     if args.plan.plan {
         ctx.line("Would restore the Docker swarm as it was before the migration. Volumes keep their current data.")?;
@@ -56,12 +67,35 @@ pub(super) async fn run(
     ctx.line("The Docker swarm has been restored.")
 }
 
+/// Returns the Swarmlite IDs of the nodes that have joined the new swarm.
+async fn new_node_ids(migration: &Migration) -> Result<NodeIds, CliError> {
+    let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
+    Ok(migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect())
+}
+
+/// Returns a line for each change that was made in Swarmlite since the migration.
+async fn discarded_changes(ctx: &Context, migration: &Migration) -> Result<Vec<String>, CliError> {
+    let (swarm, ids) = (&migration.record.swarm, new_node_ids(migration).await?);
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut current = DockerSwarm {
+        cluster: ctx.client.get("/swarm", &[]).await?,
+        nodes: ctx.client.get("/nodes", &[]).await?,
+        networks: ctx.client.get("/networks", &[]).await?,
+        secrets: ctx.client.get("/secrets", &[]).await?,
+        configs: ctx.client.get("/configs", &[]).await?,
+        services: ctx.client.get("/services", &[]).await?,
+        ..DockerSwarm::default()
+    };
+    current.networks.retain(|network| network.scope == "swarm");
+    Ok(migrate::discarded_changes(swarm, &report::imported_specs(ctx, swarm, &ids)?, &current, &ids))
+}
+
 /// Returns a line for each task or volume whose data may not be where Docker expects it. Also lists each node that
 /// joined after the migration, because the undo would not stop that node's tasks.
 async fn check_locations(ctx: &Context, migration: &Migration) -> Result<Vec<String>, CliError> {
-    let swarm = &migration.record.swarm;
-    let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
-    let ids: NodeIds = migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect();
+    let (swarm, ids) = (&migration.record.swarm, new_node_ids(migration).await?);
     if ids.is_empty() {
         return Ok(Vec::new());
     }

@@ -1,7 +1,8 @@
-//! The `stack deploy` and `stack rollback` commands, which reconcile a stack's objects with Compose files.
+//! The `stack deploy` command, which reconciles a stack's objects with Compose files.
 
 mod dry_run;
 mod image;
+pub(super) mod rollback;
 mod undo;
 
 use super::compare::{is_equivalent, is_stable_spec};
@@ -53,16 +54,6 @@ pub(crate) struct DeployArgs {
     /// Send registry authentication details to Swarm agents
     #[arg(long)]
     with_registry_auth: bool,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
-}
-
-/// Arguments of `stack rollback`.
-#[derive(Args, Debug)]
-pub(crate) struct RollbackArgs {
-    #[command(flatten)]
-    flags: DeployFlags,
     /// Stack name
     #[arg(value_parser = stack_name)]
     stack: String,
@@ -178,22 +169,6 @@ pub(super) async fn deploy(ctx: &Context, args: &DeployArgs, mut stack: Stack) -
     }
     let (resolve_image, with_registry_auth) = (args.resolve_image, args.with_registry_auth);
     Deployment { to_remove, resolve_image, with_registry_auth, built, ..new }.run(stack).await
-}
-
-/// Redeploys the previous deployment.
-pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
-    let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
-    let none = || {
-        CliError::text(format!(
-            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not updated the stack, or could not record the update; deploy the earlier Compose file instead",
-            args.stack
-        ))
-    };
-    let before = record.before.ok_or_else(none)?;
-    // Remove only the services that the last deployment added.
-    let to_remove = &names(&record.now.services) - &names(&before.services);
-    let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
-    Deployment { to_remove, is_rollback: true, ..new }.run(before.into()).await
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
@@ -403,7 +378,7 @@ impl<'a> Deployment<'a> {
         }
         // Record a deployment now, because the stack changes from here on even if a later step fails.
         if !self.is_rollback {
-            DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
+            self.record_deployment(deployed).await?;
             created.push(("config", DeploymentRecord::name(self.stack)));
         }
         self.prune().await?;
@@ -652,7 +627,7 @@ impl<'a> Deployment<'a> {
                 let extra_query = &self.query(&existing, &spec, auth);
                 service::ServiceUpdate { service: &existing, spec: &spec, extra_query, auth }.send(self.ctx).await
             } else {
-                self.renew_registry_auth(&existing, auth).await
+                self.renew_registry_auth(&existing, auth).await.map(drop)
             };
             match result {
                 Ok(()) => return Ok(is_changed),

@@ -3,6 +3,7 @@
 mod build;
 mod compare;
 mod deploy;
+mod drift;
 mod files;
 mod host_ip;
 pub(crate) mod inline;
@@ -42,7 +43,7 @@ pub(crate) enum StackCommand {
     #[command(visible_aliases = ["remove", "down"])]
     Rm(remove::RmArgs),
     /// Roll back a stack to its previous deployment
-    Rollback(deploy::RollbackArgs),
+    Rollback(deploy::rollback::RollbackArgs),
     /// List the services in the stack
     Services(ServicesArgs),
 }
@@ -81,7 +82,7 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
             tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await
         }
         StackCommand::Rm(args) => remove::run(ctx, &args).await,
-        StackCommand::Rollback(args) => deploy::rollback(ctx, &args).await,
+        StackCommand::Rollback(args) => deploy::rollback::run(ctx, &args).await,
         StackCommand::Services(args) => {
             let filter = with_stack(&args.stack, &args.flags.filter);
             if is_empty(ctx, "/services", &filter).await? {

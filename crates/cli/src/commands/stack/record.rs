@@ -5,9 +5,10 @@
 use super::find_secret_or_config;
 use crate::context::Context;
 use crate::error::CliError;
-use docker_api::{Data, NetworkCreate, SecretOrConfigSpec, ServiceSpec};
+use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 use stack::{STACK_LABEL, Stack, StackService};
+use std::collections::BTreeMap;
 
 /// The size limit of a config.
 const MAX_RECORD_BYTES: usize = 500 << 10;
@@ -27,6 +28,17 @@ pub(super) struct DeployedSpecs {
 pub(super) struct DeploymentRecord {
     pub(super) now: DeployedSpecs,
     pub(super) before: Option<DeployedSpecs>,
+    /// When the record's config was last changed.
+    #[serde(skip)]
+    pub(super) written_at: GoTime,
+}
+
+// === impl DeployedSpecs ===
+
+impl DeployedSpecs {
+    pub(super) fn by_name(&self) -> BTreeMap<&str, &ServiceSpec> {
+        self.services.iter().map(|spec| (spec.name.as_str(), spec)).collect()
+    }
 }
 
 // === impl DeploymentRecord ===
@@ -43,7 +55,7 @@ impl DeploymentRecord {
             return Ok(None);
         };
         let read = serde_json::from_slice(&config.spec.data.0);
-        read.map(Some).map_err(|error| {
+        read.map(|record| Some(DeploymentRecord { written_at: config.updated_at, ..record })).map_err(|error| {
             let name = DeploymentRecord::name(stack);
             CliError::text(format!(
                 "cannot read the rollback history of stack {stack} from config {name}: {error}; \
@@ -57,12 +69,13 @@ impl DeploymentRecord {
         serde_json::to_vec(self).ok().filter(|data| data.len() < MAX_RECORD_BYTES)
     }
 
-    /// Records a deployment, unless it equals the current one.
-    pub(super) async fn add(ctx: &Context, stack: &str, now: DeployedSpecs) -> Result<(), CliError> {
-        let known = DeploymentRecord::read(ctx, stack).await?.map(|record| record.now);
-        if known.as_ref() == Some(&now) {
-            return Ok(());
-        }
+    /// Replaces the record.
+    pub(super) async fn write(
+        ctx: &Context,
+        stack: &str,
+        now: DeployedSpecs,
+        before: Option<DeployedSpecs>,
+    ) -> Result<(), CliError> {
         let name = DeploymentRecord::name(stack);
         let warn = |why: &str| {
             ctx.note(format_args!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));
@@ -76,7 +89,7 @@ impl DeploymentRecord {
             warn("the stack name must end with a letter or a digit");
             return Ok(());
         }
-        let mut record = DeploymentRecord { now, before: known };
+        let mut record = DeploymentRecord { now, before, ..DeploymentRecord::default() };
         let data = record.encode().or_else(|| {
             warn(&format!("the specs of the last two deployments together exceed {} KiB", MAX_RECORD_BYTES >> 10));
             record.before = None;

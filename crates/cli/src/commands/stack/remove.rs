@@ -4,8 +4,8 @@ use super::{list_in_stack, stack_name};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::Args;
-use docker_api::{Network, SecretOrConfig, Service, Task};
-use std::collections::BTreeSet;
+use docker_api::{GoDuration, Network, Node, SecretOrConfig, Service, Task};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The interval for polling for running tasks.
@@ -18,16 +18,19 @@ pub(crate) struct RmArgs {
     #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true",
         hide_possible_values = true, value_parser = crate::opts::go_bool, value_name = "bool")]
     detach: bool,
+    /// Maximum time to wait for the tasks of each stack, with --detach=false
+    #[arg(long, default_value = "10m", value_parser = crate::opts::duration, value_name = "duration")]
+    timeout: GoDuration,
     /// Stack names
     #[arg(required = true, value_name = "STACK", value_parser = stack_name)]
     stacks: Vec<String>,
 }
 
 pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
-    each!(ctx, &args.stacks, async |stack: &String| remove(ctx, stack, args.detach).await)
+    each!(ctx, &args.stacks, async |stack: &String| remove(ctx, stack, args).await)
 }
 
-async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError> {
+async fn remove(ctx: &Context, stack: &str, args: &RmArgs) -> Result<(), CliError> {
     let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
     let mut remaining_services: BTreeSet<String> = services.iter().map(|service| service.id.clone()).collect();
@@ -51,12 +54,41 @@ async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError
         remaining_services.remove(id);
         Ok::<_, CliError>(())
     });
-    // The tasks of a service that could not be removed keep running, so do not wait for them.
-    let is_stopping = |task: &Task| is_alive(&task.status.state) && !remaining_services.contains(&task.service_id);
-    while !detach && list_in_stack::<Task>(ctx, "/tasks", stack).await?.iter().any(is_stopping) {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    if !args.detach {
+        let limit = args.timeout.to_std().unwrap_or_default();
+        tokio::time::timeout(limit, wait_for_tasks(ctx, stack, &remaining_services)).await.map_err(|_| {
+            CliError::text(format!(
+                "some tasks of stack {stack} did not stop within {}: see `swarmlite stack ps {stack}`",
+                args.timeout
+            ))
+        })??;
     }
     removed
+}
+
+/// Waits until the stack's tasks have stopped. Skips the tasks of `remaining_services`, which could not be removed, and
+/// those on nodes that are down, which report nothing until they return.
+async fn wait_for_tasks(ctx: &Context, stack: &str, remaining_services: &BTreeSet<String>) -> Result<(), CliError> {
+    loop {
+        let mut tasks: Vec<Task> = list_in_stack(ctx, "/tasks", stack).await?;
+        tasks.retain(|task| is_alive(&task.status.state) && !remaining_services.contains(&task.service_id));
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
+        let down = nodes.iter().filter(|node| node.status.state == "down");
+        let down: BTreeMap<&String, &str> = down.map(|node| (&node.id, node.description.hostname.as_str())).collect();
+        let hosts: Option<BTreeSet<&str>> = tasks.iter().map(|task| down.get(&task.node_id).copied()).collect();
+        if let Some(hosts) = hosts {
+            ctx.note(format_args!(
+                "Note: tasks of stack {stack} may still be running on nodes that are down, and stop when those nodes \
+                 return: {}",
+                Vec::from_iter(hosts).join(", ")
+            ));
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Returns whether a task in this state may still have a running container.

@@ -54,10 +54,11 @@ const VIEW: TableView = TableView {
 /// Lists the backups of a volume, oldest first.
 pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError> {
     let backups: Vec<VolumeBackup> = ctx.client.get(&format!("{}/backups", path(&args.volume)), &[]).await?;
+    let times: Vec<GoTime> = backups.iter().map(|backup| backup.time).collect();
     let rows = backups.iter().enumerate().map(|(index, backup)| {
         row! {
             "ID": short_id(&backup.id),
-            "Time": selecting_time(backup.time, backups.get(index + 1).map(|next| next.time)),
+            "Time": selecting_time(&times, index),
             "Created": ago(backup.time, ctx.now()),
             "Size": backup.size.map_or("N/A".to_owned(), size::unsigned),
             "Swarm": short_id(&backup.swarm_id),
@@ -80,9 +81,11 @@ pub(super) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
     operation::start(ctx, &format!("{}/restore", path(&args.volume)), &request, args.wait).await
 }
 
-/// Formats a backup's time so that `--at` selects this backup and not the `next` one.
-fn selecting_time(time: GoTime, next: Option<GoTime>) -> String {
-    let is_ambiguous = next.is_some_and(|next| whole_seconds(next) == whole_seconds(time));
+/// Formats one of the sorted `times` so that `--at` selects its backup and no other backup of the same second.
+fn selecting_time(times: &[GoTime], index: usize) -> String {
+    let time = times[index];
+    let mut neighbors = [index.checked_sub(1), Some(index + 1)].into_iter().filter_map(|other| times.get(other?));
+    let is_ambiguous = neighbors.any(|other| whole_seconds(*other) == whole_seconds(time));
     if is_ambiguous { format!("{:.9}", time.timestamp()) } else { whole_seconds(time) }
 }
 
@@ -105,14 +108,15 @@ mod tests {
 
     #[test]
     fn each_listed_time_selects_its_backup() {
-        let times = ["05", "05.25", "05.999", "06.5", "08"]
+        let times = ["05", "05.000000001", "05.987654321", "06.5", "08"]
             .map(|second| format!("2026-01-02T03:04:{second}Z").parse::<GoTime>().unwrap());
         for (index, time) in times.iter().enumerate() {
-            let listed = selecting_time(*time, times.get(index + 1).copied());
+            let listed = selecting_time(&times, index);
             let at = parse_time(&listed, NOW).unwrap();
             assert_eq!(times.iter().rfind(|time| **time <= at), Some(time), "{listed}");
         }
-        assert_eq!(selecting_time(times[3], Some(times[4])), "2026-01-02T03:04:06Z");
+        assert_eq!(parse_time(&selecting_time(&times, 2), NOW), Ok(times[2]));
+        assert_eq!(selecting_time(&times, 3), "2026-01-02T03:04:06Z");
     }
 
     #[test]

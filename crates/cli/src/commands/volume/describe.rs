@@ -10,6 +10,8 @@ pub(super) fn operation_name(operation: &VolumeOperation) -> String {
     let kind = match operation.kind.as_str() {
         "remove" => "removal",
         "state-backup" => "backup",
+        _ if operation.trigger == "return" => "return",
+        _ if operation.method == "stale-copy" => "revert",
         kind => kind,
     };
     format!("{kind} of {}", subject(operation))
@@ -40,6 +42,7 @@ pub(super) fn phase(operation: &VolumeOperation) -> String {
     match (operation.phase.as_str(), operation.kind.as_str()) {
         ("queued", _) => "Waiting for other volume operations to finish".to_owned(),
         ("preparing", "move") => format!("Preparing node {target}"),
+        ("preparing" | "copying", "restore") if !operation.method.is_empty() => format!("Preparing node {target}"),
         ("preparing", "restore") => format!("Selecting the backup and preparing node {target}"),
         ("preparing", _) if operation.method == "command" => "Running the backup command".to_owned(),
         ("copying", "move") => {
@@ -51,6 +54,7 @@ pub(super) fn phase(operation: &VolumeOperation) -> String {
         ("finalizing", "move") => "Copying and verifying the last changes".to_owned(),
         ("finalizing", _) => "Uploading the last changes".to_owned(),
         ("activating", _) => format!("Switching to the new copy on node {target}"),
+        ("starting", _) => format!("Checking that the tasks run on node {target}"),
         ("removing", _) => "Deleting the data".to_owned(),
         (phase, _) => capitalized(&phase.replace('-', " ")),
     }
@@ -63,6 +67,9 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     let (source, target) = (hostname(operation.source.as_ref()), hostname(operation.target.as_ref()));
     let mut lines = match operation.kind.as_str() {
         "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
+        "restore" if operation.method == "stale-copy" => {
+            vec![format!("Reverted {subject} to the older copy on node {target}.")]
+        }
         "restore" => {
             let backup = operation.backup_time.map(|time| {
                 format!(" from the backup of {}, taken {}", whole_seconds(time), lowercase_first(&ago(time, now)))

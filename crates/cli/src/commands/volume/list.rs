@@ -42,8 +42,25 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
         for volume in volumes.iter().filter(|volume| volume.backup.health == "failed") {
             ctx.note(format_args!("The last backup of volume {} failed: {}", volume.name, volume.backup.error));
         }
+        volumes.iter().filter_map(lost_copy_notice).for_each(|notice| ctx.note(notice));
     }
     Ok(())
+}
+
+/// Points out a stale copy that may be a volume's only remaining data.
+fn lost_copy_notice(volume: &SwarmVolume) -> Option<String> {
+    let is_lost = |copy: &VolumeCopy| matches!(copy.node.state.as_str(), "down" | "removed");
+    if volume.operation.is_some() || !volume.copies.iter().all(is_lost) {
+        return None;
+    }
+    let usable = volume.stale_copies.iter().filter(|copy| !is_lost(copy));
+    let (name, copy) = (&volume.name, usable.max_by_key(|copy| (!copy.replaced, copy.since))?);
+    let selection = if copy.replaced { format!(" --copy {}", copy.name) } else { String::new() };
+    Some(format!(
+        "Volume {name} has no current copy on a node that is up, so keep its stale copies. To continue from one, run \
+         `swarmlite volume revert --node {}{selection} {name}`.",
+        copy.node.hostname
+    ))
 }
 
 fn to_row(volume: &SwarmVolume, now: Duration) -> Row {

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use docker_api::VolumeMoveRequest;
+use docker_api::{VolumeMoveRequest, VolumeRevertRequest};
 use serde_json::json;
 
 /// Subcommands of `volume`.
@@ -39,6 +39,8 @@ pub(crate) enum VolumeCommand {
     Move(MoveArgs),
     /// Restore a volume from a backup; the previous data stays as a stale copy
     Restore(backups::RestoreArgs),
+    /// Continue from a stale copy of a volume; the current data stays as a stale copy
+    Revert(RevertArgs),
     /// Delete the data of one or more volumes, or only their stale copies
     #[command(visible_alias = "remove")]
     Rm(remove::RmArgs),
@@ -91,6 +93,22 @@ pub(crate) struct MoveArgs {
     node: Option<String>,
 }
 
+/// Arguments of `volume revert`.
+#[derive(Args, Debug)]
+pub(crate) struct RevertArgs {
+    /// Name of the stale copy, if it differs from the volume's name
+    #[arg(long, value_name = "name", value_parser = NonEmptyStringValueParser::new())]
+    copy: Option<String>,
+    /// Node of the stale copy, if several nodes have one
+    #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    #[command(flatten)]
+    wait: WaitFlags,
+    /// Volume name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    volume: String,
+}
+
 /// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), CliError> {
     match command {
@@ -106,6 +124,11 @@ pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), Cli
         VolumeCommand::Ls(args) => list::ls(ctx, &args).await,
         VolumeCommand::Move(args) => move_volume(ctx, args).await,
         VolumeCommand::Restore(args) => backups::restore(ctx, args).await,
+        VolumeCommand::Revert(args) => {
+            let request =
+                VolumeRevertRequest { node: args.node.unwrap_or_default(), copy: args.copy.unwrap_or_default() };
+            operation::start(ctx, &format!("{}/revert", path(&args.volume)), &request, args.wait).await
+        }
         VolumeCommand::Rm(args) => remove::rm(ctx, &args).await,
     }
 }

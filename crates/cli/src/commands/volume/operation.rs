@@ -52,6 +52,7 @@ pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flag
 
 /// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again.
 pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFlags) -> Result<(), CliError> {
+    started.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
     if flags.detach {
         return ctx.line(&started.id);
     }
@@ -77,7 +78,15 @@ pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFla
         }
         "succeeded" => until_interrupted(report_success(ctx, &operation, flags.quiet)).await.and(followed),
         "canceled" => Err(CliError::text(format!("the {name} was canceled"))),
-        _ => Err(CliError::text(format!("the {name} failed: {}", operation.error))),
+        _ => {
+            let failure = CliError::text(format!("the {name} failed: {}", operation.error));
+            if operation.return_id.is_empty() || followed.is_err() {
+                return Err(failure);
+            }
+            ctx.note(failure);
+            let back = get_with_retries(ctx, &format!("{OPERATIONS_PATH}/{}", operation.return_id), &[]).await?;
+            Box::pin(wait(ctx, back, flags)).await.and(Err(CliError::Silent(1)))
+        }
     }
 }
 
@@ -95,7 +104,14 @@ pub(super) async fn cancel(ctx: &Context, name: &str) -> Result<(), CliError> {
     let path = format!("{OPERATIONS_PATH}/{}/cancel", found.id);
     let response = ctx.client.post(&path, &[], &serde_json::json!({})).await?;
     let mut operation: VolumeOperation = decode(&format!("POST {path}"), &response)?;
-    ctx.line(format_args!("Canceled the {}.", describe::operation_name(&operation)))?;
+    let name = describe::operation_name(&operation);
+    if operation.outcome == "succeeded" {
+        ctx.line(format_args!(
+            "The {name} has already switched to the new node. It no longer goes back if a task fails."
+        ))?;
+    } else {
+        ctx.line(format_args!("Canceled the {name}."))?;
+    }
     // A restore that is canceled while it replaces data counts as failed, and its error says what to do next.
     if !operation.error.is_empty() {
         ctx.line(format_args!("Warning: {}", operation.error))?;

@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 /// Arguments of `volume rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
-    /// Do not prompt before deleting current data, and stop tracking copies on unreachable nodes (their data is not
-    /// deleted)
+    /// Do not prompt before deleting current data, delete stale copies even if they are the only data, and stop
+    /// tracking copies on unreachable nodes (their data is not deleted)
     #[arg(short, long)]
     force: bool,
     /// Delete only the copies on the given node
@@ -107,11 +107,14 @@ async fn confirm_current_data(ctx: &Context, volume: &SwarmVolume, node: Option<
             return Ok(false);
         }
     }
-    let places: Vec<String> = holders.iter().map(|holder| format!(" on node {}", holder.hostname)).collect();
+    if node.is_none() {
+        holders.extend(volume.stale_copies.iter().map(|copy| &copy.node));
+    }
+    let places: BTreeSet<String> = holders.iter().map(|holder| format!(" on node {}", holder.hostname)).collect();
     let question = format!(
         "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n\
          Are you sure you want to continue?",
-        places.join(" and")
+        Vec::from_iter(places).join(" and")
     );
     if ctx.confirm(&question).await? {
         return Ok(true);

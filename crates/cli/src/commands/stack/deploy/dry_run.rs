@@ -51,7 +51,10 @@ impl Deployment<'_> {
             let conflicting = holders.in_conflict_with(&spec);
             ports::unpin_released_ports(&mut spec, conflicting.into_iter());
             let dry_run = match self.existing.get(&spec.name) {
-                Some(existing) if is_equivalent(&existing.spec, &spec) => continue,
+                Some(existing) if is_equivalent(&existing.spec, &spec) => {
+                    merged.objects.extend(self.renew_registry_auth(existing, &auth).await?);
+                    continue;
+                }
                 None => plan::request(self.ctx, "/services/create", &[], &spec, &auth).await?,
                 Some(existing) => {
                     let query = self.query(existing, &spec, &auth);

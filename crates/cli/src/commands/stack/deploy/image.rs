@@ -2,6 +2,7 @@
 
 use super::{Deployment, ResolveImage};
 use crate::client::ClientError;
+use crate::commands::plan;
 use crate::commands::service::resolve;
 use crate::error::CliError;
 use crate::opts;
@@ -19,6 +20,12 @@ impl Deployment<'_> {
     ) -> Option<String> {
         let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
         let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
+        // `service update --image` does not change the label, and a rollback must replace such an image.
+        let has_tag = |existing: &&ServiceSpec| {
+            let container = existing.task_template.container_spec.as_ref();
+            container.is_some_and(|container| container.image.split('@').next() == Some(image))
+        };
+        let same = same.filter(|existing| !self.is_rollback || has_tag(existing));
         let should_resolve = match self.resolve_image {
             ResolveImage::Always => true,
             ResolveImage::Changed => same.is_none(),
@@ -48,28 +55,44 @@ impl Deployment<'_> {
         })
     }
 
-    /// Sends the credentials of `--with-registry-auth` to a service that needs no update.
+    /// Sends the credentials of `--with-registry-auth` to a service that needs no update. With `--plan`, only
+    /// describes the change, and returns that description.
     pub(super) async fn renew_registry_auth(
         &self,
         service: &Service,
         auth: &[(&'static str, String)],
-    ) -> Result<(), CliError> {
+    ) -> Result<Vec<String>, CliError> {
         if auth.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        let path = format!("/swarmlite/services/{}/registry-auth", service.id);
-        let version = [("version", service.version.index.to_string())];
-        let reason = match self.ctx.client.post_with(&path, &version, &serde_json::json!({}), auth).await {
-            Err(ClientError::Daemon { status: 404, .. }) => "the manager runs an earlier release".to_owned(),
-            Err(ClientError::Daemon { status: 409, message, .. }) => message,
-            result => return Ok(result.map(drop)?),
+        let (name, path) = (&service.spec.name, format!("/swarmlite/services/{}/registry-auth", service.id));
+        let (version, body) = ([("version", service.version.index.to_string())], serde_json::json!({}));
+        let is_plan = self.flags.plan.plan;
+        let result = if is_plan {
+            plan::request(self.ctx, &path, &version, &body, auth).await.map(|report| report.objects)
+        } else {
+            let sent = self.ctx.client.post_with(&path, &version, &body, auth).await;
+            sent.map(|_| Vec::new()).map_err(CliError::from)
         };
-        let name = &service.spec.name;
+        let reason = match result {
+            Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => {
+                "the manager runs an earlier release".to_owned()
+            }
+            Err(CliError::Client(ClientError::Daemon { status: 409, message, .. })) => message,
+            // Release 0.2.0 renews credentials, but has no dry run for it.
+            Err(CliError::Client(ClientError::Daemon { status: 400, .. })) if is_plan => {
+                self.ctx.note(format_args!(
+                    "Note: the plan omits whether the registry credentials of service {name} would be renewed"
+                ));
+                return Ok(Vec::new());
+            }
+            result => return result,
+        };
         self.ctx.note(format_args!(
             "service {name} keeps its old registry credentials: {reason}; to replace them anyway, run `swarmlite \
              service update --with-registry-auth {name}`"
         ));
-        Ok(())
+        Ok(Vec::new())
     }
 
     /// Returns whether the service's image was rebuilt under the same tag, and a container of the service still runs

@@ -1,24 +1,11 @@
 //! Cleans up after a failed `stack deploy`. A deployment can fail even after it has passed validation, for example if
 //! another client publishes one of its ports first.
 
-use super::{DeployedSpecs, Deployment, DeploymentRecord};
+use super::{Deployment, DeploymentRecord};
 use crate::client::{ClientError, escape};
 use crate::error::CliError;
 
 impl Deployment<'_> {
-    /// Records a rollback after all its changes were applied. If it were recorded first, retrying a failed rollback
-    /// would restore the version that it replaces.
-    pub(super) async fn record_rollback(&self, restored: DeployedSpecs) -> Result<(), CliError> {
-        // The write may have been applied despite an error, so do not suggest a retry.
-        DeploymentRecord::add(self.ctx, self.stack, restored).await.map_err(|error| {
-            CliError::text(format!(
-                "stack {} was rolled back, but saving its history failed: {error}\nDo not repeat the rollback, which \
-                 could undo it.",
-                self.stack
-            ))
-        })
-    }
-
     /// If this was the stack's first deployment, removes the objects that it created. Returns `error`, extended with a
     /// line that describes the resulting state of the stack.
     ///

@@ -1,0 +1,144 @@
+//! Compares a stack's services with its record. Other clients, such as `docker stack deploy` and Portainer, change the
+//! services without updating the record, so a rollback that trusted it would undo more than the last change.
+
+use super::compare::is_equivalent;
+use super::record::{DeployedSpecs, DeploymentRecord};
+use crate::commands::service::resolve::familiar_name;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::{GoTime, Network, Service, ServiceSpec};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The services of a stack as they are now, in the form of the record.
+pub(super) struct LiveStack {
+    specs: BTreeMap<String, (ServiceSpec, GoTime)>,
+    /// The names of the swarm's networks, by ID.
+    networks: BTreeMap<String, String>,
+}
+
+impl LiveStack {
+    pub(super) async fn read(ctx: &Context, services: &BTreeMap<String, Service>) -> Result<LiveStack, CliError> {
+        let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
+        if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
+            let networks: Vec<Network> = ctx.client.get("/networks", &[]).await?;
+            live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect();
+        }
+        for (name, service) in services {
+            live.specs.insert(name.clone(), (live.without_ids(&service.spec), service.created_at));
+        }
+        Ok(live)
+    }
+
+    /// Returns the spec with names instead of IDs, and without the counter of forced updates.
+    fn without_ids(&self, spec: &ServiceSpec) -> ServiceSpec {
+        let mut spec = spec.clone();
+        let task = &mut spec.task_template;
+        task.force_update = 0;
+        for network in &mut task.networks {
+            if let Some(name) = self.networks.get(&network.target) {
+                network.target.clone_from(name);
+            }
+        }
+        if let Some(container) = &mut task.container_spec {
+            container.secrets.iter_mut().for_each(|secret| secret.secret_id.clear());
+            container.configs.iter_mut().for_each(|config| config.config_id.clear());
+        }
+        spec
+    }
+
+    /// Returns whether the service `name` has the recorded spec, or is absent like it.
+    fn matches(&self, name: &str, recorded: Option<&ServiceSpec>, ignores_replicas: bool) -> bool {
+        let (mut live, mut recorded) = match (self.specs.get(name), recorded) {
+            (Some((live, _)), Some(recorded)) => (live.clone(), self.without_ids(recorded)),
+            (live, recorded) => return live.is_none() && recorded.is_none(),
+        };
+        if ignores_replicas && live.mode.replicated.is_some() && recorded.mode.replicated.is_some() {
+            recorded.mode.clone_from(&live.mode);
+        }
+        // Clients differ in whether they pin a tag to a digest and to its platforms, and the daemon pins pushed images.
+        let is_pinned = recorded.task_template.container_spec.as_ref().is_some_and(|c| c.image.contains('@'));
+        for task in [&mut live.task_template, &mut recorded.task_template] {
+            task.placement.get_or_insert_default().platforms.clear();
+            if let Some(container) = &mut task.container_spec {
+                container.image = match container.image.split_once('@') {
+                    Some((_, digest)) if is_pinned => digest.to_owned(),
+                    Some((tag, _)) => familiar_name(tag),
+                    None => familiar_name(&container.image),
+                };
+            }
+        }
+        is_equivalent(&live, &recorded)
+    }
+
+    /// Returns the recorded services that match neither deployment. A service can match the earlier one because its
+    /// update failed, or because a deployment or rollback was interrupted.
+    ///
+    /// Scaling counts only if the last deployment changed the replica count too. It is then unclear which count a
+    /// rollback should restore.
+    pub(super) fn changed<'r>(&self, record: &'r DeploymentRecord) -> BTreeSet<&'r str> {
+        let now = record.now.by_name();
+        let before = record.before.as_ref().unwrap_or(&record.now).by_name();
+        let is_changed = |name: &&str| {
+            let specs = [now.get(name).copied(), before.get(name).copied()];
+            let ignores_replicas = !matches!(specs, [Some(now), Some(before)] if now.mode != before.mode);
+            !specs.into_iter().any(|spec| self.matches(name, spec, ignores_replicas))
+        };
+        now.keys().chain(before.keys()).copied().filter(is_changed).collect()
+    }
+
+    /// Returns the state that a new deployment replaces: the recorded one, corrected by the services as they are now.
+    /// `affected` names the services that the new deployment defines or removes.
+    pub(super) fn replaced_by(&self, recorded: DeployedSpecs, affected: &BTreeSet<String>) -> DeployedSpecs {
+        let known = recorded.by_name();
+        let added = affected.iter().map(String::as_str).filter(|name| !known.contains_key(name));
+        let current = |name: &str| match known.get(name).copied() {
+            Some(spec) if self.matches(name, Some(spec), false) => Some(spec.clone()),
+            _ => self.specs.get(name).map(|(spec, _)| spec.clone()),
+        };
+        let names = recorded.services.iter().map(|spec| spec.name.as_str()).chain(added);
+        let services = names.filter_map(current).collect();
+        DeployedSpecs { services, ..recorded }
+    }
+
+    /// Fails if a rollback would undo more than the last recorded deployment, unless it is forced. Prints a note about
+    /// each other effect that the user may not expect.
+    pub(super) fn check_rollback(
+        &self,
+        ctx: &Context,
+        stack: &str,
+        record: &DeploymentRecord,
+        is_forced: bool,
+    ) -> Result<(), CliError> {
+        let (now, before) = (record.now.by_name(), record.before.as_ref().unwrap_or(&record.now).by_name());
+        let mut changed = self.changed(record);
+        for (name, (_, created_at)) in &self.specs {
+            let is_recorded = now.contains_key(name.as_str()) || before.contains_key(name.as_str());
+            changed.extend((!is_recorded && *created_at > record.written_at).then_some(name.as_str()));
+        }
+        if !changed.is_empty() && !is_forced {
+            return Err(CliError::text(format!(
+                "cannot roll back stack {stack}: these services were changed after the last `swarmlite stack deploy`, \
+                 for example by `docker stack deploy`, Portainer or `service update`: {}\nTo undo only that change, \
+                 run `swarmlite service rollback SERVICE` or deploy the earlier Compose file. To also undo the last \
+                 `swarmlite stack deploy`, add --force.\nNothing was changed.",
+                Vec::from_iter(changed).join(", ")
+            )));
+        }
+        if now.keys().chain(before.keys()).all(|name| self.matches(name, before.get(name).copied(), false)) {
+            ctx.note(format_args!("Note: the services of stack {stack} already match the previous deployment"));
+        }
+        let replicas = |spec: &ServiceSpec| spec.mode.replicated.as_ref().map(|mode| mode.replicas.unwrap_or(1));
+        for (name, target) in before.iter().filter(|(_, target)| !target.is_autoscaled()) {
+            let live = self.specs.get(*name).and_then(|(spec, _)| replicas(spec));
+            if let (Some(live), Some(target)) = (live, replicas(target))
+                && live != target
+                && now.get(name).and_then(|spec| replicas(spec)) != Some(live)
+            {
+                ctx.note(format_args!(
+                    "Note: service {name} was scaled to {live} after the last deployment, and returns to {target}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

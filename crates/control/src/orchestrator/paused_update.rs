@@ -1,0 +1,61 @@
+//! Chooses the spec of a restarted task while an update is paused. The update was paused because the service's new spec
+//! failed, so a crash, a drain or a backup must not roll that spec out.
+
+use crate::planning::context::ServiceContext;
+use crate::planning::slot::{Slot, SlotTask};
+use model::{PayloadId, Task, TaskState, UpdateState};
+use std::sync::Arc;
+
+/// Returns the outdated task whose spec the slot's next task keeps, or `None` if the next task gets the service's spec.
+/// The slot must have no task that should run.
+///
+/// A slot in which the new spec has already started does not go back, because that version may have changed the data.
+pub(crate) fn task_to_repeat<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -> Option<&'s SlotTask> {
+    let state = context.service.current_update().map(|update| update.state);
+    if !matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused)) {
+        return None;
+    }
+    let newest = slot.newest()?;
+    // The stable tasks of a canary deployment are planned as a paused service that already has the spec that worked.
+    let has_canaries = context.snapshot.service(&context.service.id).is_some_and(|s| s.progress.canary.is_some());
+    if has_canaries && !newest.was_stopped_for_volume() {
+        return None;
+    }
+    // Tasks are sorted by spec version, so the update's failed tasks can come after the task that ran last.
+    let was_current = context.snapshot.task(&newest.task.id).is_some_and(|stored| stored.should_run());
+    let last = if was_current && newest.is_dirty(context) {
+        newest
+    } else {
+        slot.present().rev().find(|item| may_have_started(&item.task))?
+    };
+    let has_data = last.task.spec.payloads().all(|payload| is_retained(context, &payload));
+    (last.is_dirty(context) && has_data).then_some(last)
+}
+
+/// Gives the new task the spec of the old one.
+pub(crate) fn repeat(context: &ServiceContext<'_>, old: &Task, new: &mut Task) {
+    (new.spec, new.spec_version) = (old.spec.clone(), old.spec_version);
+    (new.host_ports, new.inherited) = (old.host_ports.clone(), old.inherited.clone());
+    // Addresses are allocated on the networks of the service's spec.
+    let wanted = &context.service.spec.task;
+    if !new.spec.swarm_networks().eq(wanted.swarm_networks()) {
+        Arc::make_mut(&mut new.spec).networks.clone_from(&wanted.networks);
+    }
+}
+
+fn may_have_started(task: &Task) -> bool {
+    let status = &task.status;
+    status.running_at.is_some()
+        || matches!(status.state, TaskState::Starting | TaskState::Running | TaskState::Complete | TaskState::Failed)
+}
+
+/// Returns true if this version of a secret's or config's data exists and is not about to be pruned.
+fn is_retained(context: &ServiceContext<'_>, payload: &PayloadId) -> bool {
+    let (snapshot, service) = (context.snapshot, context.service);
+    let is_latest = snapshot.dependency(&payload.of).is_some_and(|of| of.data_version == payload.version);
+    let is_kept_for_rollback = || {
+        service.spec.task.dependencies().any(|of| of == payload.of)
+            && service.specs().any(|spec| spec.task.payloads().any(|used| used == *payload))
+    };
+    snapshot.payload(payload).is_some() && (is_latest || snapshot.is_payload_in_use(payload) || is_kept_for_rollback())
+}

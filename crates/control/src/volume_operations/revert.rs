@@ -1,0 +1,111 @@
+//! Validates the request to continue from a stale copy, and creates its operation: a restore that transfers no data.
+
+use super::error::OperationError::{self, Conflict, Invalid, NotFound};
+use super::group::{Group, current_copies, locate};
+use super::start::{Started, create, new_operation, only_copy, relevant_copies, require_idle};
+use super::target::{Targets, require_reachable};
+use crate::volume_location::node_name;
+use model::{
+    NodeId, OperationKind, OperationPhase, RestoreFrom, Timestamp, Volume, VolumeName, VolumeOperation,
+    VolumeOperationId,
+};
+use std::collections::BTreeMap;
+use store::Snapshot;
+
+/// Starts to make a stale copy of a volume and of its linked volumes the current one. The current copies become stale.
+/// `copy` is the copy's name in its node's engine, which defaults to the volume's name.
+///
+/// # Errors
+/// Fails unless exactly one stale copy matches, if the volume is busy, or if the copy's node cannot run its services.
+pub fn start_revert(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    node: Option<&NodeId>,
+    copy: Option<&VolumeName>,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    if let Some(old) = snapshot.manager_before_format_4() {
+        return Err(Conflict(format!(
+            "cannot revert volume {name}: manager {} runs an earlier release; upgrade all managers first",
+            node_name(snapshot, &old.id)
+        )));
+    }
+    let (volume, copy) = (locate(snapshot, name), copy.unwrap_or(name));
+    let target = select_node(snapshot, &volume, node, copy)?;
+    let copies = relevant_copies(snapshot, &volume);
+    let source = match current_copies(&volume).find(|current| current.node == target) {
+        None if copies.is_empty() => None,
+        None => Some(only_copy(snapshot, &volume, &copies, "give each service's volume its own name")?),
+        in_place => in_place,
+    };
+    let source = source.map(|current| &current.node);
+    let group = Group::of(snapshot, name, source)?;
+    group.require_pinned()?;
+    require_idle(snapshot, &group.volumes)?;
+    let hostname = node_name(snapshot, &target);
+    require_reachable(snapshot, &target, hostname)
+        .map_err(|reason| Conflict(format!("cannot revert volume {name}: {reason}")))?;
+    if source != Some(&target) {
+        Targets::new(snapshot, &group, source, |_| true).validate(&target)?;
+    }
+    // The copies that one operation replaced have the same suffix.
+    let suffix = copy.as_str().strip_prefix(name.as_str()).unwrap_or_default();
+    let mut stale = BTreeMap::new();
+    for linked in &group.volumes {
+        let same_time = if linked == name { Some(copy.clone()) } else { format!("{linked}{suffix}").parse().ok() };
+        let found = same_time.filter(|found| stale_nodes(&locate(snapshot, linked), found).contains(&target));
+        let found = found.ok_or_else(|| {
+            Conflict(format!(
+                "cannot revert volume {name}: the same tasks mount volume {linked}, which has no stale copy from the \
+                 same time on node {hostname}; remove that mount first"
+            ))
+        })?;
+        // The cleanup of an earlier operation would take the exchanged data for its own leftovers, and delete it.
+        let is_cleaning =
+            |o: &VolumeOperation| o.phase != OperationPhase::Finished && o.target.as_ref() == Some(&target);
+        if found != *linked && snapshot.operations_of(linked).any(|other| is_cleaning(other)) {
+            return Err(Conflict(format!(
+                "cannot revert volume {name}: an earlier operation is still cleaning up on node {hostname}; try again \
+                 when it has finished"
+            )));
+        }
+        stale.insert(linked.clone(), found);
+    }
+    let mut operation = new_operation(id, OperationKind::Restore { at: None }, &group.volumes, now);
+    operation.details.restore_from = RestoreFrom::StaleCopies(stale);
+    create(snapshot, VolumeOperation { source: source.cloned(), target: Some(target), ..operation }, now)
+}
+
+/// Returns the nodes that have a stale copy of the volume under the name `copy`.
+pub(super) fn stale_nodes(volume: &Volume, copy: &VolumeName) -> Vec<NodeId> {
+    let own = volume.copies.iter().filter(|own| own.services.is_empty() && volume.id == *copy).map(|own| &own.node);
+    own.chain(volume.replaced.iter().filter(|old| old.name == *copy).map(|old| &old.node)).cloned().collect()
+}
+
+fn select_node(
+    snapshot: &Snapshot,
+    volume: &Volume,
+    node: Option<&NodeId>,
+    copy: &VolumeName,
+) -> Result<NodeId, OperationError> {
+    let (name, mut nodes) = (&volume.id, stale_nodes(volume, copy));
+    nodes.retain(|id| node.is_none_or(|node| node == id));
+    match &nodes[..] {
+        [only] => Ok(only.clone()),
+        [] => {
+            let place = node.map(|id| format!(" on node {}", node_name(snapshot, id))).unwrap_or_default();
+            Err(NotFound(format!(
+                "volume {name} has no stale copy named {copy}{place}; `swarmlite volume inspect {name}` lists the \
+                 copies, and --copy selects one by its name"
+            )))
+        }
+        _ => {
+            let hosts: Vec<_> = nodes.iter().map(|id| node_name(snapshot, id)).collect();
+            Err(Invalid(format!(
+                "volume {name} has stale copies on several nodes ({}); select one with --node",
+                hosts.join(", ")
+            )))
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Keeps a slot with the data in its anonymous volumes and bind mounts.
+//!
+//! A slot's next task prefers the node of its predecessor, and inherits the anonymous volumes there unless a user has
+//! changed the container's spec. The task history is the only record of that data, so the reaper keeps the tasks that
+//! [`retained`] returns, even after a scale-down. An anonymous volume is deleted with the last task that has it.
+
+use crate::autoscale::can_sleep;
+use crate::planning::context::ServiceContext;
+use crate::planning::slot::{Slot, Slots};
+use crate::volume_location::anonymous::{anonymous_paths, is_supported_on};
+use model::{Mode, NodeId, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName};
+use std::cmp::Reverse;
+use store::Snapshot;
+
+/// Returns true if the service's label allows its tasks to leave their data behind.
+pub(crate) fn is_disposable(service: &Service) -> bool {
+    OnNodeLoss::from_labels(Some(&service.spec), None) == Some(OnNodeLoss::StartEmpty)
+}
+
+/// Returns true if the task would leave data behind on its node, other than in named volumes.
+pub(crate) fn ties_to_node(service: &Service, task: &Task) -> bool {
+    (task.spec.data_binds().next().is_some() || !anonymous_paths(task).is_empty()) && !is_disposable(service)
+}
+
+/// Returns true if the specs describe the same container. They may differ in what changes without a request for a new
+/// container: the versions of secrets and configs, the registry credentials and the placement rules.
+pub(crate) fn is_same_container(old: &TaskSpec, new: &TaskSpec) -> bool {
+    old == new || {
+        let mut adjusted = TaskSpec { placement: new.placement.clone(), ..old.clone() };
+        adjusted.set_registry_auth(new.registry_auth().cloned());
+        new.matches_ignoring_data_versions(&adjusted)
+    }
+}
+
+/// Returns the slot's tasks that have started, newest first.
+fn started(slot: &Slot) -> impl Iterator<Item = &Task> {
+    slot.present()
+        .rev()
+        .map(|item| item.task.as_ref())
+        .filter(|task| task.has_started() && task.job_iteration.is_none())
+}
+
+/// Returns the tasks with anonymous volumes that belong to a container with this spec, newest first. The first one has
+/// the slot's current data.
+fn holders<'a>(slot: &'a Slot, spec: &'a TaskSpec) -> impl Iterator<Item = &'a Task> {
+    // A task that only inherits volumes does not count until its container is known to mount them. Until then, the
+    // container of its predecessor must stay, because removing that container would delete them.
+    let has_volumes = |task: &&Task| task.status.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
+    let is_kept = |task: &&Task| task.desired != TaskState::Remove || task.parked.is_some();
+    started(slot).filter(has_volumes).filter(is_kept).filter(move |task| is_same_container(&task.spec, spec))
+}
+
+/// The node on which a slot has its data.
+pub(crate) struct Home {
+    pub(crate) node: NodeId,
+    /// Whether a task stays there even if it keeps failing. A bind mount may be shared storage that has failed on that
+    /// node, but an anonymous volume is certainly not available elsewhere.
+    pub(crate) despite_failures: bool,
+}
+
+/// Returns the node that the slot's unplaced task should prefer.
+pub(crate) fn home(service: &Service, slot: &Slot) -> Option<Home> {
+    let spec = &slot.present().rfind(|item| item.is_unplaced())?.task.spec;
+    let by_volumes = holders(slot, spec).next();
+    let shares_bind = |task: &&Task| task.spec.data_binds().any(|old| spec.data_binds().any(|new| new == old));
+    let task = by_volumes.or_else(|| started(slot).next().filter(shares_bind)).filter(|_| !is_disposable(service))?;
+    Some(Home { node: task.node_id.clone()?, despite_failures: by_volumes.is_some() })
+}
+
+/// Gives each task that this plan assigns the anonymous volumes of its predecessor on the same node.
+pub(crate) fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
+    for slot in slots.values_mut() {
+        let is_newly_assigned = |task: &Task| {
+            task.node_id.is_some() && context.snapshot.task(&task.id).is_none_or(|stored| stored.node_id.is_none())
+        };
+        let Some(index) = slot.items.iter().rposition(|item| item.is_wanted() && is_newly_assigned(&item.task)) else {
+            continue;
+        };
+        let new = &slot.items[index].task;
+        // A start-first replacement runs alongside the old task, and the two must not write to the same files.
+        let can_inherit = |old: &&Task| old.node_id == new.node_id && (!old.should_run() || new.is_held_back());
+        let Some(old) = holders(slot, &new.spec).next().filter(can_inherit) else { continue };
+        let (volumes, is_required) =
+            (old.anonymous_volumes().clone(), is_protected(old) && !is_disposable(context.service));
+        let new = slot.items[index].edit();
+        new.required_volumes.extend(volumes.values().filter(|_| is_required).cloned());
+        new.inherited_volumes = volumes;
+    }
+}
+
+/// Returns true if the node protects the volumes of this task until the next one runs. A volume that is missing then
+/// was lost. In contrast, users may scale a service down in order to delete its volumes.
+fn is_protected(task: &Task) -> bool {
+    task.desired != TaskState::Remove || task.parked == Some(Parked::Asleep)
+}
+
+/// Returns true if the service has data in the named volume, and no user has stopped the service to delete it.
+pub(crate) fn expects_data(snapshot: &Snapshot, service: &Service, volume: &VolumeName) -> bool {
+    let mut own = snapshot.tasks_mounting(volume).filter(|task| task.service_id == service.id);
+    // The task that an operation stopped may have been deleted from the history.
+    own.any(|task| task.has_started() && is_protected(task))
+        || snapshot.operations_of(volume).any(|o| o.stopped_at.is_some_and(|at| at >= service.meta.created_at))
+}
+
+/// Marks the tasks that this plan removes in a scale-down, but whose data a later task of their slot needs.
+pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
+    let (snapshot, service) = (context.snapshot, context.service);
+    let Mode::Replicated { replicas } = service.spec.mode else { return };
+    let is_removed_now = |task: &Task| {
+        task.desired == TaskState::Remove && snapshot.task(&task.id).is_some_and(|t| t.desired != TaskState::Remove)
+    };
+    if !slot.present().any(|item| is_removed_now(&item.task)) {
+        return;
+    }
+    let reason = match replicas {
+        0 if can_sleep(&service.spec) => Parked::Asleep,
+        0 => Parked::Stopped,
+        _ => Parked::Surplus,
+    };
+    // Mark all candidates, and then unmark those that are not needed. They were not parked before this plan.
+    let is_candidate = |task: &Task| is_removed_now(task) && !service.is_canary(task) && !is_disposable(service);
+    slot.present_mut().filter(|item| is_candidate(&item.task)).for_each(|item| item.edit().parked = Some(reason));
+    let needed = retained(context, slot);
+    for item in slot.present_mut().filter(|item| is_candidate(&item.task)) {
+        if !needed.contains(&item.task.id) || !is_supported_on(snapshot, item.task.node_id.as_ref()) {
+            item.edit().parked = None;
+        }
+    }
+}
+
+/// Returns the tasks that the reaper must keep, at most three:
+///
+/// - the one with the slot's current anonymous volumes;
+/// - the last one whose anonymous volumes were left behind, so that a user can recover their data;
+/// - the last one that ran, if it is parked and has bind mounts, or has named volumes to protect while it sleeps.
+pub(crate) fn retained(context: &ServiceContext<'_>, slot: &Slot) -> Vec<TaskId> {
+    let mut holders = holders(slot, &context.service.spec.task);
+    let current = holders.next();
+    let left_behind = holders.find(|task| Some(task.anonymous_volumes()) != current.map(Task::anonymous_volumes));
+    let last = started(slot).next().filter(|task| match task.parked {
+        Some(Parked::Asleep) if task.spec.has_local_volumes() => true,
+        parked => parked.is_some() && task.spec.data_binds().next().is_some(),
+    });
+    let has_node = |task: &&Task| task.node_id.as_ref().is_some_and(|id| context.snapshot.node(id).is_some());
+    [current, left_behind, last].into_iter().flatten().filter(has_node).map(|task| task.id.clone()).collect()
+}
+
+/// Returns the free slots that have parked tasks, in the order in which a scale-up should fill them.
+pub(crate) fn parked_slots(service: &Service, slots: &Slots) -> Vec<SlotKey> {
+    // With a named volume for each slot, the slots must have the lowest numbers.
+    if service.local_mounts(1).any(|mount| mount.per_slot) {
+        return Vec::new();
+    }
+    let free = slots.values().filter(|slot| !slot.is_occupied());
+    let parked = free.filter_map(|slot| Some((Reverse(slot.present().rev().find_map(|i| i.task.parked)?), &slot.key)));
+    let mut parked: Vec<_> = parked.collect();
+    parked.sort_unstable();
+    parked.into_iter().map(|(_, key)| key.clone()).collect()
+}

@@ -1,0 +1,375 @@
+//! Crosses every action that stops, replaces or relocates a task with every place in which a task keeps data. The
+//! manual's page on volumes has a short version of the table.
+
+use crate::volume_operations::{MINUTE, assert_failed, back_up, move_to, restore};
+use crate::volume_operations_swarm::{Swarm, name, node};
+use model::*;
+use std::sync::Arc;
+use store::Transaction;
+use swarmlite_control::anonymous_volumes::operation_warnings;
+use swarmlite_control::dry_run::{DryRunOptions, simulate};
+use swarmlite_control::volume_operations::start_move;
+use swarmlite_control::why::explain_service;
+use tokio::time::sleep;
+
+/// The path of the data in the container, and of a bind mount on the host.
+const PATH: &str = "/srv/data";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Place {
+    Named,
+    ImageVolume,
+    MountWithoutSource,
+    Bind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Action {
+    Crashes,
+    SecretRollout,
+    Update,
+    ScaleToZero,
+    Sleep,
+    ScaleDown,
+    Rebalance,
+    Backup,
+    Restore,
+    Move,
+    DrainWithNamedVolume,
+    Drain,
+    Constraint,
+    NodeLoss,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    /// A task runs with the data.
+    Kept,
+    /// The operation failed, and the original task still runs.
+    Refused,
+    /// No task runs until the data is available.
+    Waits,
+    /// A task runs without the data, as the plan said.
+    Warned,
+    Lost,
+}
+
+use Outcome::{Kept, Refused, Waits, Warned};
+
+const PLACES: [Place; 4] = [Place::Named, Place::ImageVolume, Place::MountWithoutSource, Place::Bind];
+const TABLE: [(Action, [Outcome; 4]); 14] = [
+    (Action::Crashes, [Kept, Kept, Kept, Kept]),
+    (Action::SecretRollout, [Kept, Kept, Kept, Kept]),
+    (Action::Update, [Kept, Warned, Warned, Kept]),
+    (Action::ScaleToZero, [Kept, Kept, Kept, Kept]),
+    (Action::Sleep, [Kept, Kept, Kept, Kept]),
+    (Action::ScaleDown, [Kept, Kept, Kept, Kept]),
+    (Action::Rebalance, [Kept, Kept, Kept, Kept]),
+    (Action::Backup, [Kept, Kept, Kept, Kept]),
+    (Action::Restore, [Kept, Kept, Kept, Kept]),
+    (Action::Move, [Kept, Refused, Warned, Warned]),
+    (Action::DrainWithNamedVolume, [Kept, Refused, Warned, Warned]),
+    (Action::Drain, [Kept, Warned, Warned, Warned]),
+    (Action::Constraint, [Waits, Warned, Warned, Warned]),
+    (Action::NodeLoss, [Waits, Warned, Warned, Warned]),
+];
+
+/// The service `db` with data in one place. It starts on node `a`, and the swarm keeps no task history.
+struct Database {
+    swarm: Swarm,
+    place: Place,
+    /// The path at which the image or a mount declares the anonymous volume.
+    path: &'static str,
+    volumes_created: u64,
+    warnings: Vec<String>,
+}
+
+impl Database {
+    async fn start(place: Place, has_rows: bool, path: &'static str) -> Database {
+        let swarm = Swarm::start().await;
+        swarm.state().usage.bytes = 1;
+        let mut cluster = Cluster::clone(swarm.snapshot().cluster().unwrap());
+        cluster.spec.task_history_retention_limit = 0;
+        swarm.update(cluster).await;
+        let mount = |kind, source: &str, target: &str| Mount {
+            kind,
+            source: source.into(),
+            target: target.into(),
+            ..Mount::default()
+        };
+        let rows = (has_rows || place == Place::Named).then(|| mount(MountKind::Volume, "rows", "/db/rows"));
+        let own = match place {
+            Place::Named | Place::ImageVolume => None,
+            Place::MountWithoutSource => Some(mount(MountKind::Volume, "", path)),
+            Place::Bind => Some(mount(MountKind::Bind, path, path)),
+        };
+        let secret = testing::secret("backup");
+        let target = FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: 0o400.try_into().unwrap() };
+        let given = DataSelection::default();
+        let secrets = vec![SecretReference { secret_id: secret.id, secret_name: secret.spec.name, target, given }];
+        let mounts = rows.into_iter().chain(own).collect();
+        let runtime = ContainerSpec { image: "db".into(), mounts, secrets, ..ContainerSpec::default() }.into();
+        let constraints = vec!["node.labels.db!=no".parse().unwrap()];
+        let placement = Some(Placement { constraints, ..Placement::default() });
+        let mut service = testing::service("db");
+        service.spec.task = Arc::new(TaskSpec { runtime, placement, ..TaskSpec::default() });
+        swarm.commit(Transaction::new(swarm.now()).create(service).clone()).await;
+        let mut database = Database { swarm, place, path, volumes_created: 0, warnings: Vec::new() };
+        database.settle().await;
+        assert_eq!(database.swarm.running_on("db"), Some(node("a")));
+        database
+    }
+
+    fn running(&self) -> Vec<Task> {
+        let snapshot = self.swarm.snapshot();
+        let service = self.swarm.service("db");
+        let tasks = snapshot.tasks_of_service(&service.id).map(|task| Task::clone(task));
+        tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running).collect()
+    }
+
+    /// Lets the swarm converge, and reports the volumes of new containers as an agent does.
+    async fn settle(&mut self) {
+        sleep(2 * MINUTE).await;
+        let is_anonymous = matches!(self.place, Place::ImageVolume | Place::MountWithoutSource);
+        for mut task in self.running().into_iter().filter(|task| is_anonymous && task.status.container.is_none()) {
+            self.volumes_created += 1;
+            let fresh = name(&format!("{:064x}", self.volumes_created));
+            let volume = task.inherited_volumes.get(self.path).cloned().unwrap_or(fresh);
+            let container = task.status.container.insert(ContainerStatus::default());
+            container.anonymous_volumes = vec![self.path.into()];
+            container.anonymous_names = [(self.path.into(), volume)].into();
+            self.swarm.update(task).await;
+        }
+        sleep(MINUTE).await;
+    }
+
+    /// Applies a change, after noting the warnings of its plan.
+    async fn apply(&mut self, object: impl Into<store::Object>) {
+        let change = [Transaction::new(self.swarm.now()).update(object).clone()];
+        let plan = simulate(&self.swarm.snapshot(), &change, self.swarm.now(), &DryRunOptions::default()).unwrap();
+        self.warnings.extend(plan.warnings);
+        self.swarm.commit(change[0].clone()).await;
+        self.settle().await;
+    }
+
+    async fn change(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
+        let mut service = self.swarm.service("db");
+        service.previous_spec = Some(service.spec.clone());
+        change(&mut service.spec);
+        service.spec_version += 1;
+        service.update_status = None;
+        self.apply(service).await;
+    }
+
+    async fn scale(&mut self, replicas: u64) {
+        self.change(|spec| spec.mode = Mode::Replicated { replicas }).await;
+    }
+
+    async fn change_node(&mut self, hostname: &str, change: impl FnOnce(&mut Node)) {
+        let mut changed = Node::clone(self.swarm.snapshot().node(&node(hostname)).unwrap());
+        change(&mut changed);
+        self.apply(changed).await;
+    }
+
+    /// Makes node `a` the busiest one, so that the scheduler would choose another node.
+    async fn crowd_first_node(&self) {
+        let mut load = testing::service("load");
+        let constraints = vec!["node.hostname==a".parse().unwrap()];
+        Arc::make_mut(&mut load.spec.task).placement = Some(Placement { constraints, ..Placement::default() });
+        load.spec.mode = Mode::Replicated { replicas: 5 };
+        self.swarm.commit(Transaction::new(self.swarm.now()).create(load).clone()).await;
+        sleep(MINUTE).await;
+    }
+
+    async fn perform(&mut self, action: Action) {
+        let now = self.swarm.now();
+        match action {
+            Action::Crashes => {
+                for _ in 0..3 {
+                    let mut task = self.running().remove(0);
+                    task.status.state = TaskState::Failed;
+                    self.swarm.update(task).await;
+                    self.settle().await;
+                }
+            }
+            Action::SecretRollout => {
+                let mut secret = Secret::clone(self.swarm.snapshot().secrets().next().unwrap());
+                secret.data_version += 1;
+                let id = PayloadId { of: secret.id.clone().into(), version: secret.data_version };
+                let payload = testing::payload(id, b"new".to_vec());
+                self.swarm.commit(Transaction::new(now).update(secret).create(payload).clone()).await;
+            }
+            Action::Update => self.change(|spec| Arc::make_mut(&mut spec.task).force_update += 1).await,
+            Action::ScaleToZero | Action::Sleep => {
+                if action == Action::Sleep {
+                    self.change(|spec| drop(spec.labels.insert(AUTOSCALE_LABEL.into(), "min=0,max=1".into()))).await;
+                }
+                self.scale(0).await;
+                assert!(self.running().is_empty());
+                self.swarm.change_leader();
+                self.scale(1).await;
+            }
+            Action::ScaleDown => {
+                self.scale(1).await;
+                self.scale(3).await;
+            }
+            Action::Rebalance => {
+                let mut service = self.swarm.service("db");
+                service.progress.rebalance = Some(Rebalance { asked_at: now, ..Rebalance::default() });
+                self.apply(service).await;
+            }
+            Action::Backup | Action::Restore => {
+                assert_eq!(self.swarm.finish(&back_up(&self.swarm).await).await, OperationOutcome::Succeeded);
+                self.settle().await;
+                if action == Action::Restore {
+                    assert_eq!(self.swarm.finish(&restore(&self.swarm, None).await).await, OperationOutcome::Succeeded);
+                }
+            }
+            Action::Move => {
+                let planned = self.swarm.plan(|s, id, now| start_move(s, &name("rows"), None, None, id, now)).unwrap();
+                self.warnings = operation_warnings(&self.swarm.snapshot(), &planned.operation);
+                self.swarm.finish(&move_to(&self.swarm, "b").await).await;
+            }
+            Action::Drain | Action::DrainWithNamedVolume => {
+                self.change_node("a", |node| node.spec.availability = Availability::Drain).await;
+            }
+            Action::Constraint => {
+                self.change_node("a", |node| drop(node.spec.labels.insert("db".into(), "no".into()))).await;
+            }
+            Action::NodeLoss => {
+                self.change_node("a", |node| (node.status.state, node.status.since) = (NodeState::Down, now)).await;
+            }
+        }
+        self.settle().await;
+    }
+
+    fn has_data_of(&self, old: &Task, new: &Task) -> bool {
+        let is_moved = |volume: Arc<Volume>| volume.copies.iter().any(|copy| copy.services.is_empty());
+        match self.place {
+            Place::Named if new.node_id != old.node_id => {
+                let state = self.swarm.state();
+                let writes = state.data[&(new.node_id.clone().unwrap(), name("rows"))];
+                writes == state.writes[&name("rows")] && is_moved(self.swarm.volume("rows"))
+            }
+            _ => new.node_id == old.node_id && new.anonymous_volumes() == old.anonymous_volumes(),
+        }
+    }
+}
+
+async fn outcome(action: Action, place: Place) -> Outcome {
+    let has_rows = matches!(action, Action::Backup | Action::Restore | Action::Move | Action::DrainWithNamedVolume);
+    let mut database = Database::start(place, has_rows, PATH).await;
+    if action == Action::ScaleDown {
+        database.scale(3).await;
+    }
+    database.crowd_first_node().await;
+    let before = database.running();
+    database.warnings.clear();
+    database.perform(action).await;
+    let after = database.running();
+    let has_failed = |o: &Arc<VolumeOperation>| matches!(o.outcome, Some(OperationOutcome::Failed(_)));
+    let is_warned = database.warnings.iter().any(|warning| warning.contains(PATH));
+    if after.is_empty() {
+        Waits
+    } else if database.swarm.operations().iter().any(has_failed) && after[0].id == before[0].id && is_warned {
+        Refused
+    } else if before.iter().all(|old| after.iter().any(|new| database.has_data_of(old, new))) {
+        assert!(action == Action::Rebalance || after.iter().any(|new| before.iter().all(|old| old.id != new.id)));
+        assert!(!is_warned, "{action:?}, {place:?}: {:?}", database.warnings);
+        Kept
+    } else if is_warned {
+        Warned
+    } else {
+        Outcome::Lost
+    }
+}
+
+// Promise: data-safety
+#[tokio::test(start_paused = true)]
+async fn no_action_loses_data_without_a_warning() {
+    let mut wrong = Vec::new();
+    for (action, expected) in TABLE {
+        for (place, expected) in PLACES.into_iter().zip(expected) {
+            let found = outcome(action, place).await;
+            wrong.extend((found != expected).then(|| format!("{action:?}, {place:?}: {found:?}, not {expected:?}")));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+// Promise: data-safety
+#[tokio::test(start_paused = true)]
+async fn backup_fails_if_an_image_volume_around_the_named_one_has_data() {
+    let mut database = Database::start(Place::ImageVolume, true, "/db").await;
+    let swarm = &database.swarm;
+    assert_failed(&swarm.finish(&back_up(swarm).await).await, "the files in /db of service db are not in volume rows");
+    let schedule =
+        |spec: &mut ServiceSpec| drop(spec.labels.insert("swarmlite.backup.schedule".into(), "0 * * * *".into()));
+    database.change(schedule).await;
+    let swarm = &database.swarm;
+    sleep(61 * MINUTE).await;
+    assert!(swarm.operations().iter().any(|operation| operation.trigger == OperationTrigger::Schedule));
+    assert!(swarm.operations().iter().all(|operation| operation.stopped_at.is_none()));
+    let health = swarmlite_control::backup_health::of_volume(&swarm.snapshot(), &swarm.volume("rows"), swarm.now());
+    assert_eq!(health.as_str(), "failed");
+
+    swarm.state().usage.bytes = 0;
+    assert_eq!(swarm.finish(&back_up(swarm).await).await, OperationOutcome::Succeeded, "an empty one is harmless");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_does_not_stop_a_task_on_a_node_that_cannot_pass_its_volumes_on() {
+    let database = Database::start(Place::ImageVolume, true, PATH).await;
+    let swarm = &database.swarm;
+    swarm.change_node("a", |node| node.description.as_mut().unwrap().reads_format = 3).await;
+    assert_failed(&swarm.finish(&back_up(swarm).await).await, "runs an earlier release");
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_that_was_left_behind_is_kept_but_not_used_again() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    let first = database.running().remove(0);
+    database.perform(Action::Drain).await;
+    database.perform(Action::Crashes).await;
+    let why = explain_service(&database.swarm.snapshot(), &database.swarm.service("db"), database.swarm.now());
+    let expected = format!("anonymous volume {} on node a", first.anonymous_volumes()[PATH]);
+    assert!(why.lines.iter().any(|line| line.ends_with(&expected)), "{why:#?}");
+
+    database.change_node("a", |node| node.spec.availability = Availability::Active).await;
+    for hostname in ["b", "c"] {
+        database.change_node(hostname, |node| node.spec.availability = Availability::Drain).await;
+    }
+    let last = database.running().remove(0);
+    assert_eq!((last.node_id, last.inherited_volumes.len()), (first.node_id, 0));
+    assert_eq!(database.swarm.snapshot().tasks().count(), 2, "only one such volume is kept");
+}
+
+#[tokio::test(start_paused = true)]
+async fn parked_task_is_deleted_by_an_update_and_with_its_service() {
+    for removes in [false, true] {
+        let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+        database.scale(0).await;
+        assert_eq!(database.swarm.snapshot().tasks().next().unwrap().parked, Some(Parked::Stopped));
+        if removes {
+            let service = database.swarm.service("db");
+            let removal = Transaction::new(database.swarm.now()).remove(&service.id, service.meta.version).clone();
+            database.swarm.commit(removal).await;
+            sleep(MINUTE).await;
+        } else {
+            database.perform(Action::Update).await;
+            assert!(database.warnings.concat().contains(PATH), "{:?}", database.warnings);
+        }
+        assert_eq!(database.swarm.snapshot().tasks().count(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_task_requires_its_volume_unless_a_user_scaled_the_service_down() {
+    for place in [Place::Named, Place::ImageVolume] {
+        for (action, required) in [(Action::Crashes, 1), (Action::Sleep, 1), (Action::ScaleToZero, 0)] {
+            let mut database = Database::start(place, false, PATH).await;
+            database.perform(action).await;
+            assert_eq!(database.running()[0].required_volumes.len(), required, "{place:?}, {action:?}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The data that a task keeps on its node outside named volumes: in anonymous volumes and in bind mounts.
+
+use crate::{Mount, MountKind, Task, TaskSpec, VolumeName};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Host paths that hold the system's own files, not the data of a service.
+const SYSTEM_PATHS: [&str; 9] =
+    ["/dev", "/proc", "/sys", "/run", "/var/run", "/tmp", "/lib/modules", "/etc/localtime", "/etc/timezone"];
+
+/// The names of anonymous volumes, by their path in the container.
+pub type AnonymousVolumes = BTreeMap<String, VolumeName>;
+
+/// The reason why a task is kept after a scale-down removed its slot. If the slot returns, its next task continues with
+/// this task's data. A service that scales up fills the slots with the highest value first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Parked {
+    /// Other replicas remained.
+    Surplus,
+    /// A user scaled the service to zero.
+    Stopped,
+    /// The autoscaler scaled the service to zero. The node protects the task's volumes from pruning.
+    Asleep,
+}
+
+// === impl VolumeName ===
+
+impl VolumeName {
+    /// Returns true if the name has the form that the engine gives to anonymous volumes: 64 hexadecimal digits.
+    pub fn is_anonymous(&self) -> bool {
+        self.as_str().len() == 64 && self.as_str().bytes().all(|b| b.is_ascii_hexdigit())
+    }
+}
+
+// === impl TaskSpec ===
+
+impl TaskSpec {
+    /// Returns the host paths of the writable bind mounts, except sockets and system files.
+    pub fn data_binds(&self) -> impl Iterator<Item = &str> {
+        let mounts = self.container().into_iter().flat_map(|c| &c.mounts);
+        let sources = mounts.filter(|m| m.kind == MountKind::Bind && !m.read_only).map(|m| m.source.as_str());
+        sources.filter(|s| !s.ends_with(".sock") && !SYSTEM_PATHS.iter().any(|path| Path::new(s).starts_with(path)))
+    }
+
+    /// Returns the mount at this path in the container.
+    pub fn mount_at(&self, path: &str) -> Option<&Mount> {
+        self.container()?.mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(path))
+    }
+}
+
+// === impl Task ===
+
+impl Task {
+    /// Returns the task's anonymous volumes: those that its node reported, or else those that it is going to inherit.
+    pub fn anonymous_volumes(&self) -> &AnonymousVolumes {
+        let reported = self.status.container.as_ref().map(|c| &c.anonymous_names);
+        reported.filter(|names| !names.is_empty()).unwrap_or(&self.inherited_volumes)
+    }
+}
