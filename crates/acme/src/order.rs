@@ -58,7 +58,7 @@ pub(crate) enum OrderError {
     /// The server returned an error, but the order is still open.
     #[error("{}", describe_problem(.0))]
     Delayed(Problem),
-    /// The HTTP-01 or TLS-ALPN-01 challenge failed and ended the order, but DNS-01 is available.
+    /// The HTTP-01 or TLS-ALPN-01 challenge failed or was not offered, so DNS-01 is tried.
     #[error("{0}")]
     Unreachable(String),
     /// The record for a DNS-01 challenge could not be published. The order is abandoned.
@@ -365,7 +365,15 @@ impl OrderDriver<'_> {
                     value: response.dns_value(),
                     created_at: Timestamp::from_unix(self.seams.clock.unix_now()),
                 });
-            } else if let Some(challenge) = select_challenge(&mut authorization, prefer_tls) {
+            } else {
+                let is_pending = authorization.status == AuthorizationStatus::Pending;
+                let Some(challenge) = select_challenge(&mut authorization, prefer_tls) else {
+                    if is_pending {
+                        let reason = "the ACME server offers neither an HTTP-01 nor a TLS-ALPN-01 challenge";
+                        return Err(OrderError::Unreachable(reason.into()));
+                    }
+                    continue;
+                };
                 let is_tls = challenge.r#type == ChallengeType::TlsAlpn01;
                 let key = if is_tls { format!("{host}{}", ca::ACME_PORT_SUFFIX) } else { challenge.token.clone() };
                 answers.insert(key, challenge.key_authorization().as_str().to_owned());

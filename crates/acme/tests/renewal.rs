@@ -139,6 +139,9 @@ impl FakeAcmeServer {
         let outage = state.outage.filter(|outage| path.starts_with(outage.path))?;
         state.attempts.push(self.0.time.0.elapsed().as_secs());
         let mut response = Response::builder().status(outage.status).header("replay-nonce", "n");
+        if outage.status == 201 {
+            response = response.header("location", format!("{URL}/order/1"));
+        }
         if let Some(delay) = outage.retry_after {
             response = response.header("retry-after", delay);
         }
@@ -157,6 +160,11 @@ impl FakeAcmeServer {
                     urls["renewalInfo"] = format!("{URL}/renewal-info").into();
                 }
                 (200, urls)
+            }
+            "dns-only" => {
+                let challenge = json!({"type": "dns-01", "url": URL, "token": "t", "status": "pending"});
+                let identifier = json!({"type": "dns", "value": "shop.example.org"});
+                (200, json!({"identifier": identifier, "status": "pending", "challenges": [challenge]}))
             }
             "nonce" => (200, Value::Null),
             "account" => (201, json!({"status": "valid"})),
@@ -246,6 +254,10 @@ async fn run_for_days(supports_ari: bool, days: u32) -> FakeAcmeServer {
 }
 
 async fn run_with_outage(supports_ari: bool, days: u32, outage: Option<Outage>) -> FakeAcmeServer {
+    run_with_store(supports_ari, days, outage).await.0
+}
+
+async fn run_with_store(supports_ari: bool, days: u32, outage: Option<Outage>) -> (FakeAcmeServer, LocalStore) {
     let time = VirtualClock(Instant::now());
     let (server, root_pem) = FakeAcmeServer::new(time.clone(), supports_ari);
     server.0.state.lock().unwrap().outage = outage;
@@ -267,7 +279,7 @@ async fn run_with_outage(supports_ari: bool, days: u32, outage: Option<Outage>) 
         () = swarmlite_acme::run(&store, &seams) => {}
         () = sleep(DAY * days) => {}
     }
-    server
+    (server, store)
 }
 
 // Promise: certificate-suggested
@@ -295,6 +307,16 @@ async fn certificate_is_renewed_in_time_without_ari() {
     let days: Vec<u32> = state.orders.iter().map(|order| order.at).collect();
     assert!(matches!(days[..], [0, 50..=60]), "{days:?}");
     assert!(state.orders.iter().all(|order| order.replaces.is_none()) && state.ari_requests == 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_offers_only_dns_triggers_the_fallback() {
+    let body = r#"{"status": "pending", "authorizations": ["https://localhost/dns-only"],
+        "finalize": "https://localhost/finalize/1"}"#;
+    let pending = Outage { path: "/new-order", responses: usize::MAX, status: 201, retry_after: None, body };
+    let (_, store) = run_with_store(false, 1, Some(pending)).await;
+    let orders = format!("{:?}", store.local().cluster().unwrap().acme.orders);
+    assert!(orders.contains("TLS-ALPN-01 challenge; DNS-01 also failed: a DNS-01 challenge is required"), "{orders}");
 }
 
 // Promise: certificate-retry-after

@@ -94,6 +94,8 @@ pub enum Routing {
         load_balancers: Vec<IpNet>,
         /// HTTP proxies that report client addresses in headers.
         trusted_proxies: Vec<IpNet>,
+        /// Whether all nodes understand keyed sticky-session cookies.
+        keyed_cookies: bool,
     },
 }
 

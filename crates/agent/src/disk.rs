@@ -30,9 +30,16 @@ fn is_low(disk: DiskSpace) -> bool {
     disk.free_bytes < 3 * reserve(disk)
 }
 
-/// Measures the disks, and returns whether any of them is low on space (see `is_low`).
+/// Returns the free space that must remain while the engine loads a pushed image. It is less than the reserve, so that
+/// a nearly full node can still update its tasks.
+pub(crate) fn margin_for_loads(disk: DiskSpace) -> u64 {
+    reserve(disk).min(MIN_RESERVE_BYTES) / 2
+}
+
+/// Returns whether a pushed image did not fit recently, or any of the disks is low on space (see `is_low`).
 pub(crate) async fn is_under_pressure(context: &AgentContext) -> bool {
-    context.engine.disk_space().await.is_ok_and(|disks| disks.into_iter().any(is_low))
+    context.images.lacked_space_recently()
+        || context.engine.disk_space().await.is_ok_and(|disks| disks.into_iter().any(is_low))
 }
 
 /// Keeps `AgentContext::disk_full` up to date until the agent stops.

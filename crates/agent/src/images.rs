@@ -11,6 +11,7 @@ mod records;
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, disk, names};
 use engine::EngineError;
+use images::{Downloader, ImageError, UnpackedSizes};
 use model::{Digest, PUSHED_IMAGE_PREFIX, image_key};
 use parking_lot::Mutex;
 use records::{PRESSURE_GRACE_PERIOD, Records};
@@ -20,6 +21,7 @@ use seams::Disk;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
@@ -32,14 +34,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a manager's response is valid, counted from the request. No image removal starts after this time.
 const RESPONSE_TTL: Duration = Duration::from_secs(15);
+/// How long unused images are removed early after a pushed image did not fit.
+const SHORTAGE_PERIOD: Duration = Duration::from_secs(300);
 
 /// The images that the swarm pulled onto this node.
 pub(crate) struct PulledImages {
     records: Mutex<Records>,
     /// Pulls share this lock, and a removal holds it exclusively.
     engine_access: tokio::sync::RwLock<()>,
-    /// Pushed images are loaded one at a time, so that a layer that they share is downloaded only once.
-    loading: tokio::sync::Mutex<()>,
+    /// Pushed images are loaded one at a time, so that a layer that they share is downloaded only once, and so
+    /// that they do not count on the same free space.
+    loading: tokio::sync::Mutex<UnpackedSizes>,
+    /// When a pushed image last did not fit.
+    lacked_space_at: Mutex<Option<Instant>>,
     /// Serializes writes to the file.
     file_access: tokio::sync::Mutex<()>,
 }
@@ -72,9 +79,15 @@ impl PulledImages {
         PulledImages {
             records: Mutex::new(records),
             engine_access: tokio::sync::RwLock::new(()),
-            loading: tokio::sync::Mutex::new(()),
+            loading: tokio::sync::Mutex::default(),
+            lacked_space_at: Mutex::default(),
             file_access: tokio::sync::Mutex::new(()),
         }
+    }
+
+    /// Returns whether a pushed image did not fit within the last few minutes.
+    pub(crate) fn lacked_space_recently(&self) -> bool {
+        self.lacked_space_at.lock().is_some_and(|time| time.elapsed() < SHORTAGE_PERIOD)
     }
 }
 
@@ -103,10 +116,16 @@ async fn pull_from_managers(context: &AgentContext, id: &Digest, name: &str) -> 
     let AgentContext { engine, images, connector, .. } = context;
     let _pulling = images.engine_access.read().await;
     if engine.image_layers(name).await?.is_none() {
-        let _loading = images.loading.lock().await;
+        let mut sizes = images.loading.lock().await;
         // Another task may have loaded the image while this task waited for the lock.
         if engine.image_layers(name).await?.is_none() {
-            Box::pin(pushed::load(&**engine, connector.image_peers(), id, name)).await?;
+            let connector = Arc::clone(connector);
+            let downloader = Downloader::resuming(move || connector.image_peers());
+            let loaded = Box::pin(pushed::load(&**engine, downloader, &mut sizes, id, name)).await;
+            if let Err(pushed::LoadError::Download(ImageError::NoSpace(_))) = loaded {
+                *context.images.lacked_space_at.lock() = Some(Instant::now());
+            }
+            loaded?;
         }
     }
     if let Some(mut image) = engine.image(name).await? {

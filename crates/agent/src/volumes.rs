@@ -203,8 +203,11 @@ async fn execute(
             engine.volume_restore(access, &backup, &staging.name, work).await?;
             Ok(VolumeResponse::Transferred { bytes: backup.bytes.unwrap_or(work.done_bytes()) })
         }
-        VolumeRequest::ExpireBackups { volume, repository, swarm, retention } => {
+        VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify } => {
             let access = RepositoryAccess { repository: &repository, cache_dir };
+            if verify {
+                engine.volume_verify_backup(access, &volume, &swarm).await?;
+            }
             engine.volume_expire_backups(access, &volume, &swarm, retention).await.map(done)
         }
     }

@@ -181,6 +181,10 @@ impl Worker {
                     if runner::is_out_of_sync(id, &runner_handle.status, &by_task) {
                         runner_handle.wakeup.notify_one();
                     }
+                    // A leader of an earlier release drops the names, and its replacement does not send the task again.
+                    if self.set.task(id).is_some_and(|task| lacks_names(&task.status, &runner_handle.status)) {
+                        effects.put.push(id.clone());
+                    }
                 }
                 effects.listed = Some(containers);
             }
@@ -325,9 +329,7 @@ impl Worker {
             // Managers of earlier releases drop the `listeners` field (the task's listening ports). Also resend the
             // status if the manager's copy lacks that field.
             let lacks_listeners = runner_handle.status.listeners.is_some() && task.status.listeners.is_none();
-            // The same applies to the names of anonymous volumes.
-            let has_names = |s: &TaskStatus| s.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
-            let lacks_names = has_names(&runner_handle.status) && !has_names(&task.status);
+            let lacks_names = lacks_names(&task.status, &runner_handle.status);
             let is_newer = (runner_handle.status.state, lacks_listeners || lacks_names) > (task.status.state, false);
             if is_newer && !self.handle.outbox.has(&id) {
                 self.handle.outbox.push(id, runner_handle.status.clone());
@@ -460,4 +462,10 @@ impl Worker {
 
 fn newer<'a>(a: &'a TaskStatus, b: &'a TaskStatus) -> &'a TaskStatus {
     if b.state > a.state { b } else { a }
+}
+
+/// Returns true if the managers' status of a task lacks the names of anonymous volumes that the agent knows.
+fn lacks_names(stored: &TaskStatus, own: &TaskStatus) -> bool {
+    let has_names = |status: &TaskStatus| status.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
+    has_names(own) && !has_names(stored)
 }

@@ -300,14 +300,14 @@ async fn shutdown_delay_applies_only_with_ready_peers() {
 async fn draining_ends_when_quiet_or_after_two_seconds() {
     for (traffic_ms, at_least, at_most) in [(0, 500, 650), (800, 1250, 1500), (60_000, 2000, 2150)] {
         let (fixture, task) = assigned(ServiceSetup { others: &[true], ..ServiceSetup::default() }).await;
-        fixture.engine.set_sockets(Sockets { listens: true, accepted: 0 });
+        fixture.engine.set_sockets(Sockets { listens: true, ..Sockets::default() });
         fixture.until_state(1, TaskState::Running).await;
         fixture.manager().assign(1, vec![with_desired(task, TaskState::Shutdown)]);
         let started_at = Instant::now();
         let traffic = async {
             for accepted in 1..=traffic_ms / 100 {
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                fixture.engine.set_sockets(Sockets { listens: true, accepted });
+                fixture.engine.set_sockets(Sockets { listens: true, accepted, ..Sockets::default() });
             }
             std::future::pending::<()>().await;
         };
@@ -318,6 +318,40 @@ async fn draining_ends_when_quiet_or_after_two_seconds() {
         }
         let took = started_at.elapsed().as_millis();
         assert!((at_least..at_most).contains(&took), "connections arrive for {traffic_ms} ms: {took} ms");
+    }
+}
+
+// Promise: rollout-requests
+#[tokio::test(start_paused = true)]
+async fn stop_waits_for_the_requests_of_proxies() {
+    let (local, remote, outside) = ("169.254.83.83", "192.0.2.77", "198.51.100.1");
+    for (case, client, open_ms, shutdown_delay, expected_ms) in [
+        ("a proxy on this node", local, 3000, None, 3000),
+        ("a proxy on another node", remote, 3000, None, 3000),
+        ("a request outlasts the grace period", remote, 60_000, None, 10_000),
+        ("a client of a published port", outside, 60_000, None, 0),
+        ("draining is off", local, 60_000, Some(Duration::ZERO), 0),
+    ] {
+        let (fixture, task) = assigned(ServiceSetup { shutdown_delay, ..ServiceSetup::default() }).await;
+        fixture.networks.desired.send_modify(|desired| {
+            let desired = Arc::make_mut(desired.as_mut().unwrap());
+            desired.services.values_mut().for_each(|service| Arc::make_mut(service).has_routes = true);
+            network::testing::put_nodes(desired, &task.attachments[0].network, [remote]);
+        });
+        fixture.engine.set_sockets(Sockets { listens: true, accepted: 1, clients: [client.parse().unwrap()].into() });
+        fixture.until_state(1, TaskState::Running).await;
+        fixture.manager().assign(1, vec![with_desired(task, TaskState::Shutdown)]);
+        let request = async {
+            tokio::time::sleep(Duration::from_millis(open_ms)).await;
+            fixture.engine.set_sockets(Sockets { listens: true, accepted: 1, ..Sockets::default() });
+            std::future::pending::<Duration>().await
+        };
+        let took = tokio::select! {
+            biased;
+            took = time_until(&fixture, TaskState::Shutdown) => took,
+            never = request => never,
+        };
+        assert!((expected_ms..expected_ms + 350).contains(&took.as_millis()), "{case}: {took:?}");
     }
 }
 
@@ -337,7 +371,7 @@ async fn task_is_running_once_listening_or_timed_out() {
         let listens = async {
             if let Some(after) = listens_after {
                 tokio::time::sleep(Duration::from_millis(after)).await;
-                fixture.engine.set_sockets(Sockets { listens: true, accepted: 0 });
+                fixture.engine.set_sockets(Sockets { listens: true, ..Sockets::default() });
             }
             std::future::pending::<()>().await;
         };

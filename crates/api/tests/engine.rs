@@ -13,7 +13,7 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use swarmlite_api::UnixEngine;
+use swarmlite_api::{NotManager, UnixEngine};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -455,4 +455,25 @@ async fn engine_upgrade_is_detected_immediately() {
     assert_eq!(world.get("/v1.41/images/json").await.json()["path"], "/v1.44/images/json");
     assert_eq!(world.get("/v1.53/images/json").await.json()["path"], "/v1.52/images/json");
     tasks.stop();
+}
+
+// Promise: image-precedence
+#[tokio::test]
+async fn pushed_name_is_never_resolved_in_a_registry() {
+    let engine = FakeEngine::start();
+    let (world, path) = (engine.world(), "/distribution/nginx:latest/json");
+    let [in_registry, pushed] = ["a", "c"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+    let digest = async || world.get(path).await.ok(200).json()["Descriptor"]["digest"].clone();
+    for reason in [NotManager::Worker, NotManager::NotReady, NotManager::DiskFull] {
+        *world.swarm.store.lock() = Err(reason);
+        *world.swarm.pushed_image.lock() = Ok(None);
+        assert_eq!(digest().await, in_registry, "{reason:?}");
+        *world.swarm.pushed_image.lock() = Ok(Some((pushed.parse().expect("a digest"), model::Platform::default())));
+        assert_eq!(digest().await, pushed, "{reason:?}");
+        *world.swarm.pushed_image.lock() = Err("no manager answered".into());
+        assert!(world.get(path).await.ok(503).message().contains("no manager answered"), "{reason:?}");
+    }
+    *world.swarm.store.lock() = Err(NotManager::NoSwarm);
+    assert_eq!(digest().await, in_registry);
+    engine.tasks.stop();
 }

@@ -1,6 +1,6 @@
 //! Tells whether the backups of a volume, or of the swarm's state, are succeeding on schedule.
 
-use crate::backup_settings::{BackupSchedule, REPOSITORY_REMEDY, ServiceBackup, SwarmBackup};
+use crate::backup_settings::{BackupSchedule, REPOSITORY_REMEDY, ServiceBackup, SwarmBackup, secret_version};
 use model::{BackupStatus, Timestamp, Volume};
 use std::time::Duration;
 use store::Snapshot;
@@ -12,9 +12,9 @@ pub const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
 /// The backup health of a volume or of the swarm's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupHealth {
-    /// There is no schedule, and no backup was taken.
+    /// There is no schedule, and no backup was taken with the present settings.
     NotConfigured,
-    /// There is a schedule, and its first backup is not overdue yet.
+    /// No backup is overdue, but none has been taken and verified with the present settings.
     Pending,
     /// The last backup succeeded, and none is overdue.
     Ok,
@@ -23,7 +23,7 @@ pub enum BackupHealth {
         /// The first scheduled time without a backup.
         due: Timestamp,
     },
-    /// The last backup failed, or the scheduled backups cannot run.
+    /// The last backup failed, the repository is damaged, or the scheduled backups cannot run.
     Failed {
         /// The reason.
         error: String,
@@ -52,18 +52,21 @@ pub fn of_volume(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Backup
     });
     let schedules: Vec<BackupSchedule> =
         services.filter_map(|service| ServiceBackup::from_labels(&service.spec.labels).ok()?.schedule).collect();
-    evaluate(&volume.backup, &schedules, SwarmBackup::of(snapshot).as_ref(), now)
+    evaluate(snapshot, &volume.backup, &schedules, SwarmBackup::of(snapshot).as_ref(), now)
 }
 
 /// Returns the health of the backups of the swarm's state.
 pub fn of_state(snapshot: &Snapshot, now: Timestamp) -> BackupHealth {
     match (snapshot.cluster(), SwarmBackup::of(snapshot)) {
-        (Some(cluster), Some(swarm)) => evaluate(&cluster.state_backup, swarm.schedule.as_slice(), Some(&swarm), now),
+        (Some(cluster), Some(swarm)) => {
+            evaluate(snapshot, &cluster.state_backup, swarm.schedule.as_slice(), Some(&swarm), now)
+        }
         _ => BackupHealth::NotConfigured,
     }
 }
 
 fn evaluate(
+    snapshot: &Snapshot,
     status: &BackupStatus,
     schedules: &[BackupSchedule],
     swarm: Option<&SwarmBackup>,
@@ -76,6 +79,20 @@ fn evaluate(
     if let Some((_, error)) = &status.last_failure {
         return BackupHealth::Failed { error: error.clone() };
     }
+    // The last backup counts only if it is in the current repository, and its schedule has not ended since. The leader
+    // may not have recorded that end yet.
+    let last = status.last_success.as_ref().filter(|last| {
+        let has_ended =
+            if status.schedule.is_empty() { last.time < status.scheduled_since } else { schedules.is_empty() };
+        status.repository == swarm.location && !has_ended
+    });
+    let damage = snapshot.cluster().and_then(|cluster| cluster.backup_damage_in(&swarm.location));
+    if let Some(damage) = damage.filter(|damage| last.is_some() && !damage.is_repaired) {
+        return BackupHealth::Failed { error: damage.error.clone() };
+    }
+    // A changed secret may not open the repository.
+    let is_proven = damage.is_none_or(|damage| damage.number == status.verified_after)
+        && (status.secret.is_none() || status.secret == secret_version(snapshot));
     // Services that share a volume may have different schedules. The leader follows one of them, and records it in
     // `status.schedule`. Check only that schedule for overdue backups.
     let followed = schedules.iter().find(|schedule| schedule.key() == status.schedule);
@@ -83,10 +100,8 @@ fn evaluate(
     let due = followed.and_then(|schedule| schedule.next_after(covered_until.max(status.scheduled_since)));
     match due.filter(|due| now.since(*due) > OVERDUE_AFTER) {
         Some(due) => BackupHealth::Overdue { due },
-        // The last backup counts only if it is in the current repository. Otherwise, it cannot be restored with the
-        // current settings.
-        None if status.last_success.is_some() && status.repository == swarm.location => BackupHealth::Ok,
-        None if schedules.is_empty() => BackupHealth::NotConfigured,
+        None if last.is_some() && is_proven => BackupHealth::Ok,
+        None if last.is_none() && schedules.is_empty() => BackupHealth::NotConfigured,
         None => BackupHealth::Pending,
     }
 }

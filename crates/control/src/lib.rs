@@ -42,6 +42,7 @@ pub mod volume_operations;
 pub mod volumes;
 pub mod why;
 
+mod image_access;
 mod images;
 mod injected_bugs;
 mod plural;
@@ -50,6 +51,7 @@ pub use change::quota::check_state_quota;
 pub use http_routes::authenticators;
 pub use http_routes::route_settings;
 pub use http_routes::routing;
+pub use image_access::downloadable_images;
 pub use images::needed_images;
 pub use injected_bugs::InjectedBugs;
 pub use keys::gossip_keys;

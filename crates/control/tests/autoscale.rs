@@ -166,6 +166,19 @@ fn updates_and_rollbacks_keep_the_count() {
 }
 
 #[test]
+fn count_of_zero_takes_effect_or_is_rejected() {
+    let stopped = |spec: ServiceSpec| ServiceSpec { mode: Mode::Replicated { replicas: 0 }, ..spec };
+    let web = Fixture::new(spec("max=9,cpu=50"));
+    let update = web.update(stopped(spec("max=9,cpu=50")));
+    let result = service::update(&web.world.snapshot(), &web.service(), update, web.world.now);
+    assert!(matches!(result, Err(Rejection::Autoscaling { reason, .. }) if reason.contains("below its minimum")));
+
+    let mut wiki = Fixture::new(routed("min=0,max=9,requests=10"));
+    wiki.send(wiki.update(stopped(routed("min=0,max=9,requests=10"))));
+    assert_eq!(wiki.run(10, None, Some(0.0)), [0]);
+}
+
+#[test]
 fn unfinished_update_restricts_scaling() {
     let original = routed("max=9,requests=10,down-after=10s");
     let mut web = Fixture::new(original.clone());
@@ -291,5 +304,35 @@ fn unsuitable_settings_are_rejected() {
             Err(Rejection::Autoscaling { reason, .. }) => assert!(reason.contains(expected), "{reason}"),
             other => panic!("expected {expected}, but got {other:?}"),
         }
+    }
+}
+
+// Promise: autoscale-idle-first
+#[test]
+fn scale_down_keeps_the_busy_task() {
+    for (busy_slot, nano_cpus, in_flight_micros) in [(3, 50_000_000, 0), (2, 0, 1_000_000)] {
+        let mut fixture = Fixture::new(routed("min=3,max=3,requests=2"));
+        for node in fixture.world.node_ids() {
+            fixture.world.change_node(&node, |node| node.description.as_mut().unwrap().reads_format = 4);
+        }
+        fixture.send(fixture.update(routed("min=1,max=3,requests=2,down-after=10s")));
+        let tasks = fixture.world.running(&fixture.id);
+        let busy = &tasks.iter().find(|task| task.slot_key().slot == SlotId::Number(busy_slot)).unwrap().id;
+        let mut report = UsageReport::default();
+        report.tasks.extend(tasks.iter().map(|task| (task.id.clone(), ResourceSample::default())));
+        report.tasks.insert(busy.clone(), ResourceSample { nano_cpus, ..Default::default() });
+        let requests = [(busy.clone(), RequestCounts { in_flight_micros, ..Default::default() })].into();
+        let services = [(fixture.id.clone(), ServiceTraffic { tasks: requests, ..Default::default() })].into();
+        report.traffic = TrafficSample { interval_micros: 1_000_000, services };
+        for _ in 0..10 {
+            let (mut load, snapshot, now) = (Load::default(), fixture.world.snapshot(), fixture.world.now);
+            load.record(&snapshot, &fixture.world.node_ids()[0], &report, now);
+            for step in fixture.autoscaler.evaluate(&snapshot, &load, now) {
+                fixture.world.apply(&step).unwrap();
+            }
+            fixture.world.run_for(2 * SECOND);
+        }
+        let left: Vec<_> = fixture.world.running(&fixture.id).iter().map(|task| task.id.clone()).collect();
+        assert_eq!((tasks.len(), &left[..]), (3, std::slice::from_ref(busy)));
     }
 }

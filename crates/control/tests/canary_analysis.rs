@@ -33,7 +33,7 @@ fn results(policy: &AutoPromotion, canary: RequestCounts, stable: RequestCounts)
 #[test]
 fn only_regressions_are_rolled_back() {
     let latency = LatencyHistogram([u64::MAX; LatencyHistogram::BUCKETS]);
-    let saturated = RequestCounts { requests: u64::MAX, errors: u64::MAX, latency, in_flight_micros: 0 };
+    let saturated = RequestCounts { requests: u64::MAX, errors: u64::MAX, latency, ..Default::default() };
     for (name, canary, stable, expected) in [
         ("equal", failing(0, 100), failing(0, 300), "wait promote promote"),
         ("one error", failing(1, 100), failing(0, 300), "wait promote promote"),
@@ -69,5 +69,32 @@ fn timeout_action_handles_too_few_requests() {
     ] {
         let policy = AutoPromotion { on_timeout, ..AutoPromotion::default() };
         assert_eq!(results(&policy, failing(errors, 5), failing(0, 15)), expected, "{on_timeout:?}");
+    }
+}
+
+// Promise: canary-outcome
+#[test]
+fn hanging_and_rejected_requests_are_regressions() {
+    let hanging = |stalled, answered, started| RequestCounts { stalled, started, ..failing(0, answered) };
+    let (healthy, policy) = (|| failing(0, 600), AutoPromotion { latency_increase: None, ..AutoPromotion::default() });
+    let polling = |count| hanging([count, count, count, count, 0, 0], count - 20, count);
+    for (name, canary, stable, expected) in [
+        ("half hang", hanging([100; 6], 100, 200), healthy(), "wait rollback rollback"),
+        ("all hang", hanging([200; 6], 0, 200), healthy(), "wait rollback rollback"),
+        ("bodies hang", hanging([200; 6], 200, 200), healthy(), "wait rollback rollback"),
+        ("a burst is not answered yet", hanging([0; 6], 100, 200), healthy(), "wait wait promote"),
+        ("long polling", polling(200), polling(600), "wait promote promote"),
+        ("long polls hang", hanging([200, 200, 200, 200, 100, 100], 100, 200), polling(600), "wait rollback rollback"),
+        (
+            "both take about 5 s",
+            hanging([200, 200, 0, 0, 0, 0], 200, 200),
+            hanging([600, 0, 0, 0, 0, 0], 600, 600),
+            "wait promote promote",
+        ),
+        ("clients give up", RequestCounts { abandoned: 100, ..failing(0, 200) }, healthy(), "wait rollback rollback"),
+        ("all rejected", RequestCounts { rejected: 200, ..failing(0, 200) }, healthy(), "rollback rollback rollback"),
+        ("a few rejected", RequestCounts { rejected: 10, ..failing(0, 200) }, healthy(), "wait promote promote"),
+    ] {
+        assert_eq!(results(&policy, canary, stable), expected, "{name}");
     }
 }

@@ -7,6 +7,8 @@ use model::*;
 use std::sync::Arc;
 use store::Transaction;
 use swarmlite_control::anonymous_volumes::operation_warnings;
+use swarmlite_control::change::Rejection;
+use swarmlite_control::change::node::{NodeUpdate, update as update_node};
 use swarmlite_control::dry_run::{DryRunOptions, simulate};
 use swarmlite_control::volume_operations::start_move;
 use swarmlite_control::why::explain_service;
@@ -372,4 +374,77 @@ async fn next_task_requires_its_volume_unless_a_user_scaled_the_service_down() {
             assert_eq!(database.running()[0].required_volumes.len(), required, "{place:?}, {action:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn original_data_is_kept_after_a_second_relocation() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    let first = database.running().remove(0);
+    for hostname in ["a", "b"] {
+        database.change_node(hostname, |node| node.spec.availability = Availability::Drain).await;
+        database.perform(Action::Crashes).await;
+    }
+    assert!(database.swarm.snapshot().task(&first.id).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_that_stops_before_it_is_healthy_keeps_the_data() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    let original = database.running().remove(0).anonymous_volumes().clone();
+    database.perform(Action::ScaleToZero).await;
+    database.scale(0).await;
+    let mut last = Task::clone(database.swarm.snapshot().tasks().next().unwrap());
+    last.status.running_at = None;
+    database.swarm.update(last).await;
+    database.settle().await;
+    database.scale(1).await;
+    assert_eq!(database.running()[0].inherited_volumes, original);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_does_not_wait_for_the_volume_of_the_old_version() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    let mut cluster = Cluster::clone(database.swarm.snapshot().cluster().unwrap());
+    cluster.spec.task_history_retention_limit = 5;
+    database.swarm.update(cluster).await;
+    for hostname in ["b", "c"] {
+        database.change_node(hostname, |node| node.spec.availability = Availability::Drain).await;
+    }
+    let (original, spec) = (database.running().remove(0), database.swarm.service("db").spec);
+    database.perform(Action::Update).await;
+    database.change(|changed| *changed = spec).await;
+    let last = database.running().remove(0);
+    assert_eq!((&last.inherited_volumes, last.required_volumes.len()), (original.anonymous_volumes(), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_update_keeps_the_volume_of_the_old_version() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    let original = database.running().remove(0).anonymous_volumes().clone();
+    let mut service = database.swarm.service("db");
+    service.previous_spec = Some(service.spec.clone());
+    Arc::make_mut(&mut service.spec.task).container_mut().unwrap().image = "mistyped".into();
+    service.spec_version += 1;
+    let (state, started_at, spec_version) = (UpdateState::Paused, database.swarm.now(), service.spec_version);
+    service.update_status =
+        Some(UpdateStatus { state, started_at, completed_at: None, message: String::new(), spec_version });
+    database.swarm.update(service).await;
+    database.perform(Action::Crashes).await;
+    assert_eq!(database.running()[0].inherited_volumes, original);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_of_an_earlier_release_is_not_promoted_while_a_task_is_parked() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    database.change_node("c", |node| node.description.as_mut().unwrap().reads_format = 3).await;
+    let promote = |swarm: &Swarm| {
+        let snapshot = swarm.snapshot();
+        let old = snapshot.node(&node("c")).unwrap();
+        let request =
+            NodeUpdate { version: old.meta.version, spec: NodeSpec { role: Role::Manager, ..old.spec.clone() } };
+        update_node(&snapshot, old, request, None, swarm.now()).err()
+    };
+    assert_eq!(promote(&database.swarm), None);
+    database.scale(0).await;
+    assert_eq!(promote(&database.swarm), Some(Rejection::TooOldToManage(node("c"))));
 }

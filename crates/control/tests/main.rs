@@ -6,6 +6,7 @@ mod anonymous_volumes;
 mod authenticators;
 mod autopilot;
 mod autoscale;
+mod backup_health;
 mod backup_settings;
 mod canary;
 mod canary_analysis;

@@ -306,6 +306,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::Backup { pass: BackupPass::Stopped, .. } => "backup-stopped",
         VolumeRequest::ListBackups { .. } => "list",
         VolumeRequest::Restore { .. } => "restore",
+        VolumeRequest::ExpireBackups { verify: true, .. } => "verify-and-expire",
         VolumeRequest::ExpireBackups { .. } => "expire",
     }
 }

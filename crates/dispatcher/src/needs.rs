@@ -126,11 +126,12 @@ pub(crate) fn needs_resend(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
     if Arc::ptr_eq(sent, now) {
         return false;
     }
-    // Ignore status changes, because the agent reports them itself. The exception is `Orphaned`, which the managers
-    // set.
+    // Ignore status changes, because the agent reports them itself. The exceptions are `Orphaned`, which the managers
+    // set, and the names of anonymous volumes, which the agent repeats until it sees that they are stored.
+    let has_names = |task: &Task| task.status.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
     let is_orphaned = |task: &Task| task.status.state == TaskState::Orphaned;
     let unchanged = Task { meta: now.meta.clone(), status: now.status.clone(), ..Task::clone(sent) };
-    is_orphaned(sent) != is_orphaned(now) || unchanged != **now
+    is_orphaned(sent) != is_orphaned(now) || has_names(sent) != has_names(now) || unchanged != **now
 }
 
 // === Network records ===

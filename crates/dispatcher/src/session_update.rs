@@ -46,7 +46,13 @@ fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
             .flat_map(|policy| &policy.trusted_proxies)
             .map(ToString::to_string)
             .collect(),
+        keyed_cookies: !snapshot.nodes().any(|node| lacks_keyed_cookies(node)),
     }
+}
+
+/// Returns whether the node's proxy would lose a sticky session whose cookie is keyed.
+fn lacks_keyed_cookies(node: &model::Node) -> bool {
+    node.description.is_some() && !node.supports_format_4()
 }
 
 /// Builds the part of the session message that does not depend on the node's spec.
@@ -78,7 +84,9 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
 /// Returns whether a change may affect every node's session message.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
-        (Some(Object::Node(before)), Some(Object::Node(after))) => before.manager != after.manager,
+        (Some(Object::Node(before)), Some(Object::Node(after))) => {
+            before.manager != after.manager || lacks_keyed_cookies(before) != lacks_keyed_cookies(after)
+        }
         // Adding or removing a node affects the other nodes, because the swarm's size determines which nodes take part
         // in gossip.
         (Some(Object::Node(_) | Object::Cluster(_)), _) | (_, Some(Object::Node(_) | Object::Cluster(_))) => true,
@@ -127,6 +135,19 @@ mod tests {
         let mut service = testing::service("web");
         change(&mut service);
         Change::Put(service.into())
+    }
+
+    #[test]
+    fn cookies_are_keyed_once_all_nodes_are_upgraded() {
+        let store = Store::new();
+        let mut changes = store.changes();
+        for (index, format, expected) in [(1, 3, false), (2, 4, true)] {
+            let change = node(1, |n| n.description.as_mut().unwrap().reads_format = format);
+            store.apply(index, &Transaction { changes: vec![change], ..Transaction::new(Timestamp(index)) }).unwrap();
+            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("expected a commit event") };
+            assert!(commit.deltas.iter().any(affects_all));
+            assert_eq!(routing(&store.snapshot(), &id(1)).keyed_cookies, expected);
+        }
     }
 
     // Promise: agent-many

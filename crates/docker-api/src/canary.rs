@@ -41,7 +41,7 @@ bodies! {
         "RunningTasks" running_tasks: u64;
         /// The number of responses.
         "Requests" requests: u64;
-        /// The number of responses with a 5xx status.
+        /// The number of responses that had a 5xx status or a gRPC server error, or that broke off.
         "Errors" errors: u64;
         /// The median latency in milliseconds.
         "P50" p50: Option<f64>, "omit";

@@ -1,7 +1,7 @@
 //! API bodies for pushing images to the swarm, a Swarmlite extension. A client uploads an image in chunks, and the
 //! managers store it.
 
-use crate::go::GoTime;
+use crate::go::{GoTime, omit};
 
 bodies! {
     /// An entry of `GET /swarmlite/images`.
@@ -22,6 +22,9 @@ bodies! {
         "Copies" copies: u64;
         /// The number of managers.
         "Managers" managers: u64;
+        /// For an unfinished push, `uploading`, `interrupted` or `committing`. Such an entry has only `ID`, `Size` and
+        /// `PushedAt` besides.
+        "Unfinished" unfinished: String, "omit";
     }
 
     /// `POST /swarmlite/images`, which completes a push.

@@ -98,7 +98,7 @@ bodies! {
         "Usage" usage: Option<UsageStats>, "omit";
         /// The requests that it has answered.
         "Requests" requests: u64;
-        /// Its responses with a 5xx status.
+        /// Its responses that had a 5xx status or a gRPC server error, or that broke off.
         "Errors" errors: u64;
         /// The average number of requests in flight.
         "InFlight" in_flight: f64;
@@ -132,7 +132,7 @@ bodies! {
     pub struct TrafficStats {
         /// Requests per second.
         "RequestRate" request_rate: f32;
-        /// Responses with a 5xx status per second.
+        /// Failed responses per second.
         "ErrorRate" error_rate: f32;
         /// The median latency in milliseconds.
         "P50" p50: Option<f32>, "omit";

@@ -35,6 +35,7 @@ pub trait Images {
     /// engine has the complete image.
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError>;
     /// Loads a tar archive that contains the image `name`, as `docker load` does. Drop the future to cancel it.
+    /// Fails unless the image is then complete and unpacked, and in that case removes `name` again.
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError>;
     /// Removes each of `image.references`, without force. The engine deletes the image only when its last reference is
     /// removed, so the image stays if it has gained a reference since `image` was read. Fails with

@@ -55,12 +55,14 @@ pub struct NetworkMember {
 }
 
 /// Socket information about a running container, as seen from the host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sockets {
     /// Whether it has a listening TCP or UDP socket.
     pub listens: bool,
     /// The number of connections that it has accepted.
     pub accepted: u64,
+    /// The addresses of the IPv4 clients whose connections to it are still open.
+    pub clients: std::collections::BTreeSet<std::net::Ipv4Addr>,
 }
 
 /// The engine's network operations.

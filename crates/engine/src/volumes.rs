@@ -175,6 +175,14 @@ pub trait Volumes: Send + Sync + 'static {
         name: &VolumeName,
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
+    /// Reads the latest backup of a volume that `swarm` created. Fails if it could not be restored.
+    async fn volume_verify_backup(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+        swarm: &ClusterId,
+    ) -> Result<(), VolumeFailure>;
+
     /// Deletes a volume's backups, except those that `retention` keeps. [`BackupPass::Preliminary`] backups are always
     /// deleted. Only backups that `swarm` created are affected.
     async fn volume_expire_backups(

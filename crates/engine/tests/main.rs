@@ -7,6 +7,7 @@ mod docker_volumes;
 mod embedded;
 mod exec;
 mod faulty_engines;
+mod load;
 mod mock_engine;
 mod plugins;
 mod pull;

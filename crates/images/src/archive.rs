@@ -7,6 +7,7 @@
 use crate::error::ImageError;
 use crate::manifest::{Compression, Layer, Manifest, digest_of};
 use crate::peer::Downloader;
+use crate::unpacked::{Meter, UnpackedSizes};
 use bytes::Bytes;
 use futures::SinkExt as _;
 use futures::channel::mpsc::Sender;
@@ -16,29 +17,45 @@ use std::collections::BTreeSet;
 
 /// The size of a tar block.
 const BLOCK_BYTES: u64 = 512;
+/// The number of chunks of a layer after which the free space is checked again.
+const CHUNKS_PER_CHECK: usize = 16;
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Downloads an image and sends it to `out` as an archive that tags the image as `name`. The first `omitted_layers`
 /// layers are left out. Stops without an error if the receiver is dropped.
-pub async fn write_archive(
+///
+/// An engine stores the whole archive before it unpacks a layer. `check_space` is called before, during and after the
+/// download with the number of bytes that the engine has yet to write for both steps. If it fails, the archive ends
+/// without its metadata, and the engine unpacks nothing.
+pub async fn write_archive<F: Future<Output = Result<(), ImageError>>>(
     downloader: &mut Downloader,
     manifest: &Manifest,
     name: &str,
     omitted_layers: usize,
+    sizes: &mut UnpackedSizes,
+    check_space: impl Fn(u64) -> F,
     mut out: Sender<Bytes>,
 ) -> Result<(), ImageError> {
-    let mut written = BTreeSet::new();
-    for layer in manifest.layers.iter().skip(omitted_layers) {
-        if !written.insert(&layer.blob.digest) {
-            continue;
-        }
+    let layers = manifest.layers.get(omitted_layers..).unwrap_or_default();
+    let mut seen = BTreeSet::new();
+    // A repeated layer is sent once, but unpacked each time.
+    let distinct: Vec<&Layer> = layers.iter().filter(|layer| seen.insert(&layer.blob.digest)).collect();
+    let mut unsent: u64 = distinct.iter().map(|layer| layer.blob.size).sum();
+    sizes.make_room();
+    check_space(unsent.saturating_add(sizes.total(layers))).await?;
+    for layer in distinct {
         let _ = out.send(header(&blob_path(&layer.blob.digest), layer.blob.size)).await;
-        let mut remaining = layer.blob.size;
-        for digest in &layer.blob.chunks {
+        let (mut remaining, mut meter) = (layer.blob.size, Meter::new(layer.compression));
+        for (index, digest) in layer.blob.chunks.iter().enumerate() {
             let data = downloader.chunk(digest).await?;
             remaining = remaining.checked_sub(data.len() as u64).ok_or_else(|| layer.wrong_size())?;
-            if out.send(data).await.is_err() {
+            unsent -= data.len() as u64;
+            if out.send(data.clone()).await.is_err() {
                 return Ok(());
+            }
+            sizes.raise(layer, meter.add(&data).await);
+            if remaining == 0 || (index + 1).is_multiple_of(CHUNKS_PER_CHECK) {
+                check_space(unsent.saturating_add(sizes.total(layers))).await?;
             }
         }
         if remaining > 0 {

@@ -11,12 +11,18 @@ pub enum ImageError {
     /// This manager does not have the image or chunk.
     #[error("the manager does not have part {0} of the pushed image")]
     Missing(Digest),
-    /// This manager's disk failed or is nearly full.
+    /// This manager's disk failed.
     #[error("{0}")]
     Disk(String),
-    /// A request to a manager failed.
+    /// The image does not fit on the disk.
+    #[error("{0}")]
+    NoSpace(String),
+    /// A manager responded that it cannot do what was requested, or sent wrong data.
     #[error("{0}")]
     Peer(String),
+    /// A manager could not be reached or is not ready, so the request may succeed later.
+    #[error("{0}")]
+    Unreachable(String),
     /// No manager supplied the data. The text has each manager's error, and is empty if there was no manager to ask.
     #[error("{}", describe_unavailable(.0))]
     Unavailable(String),

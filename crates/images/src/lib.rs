@@ -9,17 +9,21 @@
 #![forbid(unsafe_code)]
 
 mod archive;
+mod catalog;
 mod chunk_store;
+mod claims;
 mod error;
 mod manifest;
 mod peer;
 mod repository;
 #[cfg(test)]
 mod tests;
+mod unpacked;
 
 pub use archive::write_archive;
 pub use error::ImageError;
 pub use manifest::{Blob, BlobHasher, CHUNK_BYTES, Compression, ImageConfig, Layer, Manifest, digest_of};
 pub use model::{Digest, familiar_name};
-pub use peer::{Downloader, ImagePeer};
-pub use repository::{REPLICATION_TIMEOUT, Repository};
+pub use peer::{Downloader, Hold, ImagePeer, REPLICATION_TIMEOUT};
+pub use repository::{PushStage, Receiving, Repository, UnfinishedPush};
+pub use unpacked::UnpackedSizes;

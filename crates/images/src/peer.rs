@@ -7,6 +7,32 @@ use bytes::Bytes;
 use model::Digest;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The timeout for copying one image to another manager.
+pub const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a node waits for a manager to come back before it gives up a download.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause between two rounds of attempts to resume a download.
+const RESUME_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns clients for the managers that are currently known, in order of preference.
+type PeerSource = Box<dyn Fn() -> Vec<Arc<dyn ImagePeer>> + Send + Sync>;
+
+/// A manager's promise to keep an image until its push has ended.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hold {
+    /// The digest of the image's manifest.
+    pub manifest: Digest,
+    /// A random number that distinguishes concurrent pushes of the same image.
+    pub push: u64,
+}
+
+impl Hold {
+    /// The value of `push` for all pushes through a manager of an earlier release. Such a hold ends only by timeout.
+    pub(crate) const SHARED: u64 = 0;
+}
 
 /// The image operations that a manager offers to other nodes.
 #[async_trait]
@@ -15,8 +41,10 @@ pub trait ImagePeer: Send + Sync + 'static {
     async fn resolve(&self, image: &Digest) -> Result<Digest, ImageError>;
     /// Returns a chunk.
     async fn chunk(&self, digest: &Digest) -> Result<Bytes, ImageError>;
-    /// Makes the manager copy an image from the other managers, and returns once the copy is durable.
-    async fn replicate(&self, manifest: &Digest) -> Result<(), ImageError>;
+    /// Makes the manager copy an image from the other managers, and returns once the copy is durable and held.
+    async fn replicate(&self, hold: &Hold) -> Result<(), ImageError>;
+    /// Ends a hold, because the image is now recorded, or because this push will never record it.
+    async fn release(&self, hold: &Hold, is_recorded: bool) -> Result<(), ImageError>;
     /// Returns the IDs of the images of which the manager has a complete copy.
     async fn complete_images(&self) -> Result<BTreeSet<Digest>, ImageError>;
 }
@@ -25,14 +53,21 @@ pub trait ImagePeer: Send + Sync + 'static {
 pub struct Downloader {
     /// The managers, starting with the one in use.
     peers: Vec<Arc<dyn ImagePeer>>,
+    /// Set if the downloader waits for unreachable managers.
+    source: Option<PeerSource>,
 }
 
 // === impl Downloader ===
 
 impl Downloader {
-    /// Creates a downloader that tries the managers in the given order.
+    /// Creates a downloader that tries each manager once for a request, in the given order.
     pub fn new(peers: Vec<Arc<dyn ImagePeer>>) -> Downloader {
-        Downloader { peers }
+        Downloader { peers, source: None }
+    }
+
+    /// Creates a downloader that also waits for a manager that restarts, and finds managers that join meanwhile.
+    pub fn resuming(source: impl Fn() -> Vec<Arc<dyn ImagePeer>> + Send + Sync + 'static) -> Downloader {
+        Downloader { peers: source(), source: Some(Box::new(source)) }
     }
 
     /// Returns the manifest of the image with this ID.
@@ -56,15 +91,25 @@ impl Downloader {
         &mut self,
         request: impl Fn(Arc<dyn ImagePeer>) -> F,
     ) -> Result<T, ImageError> {
-        let mut errors = Vec::new();
-        for _ in 0..self.peers.len() {
-            match request(Arc::clone(&self.peers[0])).await {
-                Ok(value) => return Ok(value),
-                Err(error) => errors.push(error.to_string()),
+        let deadline = Instant::now() + RESUME_TIMEOUT;
+        loop {
+            let (mut errors, mut may_recover) = (Vec::new(), false);
+            for _ in 0..self.peers.len() {
+                match request(Arc::clone(&self.peers[0])).await {
+                    Ok(value) => return Ok(value),
+                    Err(error) => {
+                        may_recover |= matches!(error, ImageError::Unreachable(_));
+                        errors.push(error.to_string());
+                    }
+                }
+                self.peers.rotate_left(1);
             }
-            self.peers.rotate_left(1);
+            let Some(source) = self.source.as_ref().filter(|_| may_recover && Instant::now() < deadline) else {
+                return Err(ImageError::Unavailable(errors.join("; ")));
+            };
+            tokio::time::sleep(RESUME_INTERVAL).await;
+            self.peers = source();
         }
-        Err(ImageError::Unavailable(errors.join("; ")))
     }
 }
 

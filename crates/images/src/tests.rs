@@ -1,15 +1,18 @@
 //! Tests uploads, replication, garbage collection and downloads with three in-memory managers, in virtual time.
 
+mod downloads;
+mod space;
+
 use crate::*;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use model::{Image, Timestamp};
 use parking_lot::Mutex;
-use seams::MemoryDisk;
+use seams::{Disk, MemoryDisk};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read as _;
-use std::path::Path;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, ProposeError, ReadError, Snapshot, Store, StoreClient, Transaction};
@@ -20,11 +23,90 @@ fn node(n: usize) -> model::NodeId {
 
 struct Swarm {
     store: Store,
-    disks: [Arc<MemoryDisk>; 3],
+    disks: [Arc<TestDisk>; 3],
     managers: Mutex<Vec<Arc<Repository>>>,
     unreachable: Mutex<Vec<usize>>,
     /// The number of snapshots taken.
     reads: Mutex<usize>,
+    /// The number of pushes that have started their commit.
+    commits: Mutex<u64>,
+    /// How long the result of a linearizable read takes to arrive.
+    read_delay: Mutex<Duration>,
+}
+
+/// A disk that can have a size.
+#[derive(Default)]
+struct TestDisk {
+    memory: MemoryDisk,
+    size: Mutex<Option<u64>>,
+}
+
+/// An image on the client.
+struct TestImage {
+    id: Digest,
+    manifest: Digest,
+    diff_ids: Vec<Digest>,
+    chunks: BTreeMap<Digest, Bytes>,
+}
+
+impl TestDisk {
+    fn files(&self) -> std::sync::MutexGuard<'_, BTreeMap<PathBuf, Bytes>> {
+        self.memory.files()
+    }
+}
+
+#[async_trait]
+impl Disk for TestDisk {
+    async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
+        self.memory.read(path).await
+    }
+    async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
+        self.memory.write_atomic(path, bytes, mode).await
+    }
+    async fn remove(&self, path: &Path) -> io::Result<()> {
+        self.memory.remove(path).await
+    }
+    async fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        self.memory.list(dir).await
+    }
+    async fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.memory.create_dir(dir).await
+    }
+    async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.memory.remove_dir(dir).await
+    }
+    async fn free_bytes(&self, _: &Path) -> Option<u64> {
+        let used: usize = self.files().values().map(Bytes::len).sum();
+        self.size.lock().map(|size| size.saturating_sub(used as u64))
+    }
+}
+
+impl TestImage {
+    fn new(contents: &[&[u8]]) -> TestImage {
+        TestImage::compressed(contents, Compression::Gzip)
+    }
+
+    fn compressed(contents: &[&[u8]], compression: Compression) -> TestImage {
+        let (mut layers, mut chunks) = (Vec::new(), BTreeMap::new());
+        let mut add = |data: &[u8]| {
+            let digest = digest_of(data);
+            chunks.insert(digest.clone(), Bytes::copy_from_slice(data));
+            digest
+        };
+        for content in contents {
+            let mut hasher = BlobHasher::default();
+            for chunk in content.chunks(CHUNK_BYTES) {
+                hasher.add(chunk);
+                add(chunk);
+            }
+            layers.push(Layer { diff_id: digest_of(content), compression, blob: hasher.finish() });
+        }
+        let diff_ids: Vec<_> = layers.iter().map(|layer| layer.diff_id.clone()).collect();
+        let config = serde_json::json!({ "os": "linux", "architecture": "amd64", "rootfs": { "diff_ids": diff_ids } });
+        let id = add(config.to_string().as_bytes());
+        let manifest = add(&Manifest { config: id.clone(), layers }.encode().unwrap());
+        TestImage { id, manifest, diff_ids, chunks }
+    }
 }
 
 /// A manager that returns wrong data for chunk requests and fails all other requests.
@@ -38,7 +120,10 @@ impl ImagePeer for BrokenPeer {
     async fn chunk(&self, _: &Digest) -> Result<Bytes, ImageError> {
         Ok("wrong".into())
     }
-    async fn replicate(&self, _: &Digest) -> Result<(), ImageError> {
+    async fn release(&self, _: &Hold, _: bool) -> Result<(), ImageError> {
+        Err(ImageError::Peer("down".into()))
+    }
+    async fn replicate(&self, _: &Hold) -> Result<(), ImageError> {
         Err(ImageError::Peer("down".into()))
     }
     async fn complete_images(&self) -> Result<BTreeSet<Digest>, ImageError> {
@@ -53,7 +138,10 @@ impl StoreClient for Swarm {
         self.store.snapshot()
     }
     async fn current(&self) -> Result<Snapshot, ReadError> {
-        if self.unreachable.lock().len() < 2 { Ok(self.local()) } else { Err(ReadError::NotManager) }
+        let result = if self.unreachable.lock().len() < 2 { Ok(self.local()) } else { Err(ReadError::NotManager) };
+        let delay = *self.read_delay.lock();
+        tokio::time::sleep(delay).await;
+        result
     }
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
         self.store.apply(self.local().index() + 1, &transaction)?;
@@ -66,15 +154,16 @@ impl StoreClient for Swarm {
 
 impl Swarm {
     fn new() -> Arc<Swarm> {
-        let (disks, managers, unreachable, reads) = Default::default();
-        let swarm = Arc::new(Swarm { store: Store::new(), disks, managers, unreachable, reads });
-        for own in 0..3 {
-            let shared = Arc::clone(&swarm);
-            let peers = Box::new(move || (0..3).map(|n| (node(n), shared.peer(n))).collect());
-            let manager = Repository::new(swarm.disks[own].clone(), "/images".into(), swarm.clone(), node(own), peers);
-            swarm.managers.lock().push(Arc::new(manager));
-        }
+        let (disks, managers, unreachable, reads, commits, read_delay) = Default::default();
+        let swarm = Arc::new(Swarm { store: Store::new(), disks, managers, unreachable, reads, commits, read_delay });
+        *swarm.managers.lock() = (0..3).map(|own| swarm.start(own)).collect();
         swarm
+    }
+
+    fn start(self: &Arc<Self>, own: usize) -> Arc<Repository> {
+        let shared = Arc::clone(self);
+        let peers = Box::new(move || (0..3).map(|n| (node(n), shared.peer(n))).collect());
+        Arc::new(Repository::new(self.disks[own].clone(), "/images".into(), self.clone(), node(own), peers))
     }
 
     fn manager(&self, n: usize) -> Arc<Repository> {
@@ -85,30 +174,49 @@ impl Swarm {
         if self.unreachable.lock().contains(&n) { Arc::new(BrokenPeer) } else { self.manager(n) }
     }
 
-    async fn upload(&self, data: &[u8]) -> Digest {
-        self.manager(0).upload(&digest_of(data), Bytes::copy_from_slice(data)).await.unwrap();
-        digest_of(data)
+    /// Tells manager 0 about an upload, and returns the chunks that it lacks.
+    async fn announce(&self, image: &TestImage) -> Result<BTreeSet<Digest>, ImageError> {
+        self.manager(0).missing_chunks(&Vec::from_iter(image.chunks.keys().cloned())).await
+    }
+
+    async fn upload(&self, image: &TestImage) -> Result<(), ImageError> {
+        for digest in self.announce(image).await? {
+            self.manager(0).upload(&digest, image.chunks[&digest].clone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn replicate(&self, image: &TestImage) -> Result<Hold, ImageError> {
+        *self.commits.lock() += 1;
+        let hold = Hold { manifest: image.manifest.clone(), push: *self.commits.lock() };
+        self.manager(0).finish_upload(&hold).await?;
+        Ok(hold)
+    }
+
+    async fn record(&self, image: &TestImage, hold: &Hold) {
+        let (meta, tags, platform, size, pushed_at) = Default::default();
+        let (id, manifest) = (image.id.clone(), image.manifest.clone());
+        let image = Image { id, meta, tags, manifest, platform, size, pushed_at };
+        self.propose(Transaction::new(Timestamp(0)).create(image).clone()).await.unwrap();
+        self.manager(0).confirm(hold).await;
+        // Let the manager tell the others.
+        tokio::time::timeout(Duration::from_millis(10), self.manager(0).maintain()).await.unwrap_err();
     }
 
     async fn push(&self, contents: &[&[u8]]) -> Result<Digest, ImageError> {
-        let mut layers = Vec::new();
-        for content in contents {
-            let mut hasher = BlobHasher::default();
-            for chunk in content.chunks(CHUNK_BYTES) {
-                hasher.add(chunk);
-                self.upload(chunk).await;
-            }
-            layers.push(Layer { diff_id: digest_of(content), compression: Compression::Gzip, blob: hasher.finish() });
-        }
-        let diff_ids: Vec<_> = layers.iter().map(|layer| &layer.diff_id).collect();
-        let config = serde_json::json!({ "os": "linux", "architecture": "amd64", "rootfs": { "diff_ids": diff_ids } });
-        let id = self.upload(config.to_string().as_bytes()).await;
-        let manifest = self.upload(&Manifest { config: id.clone(), layers }.encode()?).await;
-        self.manager(0).finish_upload(&manifest).await?;
-        let (meta, tags, platform, size, pushed_at) = Default::default();
-        let image = Image { id: id.clone(), meta, tags, manifest, platform, size, pushed_at };
-        self.propose(Transaction::new(Timestamp(0)).create(image).clone()).await.unwrap();
-        Ok(id)
+        self.push_image(&TestImage::new(contents)).await
+    }
+
+    async fn push_image(&self, image: &TestImage) -> Result<Digest, ImageError> {
+        self.manager(0).known_layers(&image.diff_ids).await?;
+        self.upload(image).await?;
+        self.record(image, &self.replicate(image).await?).await;
+        Ok(image.id.clone())
+    }
+
+    async fn remove(&self, id: &Digest) {
+        let version = self.local().image(id).unwrap().meta.version;
+        self.propose(Transaction::new(Timestamp(0)).remove(id, version).clone()).await.unwrap();
     }
 
     /// Lets `hours` pass, and then runs one round of maintenance on manager `n`.
@@ -125,7 +233,8 @@ impl Swarm {
         let mut downloader = Downloader::new((0..3).map(|n| self.peer(n)).collect());
         let manifest = downloader.manifest(id).await?;
         let (sender, receiver) = futures::channel::mpsc::channel(100);
-        write_archive(&mut downloader, &manifest, "web:1", omitted, sender).await?;
+        let (sizes, fits) = (&mut UnpackedSizes::default(), |_| async { Ok(()) });
+        write_archive(&mut downloader, &manifest, "web:1", omitted, sizes, fits, sender).await?;
         let (bytes, mut files) = (receiver.collect::<Vec<_>>().await.concat(), BTreeMap::new());
         for mut entry in tar::Archive::new(&bytes[..]).entries().unwrap().map(Result::unwrap) {
             let name = entry.path().unwrap().file_name().unwrap().display().to_string();
@@ -184,8 +293,8 @@ async fn garbage_collection_keeps_shared_layers_and_unfinished_pushes() {
     let swarm = Swarm::new();
     let old = swarm.push(&[b"base", b"old"]).await.unwrap();
     swarm.push(&[b"base", b"new"]).await.unwrap();
-    swarm.upload(b"unfinished").await;
-    swarm.propose(Transaction::new(Timestamp(0)).remove(&old, 1).clone()).await.unwrap();
+    swarm.upload(&TestImage::new(&[b"unfinished"])).await.unwrap();
+    swarm.remove(&old).await;
     let stored = || ["base", "new", "old", "unfinished"].map(|data| swarm.has(0, data.as_bytes()));
     *swarm.unreachable.lock() = vec![1, 2];
     swarm.maintain_after(2, 0).await;
@@ -215,12 +324,12 @@ async fn maintenance_is_idle_until_something_changes() {
     run_for(30).await;
     assert!(swarm.has(0, b"app"), "a lost chunk is copied again");
 
-    swarm.upload(b"unfinished").await;
+    swarm.upload(&TestImage::new(&[b"unfinished"])).await.unwrap();
     run_for(24 * 3600 + 30).await;
-    assert!(!swarm.has(0, b"unfinished"), "the end of a lease is noticed");
+    assert!(!swarm.has(0, b"unfinished"), "the end of a claim is noticed");
 
     *swarm.unreachable.lock() = vec![1, 2];
-    swarm.propose(Transaction::new(Timestamp(0)).remove(&id, 1).clone()).await.unwrap();
+    swarm.remove(&id).await;
     run_for(30).await;
     swarm.unreachable.lock().clear();
     run_for(10).await;

@@ -256,7 +256,7 @@ pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
         let keep = keep.max(if updating { UPDATE_HISTORY_MAX } else { 1 });
         // The last tasks that have a slot's anonymous volumes are kept in addition.
         let has_volumes = snapshot.tasks_of_service(&service.id).any(|task| !task.anonymous_volumes().is_empty());
-        let keep = keep.saturating_add(if has_volumes { 2 } else { 0 });
+        let keep = keep.saturating_add(if has_volumes { 3 } else { 0 });
         // A slot's canaries and its stable tasks have separate histories.
         let keep = service.progress.canary.as_ref().map_or(keep, |canary| {
             let attempts = canary.stable.task.restart_policy().max_attempts.unwrap_or(0);

@@ -31,7 +31,8 @@ pub(crate) fn changed_rules(swarm: &DockerSwarm, host: &str, inventory: &Invento
         let mut report = |text: String| lines.push(format!("the DOCKER-USER rule `{rule}` on {host} {text}"));
         let is_listed = |port: u32| values(rule, &["--dport", "--dports", "--ports"]).any(|list| contains(list, port));
         let is_source = |port: u32| values(rule, &["--sport", "--sports"]).any(|list| contains(list, port));
-        let has_protocol = |port: &PortConfig| values(rule, &["-p"]).all(|protocol| protocol == port.protocol);
+        let has_protocol =
+            |port: &PortConfig| values(rule, &["-p"]).all(|name| (name == port.protocol) != rule.contains(" ! -p "));
         let differs = |port: &PortConfig| {
             let (published, target) = (port.published_port, port.target_port);
             is_listed(published) != is_listed(target) || is_source(published) != is_source(target)
@@ -43,7 +44,7 @@ pub(crate) fn changed_rules(swarm: &DockerSwarm, host: &str, inventory: &Invento
                  open a blocked port or block an open one: match published ports with `-m conntrack --ctorigdstport \
                  PORT` instead"
             ));
-        } else if values(rule, &["-i", "-o"]).any(|interface| interface == GATEWAY_BRIDGE)
+        } else if values(rule, &["-i", "-o"]).any(is_gateway_bridge)
             || values(rule, &["-s", "-d"])
                 .filter_map(|net| net.parse().ok())
                 .any(|net| overlaps(&bridge, net) && !overlaps(&ingress, net))
@@ -55,6 +56,12 @@ pub(crate) fn changed_rules(swarm: &DockerSwarm, host: &str, inventory: &Invento
         }
     }
     lines
+}
+
+/// Returns true if the interface of a rule matches Docker's bridge, but not all interfaces. A trailing `+` is a wildcard.
+fn is_gateway_bridge(interface: &str) -> bool {
+    let prefix = interface.strip_suffix('+').filter(|prefix| !prefix.is_empty());
+    interface == GATEWAY_BRIDGE || prefix.is_some_and(|prefix| GATEWAY_BRIDGE.starts_with(prefix))
 }
 
 /// Returns the rules of `DOCKER-USER` and of the chains that it leads to. `table` is the output of `iptables -S`.

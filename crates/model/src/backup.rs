@@ -83,10 +83,37 @@ pub struct BackupStatus {
     pub last_failure: Option<(Timestamp, String)>,
     /// The schedule and time zone that `scheduled_until` refers to. Empty without a schedule.
     pub schedule: String,
-    /// The time at which that schedule took effect.
+    /// The time at which that schedule took effect. Without a schedule, the time at which a volume with backups lost
+    /// its schedule.
     pub scheduled_since: Timestamp,
     /// The time up to which all scheduled backups have been started.
     pub scheduled_until: Timestamp,
+    /// The version of the backup secret with which `last_success` was taken, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<crate::PayloadId>,
+    /// The [`RepositoryDamage::number`] of the last damage after which a backup was read back, or 0.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub verified_after: u64,
+}
+
+/// A report that the backup repository has lost data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryDamage {
+    /// Counts the reports, from 1.
+    pub number: u64,
+    /// The location of the repository.
+    pub repository: String,
+    /// The error that revealed the damage.
+    pub error: String,
+    /// Whether the repository has since had all its files, and a backup that could be read back.
+    pub is_repaired: bool,
+}
+
+impl crate::Cluster {
+    /// Returns the last damage of the repository at `location`.
+    pub fn backup_damage_in(&self, location: &str) -> Option<&RepositoryDamage> {
+        self.backup_damage.as_ref().filter(|damage| damage.repository == location)
+    }
 }
 
 // === impl BackupRepository ===

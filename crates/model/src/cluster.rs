@@ -42,6 +42,9 @@ pub struct Cluster {
     /// The results of backing up the swarm's state to the backup repository.
     #[serde(default, skip_serializing_if = "crate::BackupStatus::is_empty")]
     pub state_backup: crate::BackupStatus,
+    /// The last report that a backup repository has lost data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_damage: Option<crate::RepositoryDamage>,
     /// The alerts that have fired, and their delivery to the webhook.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub alerts: crate::AlertState,

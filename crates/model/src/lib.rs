@@ -63,7 +63,7 @@ mod volume_request;
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, ChallengeRecord, OpenOrder};
 pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
-pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus};
+pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus, RepositoryDamage};
 pub use bug_switch::BugSwitch;
 pub use canary::CanaryDeployment;
 pub use cluster::{

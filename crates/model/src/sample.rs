@@ -2,6 +2,7 @@
 //!
 //! The values that a node sends are untrusted and may be arbitrarily large, so all arithmetic on samples saturates.
 
+use crate::meta::is_default;
 use crate::{ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -77,13 +78,27 @@ pub struct ServiceTraffic {
 pub struct RequestCounts {
     /// The number of responses.
     pub requests: u64,
-    /// The number of responses with a 5xx status.
+    /// The number of responses that had a 5xx status, broke off, or ended with a gRPC server error. A response can fail
+    /// in a later interval than the one in which it started, so this can exceed `requests`.
     pub errors: u64,
     /// The latencies, measured from each request to its response headers.
     pub latency: LatencyHistogram,
     /// The total time that requests spent in flight, including unfinished requests. Divide it by the length of the
     /// interval to get the average number of requests in flight.
     pub in_flight_micros: u64,
+    /// The number of requests that were forwarded, whether or not they have a response yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub started: u64,
+    /// The number of responses with a 4xx status, or with a gRPC status that blames the request.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rejected: u64,
+    /// The number of requests that were given up while they waited for a task to send data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub abandoned: u64,
+    /// For each of [`RequestCounts::STALL_BOUNDS`], the number of requests for which a task sent nothing for that long.
+    /// A request counts as soon as it reaches a bound, so requests that never end count too.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stalled: [u64; RequestCounts::STALL_BOUNDS.len()],
 }
 
 /// The number of requests in each latency bucket. The last bucket has no upper bound.
@@ -107,6 +122,17 @@ impl ResourceSample {
 // === impl RequestCounts ===
 
 impl RequestCounts {
+    /// The periods of silence that `stalled` counts. Each is twice the previous one. They are part of the node
+    /// protocol.
+    pub const STALL_BOUNDS: [Duration; 6] = [
+        Duration::from_millis(2500),
+        Duration::from_secs(5),
+        Duration::from_secs(10),
+        Duration::from_secs(20),
+        Duration::from_secs(40),
+        Duration::from_secs(80),
+    ];
+
     /// Counts one response.
     pub fn record(&mut self, latency: Duration, is_error: bool) {
         self.requests = self.requests.saturating_add(1);
@@ -131,6 +157,10 @@ impl RequestCounts {
             errors: op(self.errors, other.errors),
             latency: LatencyHistogram(std::array::from_fn(|i| op(self.latency.0[i], other.latency.0[i]))),
             in_flight_micros: op(self.in_flight_micros, other.in_flight_micros),
+            started: op(self.started, other.started),
+            rejected: op(self.rejected, other.rejected),
+            abandoned: op(self.abandoned, other.abandoned),
+            stalled: std::array::from_fn(|i| op(self.stalled[i], other.stalled[i])),
         }
     }
 }

@@ -39,6 +39,7 @@ pub fn cluster() -> Cluster {
         tunnel_keys: Default::default(),
         acme: Default::default(),
         state_backup: Default::default(),
+        backup_damage: None,
         alerts: Default::default(),
         removed_nodes: Default::default(),
         security: Default::default(),

@@ -170,6 +170,10 @@ pub enum VolumeRequest {
         swarm: ClusterId,
         /// The retention policy.
         retention: BackupRetention,
+        /// Whether to read the latest backup first, and to delete nothing if that fails. Only nodes that read format 4
+        /// do so.
+        #[serde(default)]
+        verify: bool,
     },
 }
 
@@ -285,6 +289,12 @@ pub struct VolumeFailure {
     /// Whether the cause is a backup repository without free space.
     #[serde(default)]
     pub repository_full: bool,
+    /// Whether the backup repository, or data in it, is missing or corrupt.
+    #[serde(default)]
+    pub repository_damaged: bool,
+    /// Whether the cause is a lock on the backup repository.
+    #[serde(default)]
+    pub repository_locked: bool,
 }
 
 // === impl VolumeUsage ===
@@ -304,7 +314,13 @@ impl VolumeUsage {
 impl VolumeFailure {
     /// Returns a failure that a retry cannot fix.
     pub fn permanent(message: impl Into<String>) -> VolumeFailure {
-        VolumeFailure { message: message.into(), retryable: false, repository_full: false }
+        VolumeFailure {
+            message: message.into(),
+            retryable: false,
+            repository_full: false,
+            repository_damaged: false,
+            repository_locked: false,
+        }
     }
 
     /// Returns a failure that a retry may fix.

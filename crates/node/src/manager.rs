@@ -309,7 +309,10 @@ impl Manager {
             .add_service(rpc::exec_server(self.calls.clone()))
             .add_service(rpc::usage_server(usage))
             .add_service(rpc::volume_data_server(data))
-            .add_service(rpc::image_data_server(ImageService(self.images.clone())))
+            .add_service(rpc::image_data_server(ImageService {
+                repository: self.images.clone(),
+                store: self.client.clone(),
+            }))
     }
 
     /// Returns the task group that stops with the manager.

@@ -10,6 +10,7 @@ mod external_ca;
 mod failed_join;
 mod full_disk;
 mod health;
+mod images;
 mod recovery;
 mod settings;
 mod support;

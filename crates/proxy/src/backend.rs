@@ -5,6 +5,7 @@ use crate::backend_connection::{BackendSender, Http1Connection};
 use crate::backend_stream::BackendStream;
 use crate::executor::StreamExecutor;
 use crate::http2_pool::{Http2Lease, Http2Pool, MAX_STREAMS, STREAM_WINDOW, connection_window};
+use crate::outcome::OutcomeTracker;
 use crate::upload::Upload;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
@@ -13,14 +14,13 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use ring::digest;
 use seams::Net;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::runtime::{self, Handle};
@@ -39,8 +39,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// waits 50 ms.
 const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_IDLE_CONNECTIONS: usize = 1024;
-/// The length of the backend ID in a sticky-session cookie.
-const STICKY_ID_BYTES: usize = 8;
 /// The maximum size of a response head.
 const MAX_HEAD_BYTES: usize = 256 << 10;
 /// The maximum number of header lines in one HTTP/1 request or response.
@@ -51,6 +49,12 @@ pub(crate) struct Backend {
     /// Unique in this process, even if a later task gets the same address.
     pub(crate) id: usize,
     pub(crate) address: SocketAddr,
+    /// The name of the task's service.
+    pub(crate) service: String,
+    /// Whether clients may hold an unkeyed sticky-session cookie for this backend.
+    pub(crate) has_unkeyed_cookies: AtomicBool,
+    /// Whether the task no longer gets new requests.
+    is_draining: AtomicBool,
     /// Whether the task runs on this node.
     pub(crate) is_local: bool,
     /// The time at which the proxy learned that the task is ready.
@@ -108,6 +112,7 @@ struct InFlightRequest {
 pub(crate) struct BackendBody {
     body: Incoming,
     in_flight: Option<InFlightRequest>,
+    outcome: Option<Box<OutcomeTracker>>,
 }
 
 /// The reason why a backend did not respond.
@@ -121,11 +126,14 @@ pub(crate) enum SendError {
 // === impl Backend ===
 
 impl Backend {
-    pub(crate) fn new(address: SocketAddr, is_local: bool) -> Backend {
+    pub(crate) fn new(service: &str, address: SocketAddr, is_local: bool) -> Backend {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         Backend {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             address,
+            service: service.to_owned(),
+            has_unkeyed_cookies: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
             is_local,
             added_at: Instant::now(),
             in_flight: AtomicUsize::new(0),
@@ -136,10 +144,18 @@ impl Backend {
         }
     }
 
-    /// Returns the ID for sticky-session cookies. It is a hash of the address, so it is the same on every node.
-    pub(crate) fn sticky_id(&self) -> String {
-        let digest = digest::digest(&digest::SHA256, self.address.to_string().as_bytes());
-        digest.as_ref().iter().take(STICKY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    /// Records whether the task has stopped getting new requests. A draining backend keeps no idle connections, because
+    /// the task's agent stops the container only once the proxies have closed all their connections to it.
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::SeqCst);
+        self.close_idle_if_draining();
+    }
+
+    fn close_idle_if_draining(&self) {
+        if self.is_draining.load(Ordering::SeqCst) {
+            self.idle.lock().connections.clear();
+            self.http2_pool.clear();
+        }
     }
 
     /// Records whether the container exists. Requests to a missing container are aborted.
@@ -198,7 +214,9 @@ impl Backend {
                 Some(sender) => (sender, false),
                 None => match self.connect(is_http2, net, connections).await {
                     Ok(BackendSender::Http2(new)) if !is_private => {
-                        (BackendSender::Http2(self.http2_pool.add(new, uploader, connections)), true)
+                        let lease = self.http2_pool.add(new, uploader, connections);
+                        self.close_idle_if_draining();
+                        (BackendSender::Http2(lease), true)
                     }
                     Ok(sender) => (sender, true),
                     Err(error) => return Err(SendError::NotSent(Box::new(request), error)),
@@ -303,7 +321,7 @@ impl Backend {
 
     fn return_to_pool(self: &Arc<Self>, connection: Http1Connection, connections: &seams::Tasks) {
         let mut idle = self.idle.lock();
-        if idle.connections.len() < MAX_IDLE_CONNECTIONS {
+        if idle.connections.len() < MAX_IDLE_CONNECTIONS && !self.is_draining.load(Ordering::SeqCst) {
             idle.connections.push(IdleConnection {
                 since: Instant::now(),
                 runtime: Handle::current().id(),
@@ -396,9 +414,18 @@ impl InFlightRequest {
 
 impl BackendBody {
     fn new(body: Incoming, in_flight: InFlightRequest) -> BackendBody {
-        let mut response_body = BackendBody { body, in_flight: Some(in_flight) };
+        let mut response_body = BackendBody { body, in_flight: Some(in_flight), outcome: None };
         response_body.finish_if_complete();
         response_body
+    }
+
+    /// Reports the rest of the response to `outcome`.
+    pub(crate) fn track(&mut self, mut outcome: OutcomeTracker) {
+        if self.body.is_end_stream() {
+            outcome.end_response(None);
+        } else {
+            self.outcome = Some(Box::new(outcome));
+        }
     }
 
     fn finish_if_complete(&mut self) {
@@ -419,6 +446,18 @@ impl Body for BackendBody {
         {
             connection.poll(cx);
             frame = Pin::new(&mut self.body).poll_frame(cx);
+        }
+        let is_complete = self.body.is_end_stream();
+        if let Some(outcome) = &mut self.outcome {
+            outcome.observe(frame.is_pending(), cx);
+            match &frame {
+                Poll::Ready(Some(Ok(last))) if is_complete || last.is_trailers() => {
+                    outcome.end_response(last.trailers_ref());
+                }
+                Poll::Ready(None) => outcome.end_response(None),
+                Poll::Ready(Some(Err(_))) => outcome.break_off(),
+                Poll::Ready(Some(Ok(_))) | Poll::Pending => {}
+            }
         }
         match &frame {
             Poll::Ready(None) => self.in_flight.take().into_iter().for_each(InFlightRequest::finish),

@@ -37,6 +37,8 @@ pub struct Config {
     /// each file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub users_files: BTreeMap<String, UsersFile>,
+    /// Whether all proxies of the swarm understand keyed sticky-session cookies, so that this one may issue them.
+    pub keyed_cookies: bool,
 }
 
 /// A certificate, its chain and its key, in the format that [`ca::WebCertificate::parse`] reads. `Debug` omits the

@@ -11,15 +11,17 @@ use crate::headers::{
 };
 use crate::metrics::Metrics;
 use crate::middleware::{PassedSteps, add_cors_headers};
-use crate::pool::{BackendPool, BackendWait};
+use crate::outcome::has_grpc_type;
+use crate::pool::{BackendPool, BackendWait, next_percentile};
 use crate::rate_limit::{InFlightLimiter, RateLimiter};
 use crate::record::RequestRecord;
 use crate::resolver::is_acme_challenge;
 use crate::response::{Body, payload_too_large, text_response};
 use crate::snapshot::{RouteMatch, RoutingSnapshot};
+use crate::sticky::Session;
 use crate::target::{InvalidTarget, RequestTarget};
 use crate::upload::{Upload, UploadProgress, discard};
-use http::header::{CONTENT_TYPE, HOST, ORIGIN, SET_COOKIE, TRANSFER_ENCODING};
+use http::header::{HOST, ORIGIN, SET_COOKIE, TRANSFER_ENCODING};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use http_body_util::Either;
@@ -32,6 +34,7 @@ use seams::{Clock, Tasks};
 use sources::ConnectionSlot;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -74,8 +77,8 @@ pub(crate) struct RequestContext<'a> {
 /// The settings for sending a request to a backend.
 pub(crate) struct Delivery<'a> {
     pub(crate) protocol: Protocol,
-    /// The backend that the client's sticky-session cookie names.
-    pub(crate) sticky_id: Option<&'a str>,
+    /// The client's session, if the route has sticky sessions.
+    pub(crate) session: Option<Session<'a>>,
     /// Whether to replace the request's `Host` with the backend's address.
     pub(crate) replaces_host: bool,
 }
@@ -289,6 +292,11 @@ impl Forwarder {
         let cookie_value = |name: &str| cookie_of(request.headers(), name).map(str::to_owned);
         let current_id = cookie.and_then(|cookie| cookie_value(&cookie.name));
         let sticky_id = current_id.clone().or_else(|| cookie_value(cookie?.legacy_name()?));
+        let session = cookie.map(|_| {
+            let session = sticky_id.as_deref().map(Session::parse).unwrap_or_default();
+            let is_keyed = self.snapshot.borrow().keyed_cookies;
+            Session { percentile: is_keyed.then(|| session.percentile.unwrap_or_else(next_percentile)), ..session }
+        });
         *request.version_mut() = if use_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         let limits = route.middlewares.limits;
         let progress = (!limits.is_none() || !request.body().is_end_stream()).then(UploadProgress::begin);
@@ -296,7 +304,7 @@ impl Forwarder {
         let request = request.map(|body| Upload::new(body, watch, &self.connections));
         let (record, replaces_host) = (&mut context.record, route.middlewares.replaces_host);
         record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
-        let delivery = Delivery { protocol: route.protocol, sticky_id: sticky_id.as_deref(), replaces_host };
+        let delivery = Delivery { protocol: route.protocol, session, replaces_host };
         let sending = self.send_to_backend(request, delivery, record, |snapshot, request| {
             snapshot.backends_if_unchanged(found).or_else(|| {
                 // Fail if the request now matches a different route, because it has passed only the original route's
@@ -314,8 +322,7 @@ impl Forwarder {
         };
         let is_too_long = progress.as_ref().is_some_and(|progress| progress.is_too_large());
         match result.map_err(|error| if is_too_long { ForwardError::BodyTooLarge } else { error }) {
-            Ok((response, task)) => {
-                let backend_id = cookie.map(|_| task.sticky_id());
+            Ok((response, task, backend_id)) => {
                 record.count_response(response.status().is_server_error());
                 let mut response = self.relay_response(response, client_upgrade, &task, slot, record);
                 if let Some(cookie) = cookie.filter(|_| current_id != backend_id)
@@ -339,32 +346,37 @@ impl Forwarder {
         }
     }
 
-    /// Sends a request, and returns the response and the backend that produced it. After a failure, tries another
-    /// backend only if no part of the request was sent. `backends_in` looks up the candidate backends in the current
-    /// routing snapshot, which can change between attempts.
+    /// Sends a request, and returns the response, the backend that produced it, and the value for the session's cookie.
+    /// After a failure, tries another backend only if no part of the request was sent. `backends_in` looks up the
+    /// candidate backends in the current routing snapshot, which can change between attempts.
     pub(crate) async fn send_to_backend(
         &self,
         mut request: Request<Upload>,
-        Delivery { protocol, sticky_id, replaces_host }: Delivery<'_>,
+        Delivery { protocol, session, replaces_host }: Delivery<'_>,
         record: &mut RequestRecord<'_>,
         backends_in: impl for<'a> Fn(&'a RoutingSnapshot, &Request<Upload>) -> Option<&'a BackendPool>,
-    ) -> Result<(Response<BackendBody>, Arc<Backend>), ForwardError> {
+    ) -> Result<(Response<BackendBody>, Arc<Backend>, Option<String>), ForwardError> {
         let (mut wait, mut snapshot) = (BackendWait::begin(), self.snapshot.clone());
         let net = self.connector.for_protocol(protocol, request.version() == Version::HTTP_2);
         let mut refused: Option<io::Error> = None;
         loop {
             let current = Arc::clone(&snapshot.borrow_and_update());
             let pool = backends_in(&current, &request).ok_or(ForwardError::RouteChanged)?;
-            let preferred = pinned_task(&request, pool.members.iter().map(|task| task.backend.id)).or_else(|| {
-                sticky_id.and_then(|id| pool.members.iter().position(|task| task.backend.sticky_id() == id))
-            });
-            for task in pool.candidates(preferred) {
+            let pinned = pinned_task(&request, pool.members.iter().map(|task| task.backend.id));
+            for task in pool.candidates(pinned, session.unwrap_or_default()) {
                 if replaces_host {
                     replace_host(&mut request, task.backend.address);
                 }
                 record.begin_attempt(&self.metrics, task);
-                request = match task.backend.send(request, net, &self.connections).await {
-                    Ok(response) => return Ok((response, Arc::clone(&task.backend))),
+                let mut outcome = record.track_outcome(request.body());
+                let sent = outcome.await_head(pin!(task.backend.send(request, net, &self.connections))).await;
+                request = match sent {
+                    Ok(mut response) => {
+                        outcome.begin_response(&response);
+                        response.body_mut().track(outcome);
+                        let cookie = session.map(|session| task.cookie_value(session));
+                        return Ok((response, Arc::clone(&task.backend), cookie));
+                    }
                     Err(SendError::ConnectionLost(error)) => {
                         return Err(ForwardError::ConnectionLost { service: pool.service.clone(), error });
                     }
@@ -432,10 +444,7 @@ impl Forwarder {
 
 /// Returns true for a gRPC request, which needs HTTP/2 end to end.
 fn is_grpc(request: &Request<Incoming>) -> bool {
-    let kind = request.headers().get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
-    // `application/grpc-web` also works over HTTP/1.1.
-    let rest = kind.strip_prefix(b"application/grpc");
-    request.version() == Version::HTTP_2 && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+    request.version() == Version::HTTP_2 && has_grpc_type(request.headers())
 }
 
 /// Sets the host of a request to the address of its backend.

@@ -46,13 +46,13 @@ impl Forwarder {
         if self.snapshot.borrow().auth_backends(&auth.service).is_none() {
             return Some(not_found());
         }
-        let delivery = Delivery { protocol: auth.service.protocol, sticky_id: None, replaces_host: false };
+        let delivery = Delivery { protocol: auth.service.protocol, session: None, replaces_host: false };
         let mut record = RequestRecord::default();
         let result = self
             .send_to_backend(auth_request, delivery, &mut record, |snapshot, _| snapshot.auth_backends(&auth.service));
         let result = timeout(AUTH_TIMEOUT, result).await.unwrap_or(Err(ForwardError::TimedOut));
-        record.count_response(!result.as_ref().is_ok_and(|(response, _)| !response.status().is_server_error()));
-        let (response, task) = match result {
+        record.count_response(!result.as_ref().is_ok_and(|(response, ..)| !response.status().is_server_error()));
+        let (response, task, _) = match result {
             Ok(result) => result,
             Err(error) => return Some(error.into_auth_response()),
         };

@@ -102,6 +102,11 @@ impl Http2Pool {
         }
         lease
     }
+
+    /// Closes each connection as soon as its requests have ended.
+    pub(crate) fn clear(&self) {
+        self.0.lock().connections.clear();
+    }
 }
 
 /// Closes idle connections until only the newest one of each runtime is left.

@@ -66,6 +66,9 @@ pub(crate) struct Measurement {
     since: Instant,
 }
 
+/// Changes the counts of a route or task.
+pub(crate) struct Counter(Arc<Mutex<Shard>>);
+
 /// Counts a request as waiting for a task until dropped.
 pub(crate) struct WaitingRequest<'a> {
     metrics: &'a Metrics,
@@ -126,6 +129,7 @@ impl Metrics {
         let mut state = shard.lock();
         state.advance(since);
         state.in_flight += 1;
+        state.counts.started += 1;
         Measurement { shard: Arc::clone(shard), since }
     }
 
@@ -157,7 +161,7 @@ impl Metrics {
             // request could finish between the two steps, and the shard would be dropped with that request unreported.
             let is_used = Arc::strong_count(shard) > 1;
             let counts = shard.lock().take(now);
-            if counts.requests > 0 || counts.in_flight_micros > 0 {
+            if counts != RequestCounts::default() {
                 let traffic = sample.services.entry(service.clone()).or_default();
                 match subject {
                     MeterSubject::Route(name) => traffic.routes.entry(name.clone()).or_default().merge(&counts),
@@ -182,6 +186,16 @@ impl Measurement {
     pub(crate) fn record(&self, now: Instant, is_error: bool) {
         self.shard.lock().counts.record(now.saturating_duration_since(self.since), is_error);
     }
+
+    /// Ends the measurement of an attempt that will not be counted as a request.
+    pub(crate) fn cancel(self) {
+        let mut shard = self.shard.lock();
+        shard.counts.started = shard.counts.started.saturating_sub(1);
+    }
+
+    pub(crate) fn counter(&self) -> Counter {
+        Counter(Arc::clone(&self.shard))
+    }
 }
 
 impl Drop for Measurement {
@@ -189,6 +203,14 @@ impl Drop for Measurement {
         let mut shard = self.shard.lock();
         shard.advance(Instant::now());
         shard.in_flight -= 1;
+    }
+}
+
+// === impl Counter ===
+
+impl Counter {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut RequestCounts)) {
+        change(&mut self.0.lock().counts);
     }
 }
 

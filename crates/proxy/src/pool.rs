@@ -1,17 +1,21 @@
 //! Balances requests across the backends of a route. If no backend accepts connections, a request waits and retries.
 
 use crate::backend::Backend;
-use crate::metrics::{Meter, Metrics, WaitingRequest};
-use model::ServiceId;
+use crate::metrics::{Meter, MeterSubject, Metrics, WaitingRequest};
+use crate::sticky::{self, Session};
+use model::{ServiceId, TaskId};
 use std::cmp::Reverse;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
 /// middle of a replacement, and many applications need seconds until they listen.
 const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaces `BACKEND_WAIT_TIMEOUT` if the service's last task is still finishing its requests. By default it may do so
+/// for 10 s, and its replacement starts only afterward.
+const DRAIN_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Replaces `BACKEND_WAIT_TIMEOUT` for a service that scales to zero. Such a service may need to create a task first.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests that may wait for one service that scales to zero.
@@ -34,6 +38,8 @@ pub(crate) struct BackendPool {
     pub(crate) canary_percent: Option<u8>,
     /// Whether the service scales to zero.
     pub(crate) can_sleep: bool,
+    /// Whether the service has no ready task, and had requests in flight when it lost its last one.
+    pub(crate) is_draining: bool,
 }
 
 /// A backend, with the request metrics and canary status of its task.
@@ -42,47 +48,89 @@ pub(crate) struct PoolMember {
     pub(crate) backend: Arc<Backend>,
     pub(crate) meter: Option<Arc<Meter>>,
     pub(crate) is_canary: bool,
+    /// The IDs of the service and the task. `None` if the daemon is of a release that sends no IDs.
+    ids: Option<(ServiceId, TaskId)>,
+    /// The task's keyed ID for sticky-session cookies, computed on first use.
+    keyed_id: OnceLock<Option<String>>,
 }
 
 /// The state of a request that no backend has accepted yet.
 pub(crate) struct BackendWait<'a> {
     since: Instant,
+    limit: Duration,
     waiting: Option<WaitingRequest<'a>>,
 }
 
 /// Returns a pseudorandom number below 100, using SplitMix64. A plain counter could align with a periodic request
 /// pattern and bias the choice of canaries.
-fn next_percentile() -> u64 {
+pub(crate) fn next_percentile() -> u8 {
     static STATE: AtomicU64 = AtomicU64::new(0);
     let mut bits = STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (bits ^ (bits >> 31)) % 100
+    ((bits ^ (bits >> 31)) % 100) as u8
+}
+
+// === impl PoolMember ===
+
+impl PoolMember {
+    pub(crate) fn new(backend: Arc<Backend>, ids: Option<(ServiceId, TaskId)>, is_canary: bool) -> PoolMember {
+        let meter = ids.clone().map(|(service, task)| Arc::new(Meter::new(service, MeterSubject::Task(task))));
+        PoolMember { backend, meter, is_canary, ids, keyed_id: OnceLock::new() }
+    }
+
+    /// Returns the cookie value that leads to this task. It is keyed if the session has a percentile.
+    pub(crate) fn cookie_value(&self, session: Session<'_>) -> String {
+        match session.percentile.and_then(|percentile| Some((self.keyed_id()?, percentile))) {
+            Some((id, percentile)) => format!("{id}-{percentile}"),
+            None => sticky::unkeyed_id(self.backend.address),
+        }
+    }
+
+    fn keyed_id(&self) -> Option<&str> {
+        let id = || self.ids.as_ref().map(|(service, task)| sticky::keyed_id(service, task, self.backend.address));
+        self.keyed_id.get_or_init(id).as_deref()
+    }
+
+    fn has_sticky_id(&self, id: &str) -> bool {
+        self.keyed_id() == Some(id)
+            || self.backend.has_unkeyed_cookies.load(Ordering::Relaxed)
+                && sticky::unkeyed_id(self.backend.address) == id
+    }
 }
 
 // === impl BackendPool ===
 
 impl BackendPool {
-    /// Returns the members in the order in which one request tries them, starting with the member at index `preferred`,
+    /// Returns the members in the order in which one request tries them, starting with the member at index `pinned`,
     /// if given.
     ///
-    /// Among the other members, the backend with the fewest requests in flight comes first. Ties go to a local backend,
-    /// then to the least recently used one.
+    /// Among the other members, the task of the sticky session comes first, and then the backend with the fewest
+    /// requests in flight. Ties go to a local backend, then to the least recently used one.
     ///
     /// During a canary deployment, `canary_percent` of the requests try the canaries first, and the rest try the other
-    /// tasks first. Load decides the order only within each group. If load alone decided, a broken task that returns
-    /// errors immediately would always look idle and attract more requests. Locality is ignored during the deployment,
-    /// so that remote canaries get requests too.
-    pub(crate) fn candidates(&self, mut preferred: Option<usize>) -> impl Iterator<Item = &PoolMember> + Send {
-        let wants_canary = self.canary_percent.is_some_and(|percent| next_percentile() < u64::from(percent));
+    /// tasks first. Sessions and load decide the order only within each group. If load alone decided, a broken task
+    /// that returns errors immediately would always look idle and attract more requests. Locality is ignored during the
+    /// deployment, so that remote canaries get requests too.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        mut pinned: Option<usize>,
+        session: Session<'_>,
+    ) -> impl Iterator<Item = &'a PoolMember> + Send + use<'a> {
+        let sticky = session.task.and_then(|id| self.members.iter().find(|member| member.has_sticky_id(id)));
+        // A session without a percentile keeps its task, unless that task's group is to get no requests at all.
+        let percentile = session.percentile.or(sticky.map(|member| if member.is_canary { 0 } else { 99 }));
+        let wants_canary =
+            self.canary_percent.is_some_and(|percent| percentile.unwrap_or_else(next_percentile) < percent);
         let mut remaining: Vec<&PoolMember> = self.members.iter().collect();
         std::iter::from_fn(move || {
             let rank = |at: &usize| {
                 let PoolMember { backend, is_canary, .. } = remaining[*at];
                 let is_local = backend.is_local && self.canary_percent.is_none();
-                (*is_canary != wants_canary, backend.in_flight(), Reverse(is_local), backend.last_used())
+                let is_sticky = sticky.is_some_and(|member| member.backend.id == backend.id);
+                (*is_canary != wants_canary, !is_sticky, backend.in_flight(), Reverse(is_local), backend.last_used())
             };
-            let at = preferred.take().or_else(|| (0..remaining.len()).min_by_key(rank))?;
+            let at = pinned.take().or_else(|| (0..remaining.len()).min_by_key(rank))?;
             Some(remaining.swap_remove(at))
         })
     }
@@ -104,7 +152,7 @@ impl BackendPool {
 
 impl<'a> BackendWait<'a> {
     pub(crate) fn begin() -> BackendWait<'a> {
-        BackendWait { since: Instant::now(), waiting: None }
+        BackendWait { since: Instant::now(), limit: BACKEND_WAIT_TIMEOUT, waiting: None }
     }
 
     /// Returns true if a failed connection counts as an error of the task. Only a request's first attempt on each task
@@ -117,7 +165,10 @@ impl<'a> BackendWait<'a> {
     /// waited too long, or if too many requests are already waiting for a service that scales to zero.
     pub(crate) fn next_attempt(&mut self, pool: &BackendPool, metrics: &'a Metrics) -> Option<Instant> {
         let waiting = self.waiting.get_or_insert_with(|| metrics.wait(pool.service_id.clone()));
-        let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { BACKEND_WAIT_TIMEOUT });
+        if pool.is_draining {
+            self.limit = DRAIN_WAIT_TIMEOUT;
+        }
+        let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { self.limit });
         if now >= self.since + limit || (pool.can_sleep && waiting.position >= MAX_WAKING_REQUESTS) {
             return None;
         }
@@ -136,16 +187,28 @@ mod tests {
     #[test]
     fn idle_local_canary_gets_only_its_share() {
         let members = [false, true].map(|is_canary| {
-            let backend = Arc::new(Backend::new(([127, 0, 0, 1], 80).into(), is_canary));
-            PoolMember { backend, meter: None, is_canary }
+            let backend = Arc::new(Backend::new("web", ([127, 0, 0, 1], 80).into(), is_canary));
+            PoolMember::new(backend, None, is_canary)
         });
         let _busy = members[0].backend.track_request();
         for (percent, expected) in [(0, 0..=0), (10, 850..=1150), (100, 10_000..=10_000)] {
             let pool = BackendPool { members: members.to_vec(), canary_percent: Some(percent), ..Default::default() };
-            let count = (0..10_000).filter(|_| pool.candidates(None).next().unwrap().is_canary).count();
+            let count =
+                (0..10_000).filter(|_| pool.candidates(None, Session::default()).next().unwrap().is_canary).count();
             assert!(expected.contains(&count), "{percent}%: {count}");
-            assert_eq!(pool.candidates(None).count(), 2, "the other group is the fallback");
+            assert_eq!(pool.candidates(None, Session::default()).count(), 2, "the other group is the fallback");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_outwaits_a_draining_task() {
+        let (metrics, mut wait) = (Metrics::new(), BackendWait::begin());
+        let draining = BackendPool { is_draining: true, ..BackendPool::default() };
+        assert!(wait.next_attempt(&draining, &metrics).is_some());
+        advance(Duration::from_secs(19)).await;
+        assert!(wait.next_attempt(&BackendPool::default(), &metrics).is_some());
+        advance(Duration::from_secs(1)).await;
+        assert_eq!(wait.next_attempt(&draining, &metrics), None);
     }
 
     #[tokio::test(start_paused = true)]

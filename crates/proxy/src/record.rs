@@ -2,8 +2,10 @@
 
 use crate::access_log::{AccessLog, AccessLogEntry, truncated};
 use crate::metrics::{Measurement, Metrics};
+use crate::outcome::OutcomeTracker;
 use crate::pool::PoolMember;
 use crate::rate_limit::InFlightPermit;
+use crate::upload::Upload;
 use seams::Clock;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -88,9 +90,18 @@ impl<'a> RequestRecord<'a> {
 
     /// Ends an attempt without a response, and counts an error for the task if the task is at fault.
     pub(crate) fn fail_attempt(&mut self, is_task_error: bool) {
-        if let Some(task) = self.guards.task.take().filter(|_| is_task_error) {
-            task.record(Instant::now(), true);
+        match self.guards.task.take() {
+            Some(task) if is_task_error => task.record(Instant::now(), true),
+            Some(task) => task.cancel(),
+            None => {}
         }
+    }
+
+    /// Returns a tracker for the outcome of the current attempt.
+    pub(crate) fn track_outcome(&self, upload: &Upload) -> OutcomeTracker {
+        let [route, task] =
+            [&self.guards.route, &self.guards.task].map(|guard| guard.as_ref().map(Measurement::counter));
+        OutcomeTracker::new(route, task, upload.progress())
     }
 
     /// Counts the response for the route and the task. Only the first call has an effect.

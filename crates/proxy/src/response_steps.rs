@@ -8,6 +8,7 @@ use crate::headers::strip_hop_by_hop;
 use crate::middleware::{PassedSteps, RequestHead, change_headers};
 use crate::response::Body;
 use crate::snapshot::RoutingSnapshot;
+use crate::sticky::Session;
 use crate::upload::Upload;
 use http::header::{
     CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, RANGE, RETRY_AFTER,
@@ -73,7 +74,7 @@ impl Forwarder {
         }
         let mut request = page_request(pages, original, status)?;
         let net = self.connector.for_protocol(pages.backend.protocol, false);
-        for task in snapshot.error_backends(&pages.backend)?.candidates(None) {
+        for task in snapshot.error_backends(&pages.backend)?.candidates(None, Session::default()) {
             request = match task.backend.send(request, net, &self.connections).await {
                 Ok(mut page) => {
                     strip_hop_by_hop(page.headers_mut());

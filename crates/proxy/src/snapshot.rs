@@ -14,6 +14,7 @@ use routes::{
 use rustls::sign::CertifiedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 /// Identifies a backend by its address, its protocol and whether it is on this node.
@@ -38,6 +39,8 @@ pub(crate) struct RoutingSnapshot {
     /// The certificates for TLS-ALPN-01 challenges, by host.
     pub(crate) challenge_certs: BTreeMap<String, Arc<CertifiedKey>>,
     pub(crate) access_log: bool,
+    /// See [`Config::keyed_cookies`].
+    pub(crate) keyed_cookies: bool,
     /// The load balancers that use the PROXY protocol.
     pub(crate) balancers: Vec<IpNet>,
     /// The proxies whose `X-Forwarded-*` headers are trusted.
@@ -132,21 +135,20 @@ impl BackendSetBuilder<'_> {
             // Reuse a draining backend to keep its count of requests in flight. A task can reappear if its node only
             // missed a few heartbeats.
             let known = known.or_else(|| self.previous.draining.get(&key)?.upgrade());
-            let task = known.unwrap_or_else(|| Arc::new(Backend::new(address, at.is_local)));
+            let task = known.unwrap_or_else(|| Arc::new(Backend::new(&service.name, address, at.is_local)));
             Arc::clone(self.all.entry(key).or_insert(task))
         };
         let members = service.tasks.iter().enumerate().map(|(at, address)| {
             let task = details.and_then(|details| details.tasks.get(at));
-            let meter = details
-                .zip(task)
-                .map(|(service, task)| Arc::new(Meter::new(service.id.clone(), MeterSubject::Task(task.id.clone()))));
-            PoolMember { backend: one(address), meter, is_canary: task.is_some_and(|task| task.is_canary) }
+            let ids = details.zip(task).map(|(service, task)| (service.id.clone(), task.id.clone()));
+            PoolMember::new(one(address), ids, task.is_some_and(|task| task.is_canary))
         });
         let members: Vec<PoolMember> = members.collect();
         let has_canary = members.iter().any(|task| task.is_canary);
         BackendPool {
             service: service.name.clone(),
             service_id: details.map(|details| details.id.clone()),
+            is_draining: members.is_empty() && self.previous.has_requests_in_flight(&service.name),
             members,
             canary_percent: details.filter(|_| has_canary).map(|details| details.canary_percent),
             can_sleep: service.labels.contains_key(routes::WAKE_LABEL),
@@ -259,7 +261,9 @@ impl RoutingSnapshot {
         }
         merge_shared_routes(&mut services, &routes);
         let certificates = Certificates::update(&previous.certificates, &config.certificates);
-        let Config { containers, acme_responses, access_log: is_logged, balancers, trusted_proxies, .. } = config;
+        let Config {
+            containers, acme_responses, access_log: is_logged, balancers, trusted_proxies, keyed_cookies, ..
+        } = config;
         let challenges = acme_responses.iter().filter_map(|(key, response)| {
             let host = key.strip_suffix(ca::ACME_PORT_SUFFIX)?;
             let certificate = ca::challenge_certificate(host, response);
@@ -270,6 +274,11 @@ impl RoutingSnapshot {
         });
         let challenges = challenges.collect();
         let (draining, tasks) = (tasks.draining(), tasks.all);
+        for task in tasks.values() {
+            task.set_draining(false);
+            task.has_unkeyed_cookies.fetch_or(!keyed_cookies, Ordering::Relaxed);
+        }
+        draining.values().filter_map(Weak::upgrade).for_each(|task| task.set_draining(true));
         let snapshot = RoutingSnapshot {
             routes,
             services,
@@ -280,6 +289,7 @@ impl RoutingSnapshot {
             acme_responses,
             challenge_certs: challenges,
             access_log: is_logged,
+            keyed_cookies,
             balancers,
             trusted_proxies,
         };
@@ -290,10 +300,17 @@ impl RoutingSnapshot {
     /// Records for each backend whether its container exists. If `containers` is `None`, all are assumed to exist.
     /// Requests to missing containers are aborted.
     pub(crate) fn set_containers(&self, containers: Option<&BTreeSet<IpAddr>>) {
-        let draining = self.draining.values().filter_map(Weak::upgrade);
-        for task in self.backends.values().cloned().chain(draining) {
+        for task in self.all_backends() {
             task.set_container_exists(containers.is_none_or(|present| present.contains(&task.address.ip())));
         }
+    }
+
+    fn all_backends(&self) -> impl Iterator<Item = Arc<Backend>> {
+        self.backends.values().cloned().chain(self.draining.values().filter_map(Weak::upgrade))
+    }
+
+    fn has_requests_in_flight(&self, service: &str) -> bool {
+        self.all_backends().any(|task| task.in_flight() > 0 && task.service == service)
     }
 
     /// Returns the route, service and backends for a request, or `None` if no route matches.

@@ -6,6 +6,7 @@ use crate::forward::Forwarder;
 use crate::pool::BackendWait;
 use crate::proxy_protocol;
 use crate::record::RequestRecord;
+use crate::sticky::Session;
 use crate::tls::{POSTGRES_SSL_ACCEPTED, POSTGRES_SSL_REQUEST};
 use http::StatusCode;
 use routes::{Protocol, TcpRoute};
@@ -69,7 +70,7 @@ impl Forwarder {
             if record.guards.route.is_none() {
                 record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
             }
-            for task in found.backends.candidates(None) {
+            for task in found.backends.candidates(None, Session::default()) {
                 record.begin_attempt(&self.metrics, task);
                 let busy = task.backend.track_request();
                 match task.backend.open_stream(self.connector.for_protocol(Protocol::Http, false)).await {

@@ -67,8 +67,15 @@ impl UploadProgress {
 
     /// Returns true if the client has aborted or stalled the upload.
     pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_aborted() || (self.awaits_client() && self.last_data_at.lock().elapsed() >= STALL_THRESHOLD)
+    }
+
+    pub(crate) fn is_aborted(&self) -> bool {
         self.is_aborted.load(Ordering::Relaxed)
-            || (self.awaits_client.load(Ordering::Relaxed) && self.last_data_at.lock().elapsed() >= STALL_THRESHOLD)
+    }
+
+    pub(crate) fn awaits_client(&self) -> bool {
+        self.awaits_client.load(Ordering::Relaxed)
     }
 
     /// Returns true if the body exceeded the route's limit.
@@ -99,6 +106,10 @@ impl Upload {
         let watch = watch.map(|(progress, left)| BodyLimits { remaining_bytes: left, progress });
         let tasks = (!body.is_end_stream()).then(|| Arc::new(tasks.clone()));
         Upload { body: Some(body), limits: watch, tasks }
+    }
+
+    pub(crate) fn progress(&self) -> Option<Arc<UploadProgress>> {
+        self.limits.as_ref().map(|limits| Arc::clone(&limits.progress))
     }
 
     /// Restarts the route's timeout at `start`.

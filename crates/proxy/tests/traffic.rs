@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use swarmlite_proxy::process::{AccessLogReader, ProxyCommand, ProxyProcess, handshake, ports, watch_traffic};
 use swarmlite_proxy::{AccessLogQuery, Config, ServiceDetails, TaskDetails};
-use tokio::io::{AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -93,16 +93,125 @@ async fn shared_route_wakes_the_service_that_can_sleep() {
     tokio::join!(async { assert_eq!(world.get(GET).await.body, "awake") }, starting);
 }
 
+fn sticky(tasks: &[IpAddr], canary_percent: u8, keyed_cookies: bool) -> Config {
+    let label = "traefik.http.services.a.loadbalancer.sticky.cookie.name=task";
+    Config { keyed_cookies, ..config(label, tasks, canary_percent) }
+}
+
+/// Sends a request with the cookie, stores the cookie that the proxy sets, and returns the response body.
+async fn visit(world: &TestProxy, cookie: &mut String) -> String {
+    let response = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: {cookie}\n\n")).await;
+    if let Some(set) = response.header("set-cookie") {
+        set.split(';').next().unwrap().clone_into(cookie);
+    }
+    response.body
+}
+
+// Promise: canary-share
 #[tokio::test]
-async fn sticky_session_overrides_the_canary_share() {
+async fn sticky_sessions_follow_the_canary_share() {
     let world = TestProxy::new().await;
     let tasks = [world.spawn_backend(|_| ok_response("old")).await, world.spawn_backend(|_| ok_response("new")).await];
-    let sticky = "traefik.http.services.a.loadbalancer.sticky.cookie.name=task";
-    world.proxy.configure(config(sticky, &tasks, 0));
-    let cookie = world.get(GET).await.header("set-cookie").unwrap().to_owned();
-    world.proxy.configure(config(sticky, &tasks, 100));
-    assert_eq!(world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: {cookie}\n\n")).await.body, "old");
-    assert_eq!(world.get(GET).await.body, "new");
+    let mut cookies = vec![String::new(); 100];
+    for (percent, is_keyed, expected) in [
+        (0, false, 0..=0),
+        (100, false, 100..=100),
+        (0, false, 0..=0),
+        (50, true, 20..=80),
+        (100, true, 100..=100),
+        (0, true, 0..=0),
+    ] {
+        world.proxy.configure(sticky(&tasks, percent, is_keyed));
+        let mut on_canary = 0;
+        for cookie in &mut cookies {
+            let version = visit(&world, cookie).await;
+            assert_eq!(visit(&world, cookie).await, version, "a session keeps its version");
+            on_canary += usize::from(version == "new");
+        }
+        assert!(expected.contains(&on_canary), "{percent}%: {on_canary}");
+    }
+}
+
+#[tokio::test]
+async fn keyed_cookie_continues_a_session_on_every_proxy() {
+    let (world, other) = (TestProxy::new().await, TestProxy::new().await);
+    let tasks = [world.spawn_backend(|_| ok_response("one")).await, world.spawn_backend(|_| ok_response("two")).await];
+    let without_canary = |is_keyed| {
+        let mut config = sticky(&tasks, 0, is_keyed);
+        config.details.get_mut("web").unwrap().tasks[1].is_canary = false;
+        config
+    };
+    world.proxy.configure(without_canary(false));
+    let mut unkeyed = String::new();
+    let task = visit(&world, &mut unkeyed).await;
+    [&world, &other].iter().for_each(|world| world.proxy.configure(without_canary(true)));
+    let mut keyed = unkeyed.clone();
+    for world in [&world, &world, &other, &other] {
+        assert_eq!(visit(world, &mut keyed).await, task);
+        assert!(!keyed.starts_with(&unkeyed), "{keyed}");
+    }
+    let guesses = [visit(&other, &mut unkeyed.clone()).await, visit(&other, &mut unkeyed).await];
+    assert_ne!(guesses[0], guesses[1], "an unkeyed cookie selects no task that never had one");
+}
+
+// Promise: canary-outcome
+#[tokio::test]
+async fn response_that_breaks_off_is_an_error() {
+    let (world, address) = (TestProxy::new().await, IpAddr::from([127, 80, 48, 1]));
+    let listener = TcpListener::bind((address, PORT)).await.unwrap();
+    world.proxy.configure(config("", &[address], 0));
+    for (rest, expected) in [
+        ("content-length: 2\r\n\r\nok", 0),
+        ("content-length: 4\r\n\r\nok", 1),
+        ("transfer-encoding: chunked\r\n\r\n2\r\nok\r\n", 1),
+    ] {
+        let mut client = TcpStream::connect(world.http_address).await.unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nHost: a.org\r\nConnection: close\r\n\r\n").await.unwrap();
+        let mut task = BufReader::new(listener.accept().await.unwrap().0);
+        Message::read(&mut task).await.unwrap();
+        task.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n{rest}").as_bytes()).await.unwrap();
+        drop(task);
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+        let ServiceTraffic { routes, tasks, .. } = traffic(&world);
+        let counts: Vec<_> = routes.values().chain(tasks.values()).map(|all| (all.requests, all.errors)).collect();
+        assert_eq!(counts, [(1, expected); 2], "{rest}");
+    }
+}
+
+// Promise: canary-outcome
+#[tokio::test]
+async fn hanging_head_or_body_is_reported_before_it_ends() {
+    let world = TestProxy::new().await;
+    let no_head = world.spawn_backend(|_| String::new()).await;
+    let no_body = world.spawn_backend(|_| "HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nok".into()).await;
+    for task in [no_head, no_body] {
+        world.proxy.configure(config("", &[task], 0));
+        let mut client = TcpStream::connect(world.http_address).await.unwrap();
+        client.write_all(GET.as_bytes()).await.unwrap();
+        let stalled = async {
+            while !traffic(&world).tasks.values().any(|counts| counts.stalled[0] == 1) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(Duration::from_secs(30), stalled).await.unwrap();
+    }
+}
+
+// Promise: rollout-requests
+#[tokio::test]
+async fn connections_to_a_removed_task_close_once_they_are_idle() {
+    let (world, address) = (TestProxy::new().await, IpAddr::from([127, 80, 48, 2]));
+    let listener = TcpListener::bind((address, PORT)).await.unwrap();
+    world.route(0, &[address]);
+    let serving = async {
+        let mut task = BufReader::new(listener.accept().await.unwrap().0);
+        Message::read(&mut task).await.unwrap();
+        world.route(0, &[]);
+        task.write_all(ok_response("late").as_bytes()).await.unwrap();
+        // An idle connection would otherwise stay in the pool for at least a second.
+        assert!(timeout(Duration::from_millis(950), Message::read(&mut task)).await.unwrap().is_none());
+    };
+    assert_eq!(tokio::join!(world.get(GET), serving).0.body, "late");
 }
 
 #[tokio::test]

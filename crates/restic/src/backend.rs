@@ -1,11 +1,12 @@
 //! Checks a repository's settings, and turns them into restic's options and environment.
 
 use crate::error::{Cause, Error};
+use crate::sandbox::{PRIVATE_DIR, SSH_LOG};
 use model::BackupRepository;
 use rustix::fs::{MemfdFlags, Mode};
 use std::io::Write;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 /// The variables that a repository's settings may contain.
 const VARIABLES: [&str; 4] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
@@ -17,19 +18,19 @@ const SSH_OPTIONS: &str = "-F /dev/null -o BatchMode=yes -o StrictHostKeyCheckin
 
 /// A file that exists only in memory, until it is dropped.
 pub(crate) struct MemoryFile {
-    /// The path at which other processes of the same user can open the file. A path is needed because ssh closes the
-    /// descriptors that it inherits.
+    /// The path at which other processes of the same user can open the file.
     pub(crate) path: String,
-    file: std::fs::File,
+    _file: std::fs::File,
 }
 
 /// The options and the environment with which restic opens a repository.
 pub(crate) struct Backend {
     pub(crate) options: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
-    files: Vec<MemoryFile>,
-    /// The log file of ssh. It is needed because restic 0.14 can lose ssh's error output if ssh exits quickly.
-    ssh_log: Option<MemoryFile>,
+    /// The names and contents of the files that the options and the environment expect in [`PRIVATE_DIR`].
+    pub(crate) files: Vec<(&'static str, String)>,
+    /// The repository's directory, if it is on this node.
+    pub(crate) dir: Option<PathBuf>,
 }
 
 // === impl MemoryFile ===
@@ -38,11 +39,10 @@ impl MemoryFile {
     pub(crate) fn new(content: &[u8]) -> Result<MemoryFile, Error> {
         let create = || -> std::io::Result<MemoryFile> {
             let mut file = std::fs::File::from(rustix::fs::memfd_create("restic", MemfdFlags::CLOEXEC)?);
-            // ssh rejects a key that other users can read.
             rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR)?;
             file.write_all(content)?;
             let process = std::fs::read_link("/proc/self")?;
-            Ok(MemoryFile { path: format!("/proc/{}/fd/{}", process.display(), file.as_raw_fd()), file })
+            Ok(MemoryFile { path: format!("/proc/{}/fd/{}", process.display(), file.as_raw_fd()), _file: file })
         };
         create().map_err(|error| Error::local("create a temporary in-memory file for restic", error))
     }
@@ -53,9 +53,9 @@ impl MemoryFile {
 impl Backend {
     pub(crate) fn new(repository: &BackupRepository) -> Result<Backend, Error> {
         let location = &repository.location;
-        let mut backend = Backend { options: Vec::new(), environment: Vec::new(), files: Vec::new(), ssh_log: None };
+        let mut backend = Backend { options: Vec::new(), environment: Vec::new(), files: Vec::new(), dir: None };
         backend.environment.push(("RESTIC_REPOSITORY".into(), location.clone()));
-        let password = backend.add_file(required("RESTIC_PASSWORD", Some(&repository.password))?)?;
+        let password = backend.add_file("password", required("RESTIC_PASSWORD", Some(&repository.password))?);
         backend.environment.push(("RESTIC_PASSWORD_FILE".into(), password));
         for (name, value) in &repository.environment {
             if !VARIABLES.contains(&name.as_str()) {
@@ -72,7 +72,7 @@ impl Backend {
                 required(name, repository.environment.get(name))?;
             }
             if let Some(certificate) = &repository.ca_certificate {
-                let path = backend.add_file(certificate)?;
+                let path = backend.add_file("ca.pem", certificate);
                 backend.options.push(format!("--cacert={path}"));
             }
         } else if let Some(address) = location.strip_prefix("sftp:") {
@@ -81,30 +81,24 @@ impl Backend {
             })?;
             // OpenSSH requires Unix line endings, including one at the end of a key.
             let lines = |text: &str| format!("{}\n", text.trim().replace('\r', ""));
-            let key = backend.add_file(&lines(required("SSH_PRIVATE_KEY", repository.ssh_key.as_ref())?))?;
-            let hosts = backend.add_file(&lines(required("SSH_KNOWN_HOSTS", repository.ssh_known_hosts.as_ref())?))?;
-            let log = &backend.ssh_log.insert(MemoryFile::new(&[])?).path;
-            let files = format!("-i {key} -o UserKnownHostsFile={hosts} -E {log}");
+            let key = backend.add_file("key", &lines(required("SSH_PRIVATE_KEY", repository.ssh_key.as_ref())?));
+            let hosts =
+                backend.add_file("hosts", &lines(required("SSH_KNOWN_HOSTS", repository.ssh_known_hosts.as_ref())?));
+            // ssh needs a log file, because restic 0.14 can lose ssh's error output if ssh exits quickly.
+            let files = format!("-i {key} -o UserKnownHostsFile={hosts} -E {PRIVATE_DIR}/{SSH_LOG}");
             backend.options.push(format!("--option=sftp.command=ssh {SSH_OPTIONS} {files} -s {destination} sftp"));
-        } else if !location.starts_with('/') {
+        } else if location.starts_with('/') {
+            backend.dir = Some(location.into());
+        } else {
             return Err(invalid("the location is not supported; use s3:…, sftp:… or an absolute path"));
         }
         Ok(backend)
     }
 
-    /// Returns the first 8 KiB of the errors that ssh has reported.
-    pub(crate) fn ssh_errors(&self) -> String {
-        let mut text = [0; 8 << 10];
-        let length = self.ssh_log.as_ref().and_then(|log| log.file.read_at(&mut text, 0).ok()).unwrap_or(0);
-        String::from_utf8_lossy(&text[..length]).into_owned()
-    }
-
-    /// Stores `content` in a file in memory, and returns its path.
-    fn add_file(&mut self, content: &str) -> Result<String, Error> {
-        let file = MemoryFile::new(content.as_bytes())?;
-        let path = file.path.clone();
-        self.files.push(file);
-        Ok(path)
+    /// Adds a file to the sandbox, and returns its path there.
+    fn add_file(&mut self, name: &'static str, content: &str) -> String {
+        self.files.push((name, content.to_owned()));
+        format!("{PRIVATE_DIR}/{name}")
     }
 }
 

@@ -23,6 +23,8 @@ pub(crate) enum Cause {
     Unreachable,
     NoRepository,
     Unreadable,
+    /// Data in the repository is missing or corrupt.
+    Damaged,
     /// The volume changed during the backup, even though the tasks that use it were stopped.
     Changed,
     /// restic refused to save a snapshot without files.
@@ -65,6 +67,26 @@ const PHRASES: &[(Cause, &[&str])] = &[
     (Cause::NoRepository, &["specified bucket does not exist"]),
     (Cause::InvalidSettings, &["bucket name cannot", "bucket name contains"]),
     (Cause::Empty, &["snapshot is empty"]),
+    (
+        Cause::Damaged,
+        &[
+            "missing from the repository",
+            "packs from index missing",
+            "does not match real size",
+            "does not match calculated size",
+            "index is not complete",
+            "data seems to be missing",
+            "not found in repository",
+            "not found in the repository index",
+            "not found in index",
+            "unknown blob",
+            "ciphertext verification failed",
+            "invalid data returned",
+            "could be damaged",
+            "wrong data returned",
+            "file is too short",
+        ],
+    ),
 ];
 
 /// A failed restic command.
@@ -92,6 +114,9 @@ impl Cause {
             None if has(&"save(") && has(&"ssh_fx_failure") => Cause::RepositoryFull,
             None if has(&"unable to open config file") && ["no such file", "not exist"].iter().any(has) => {
                 Cause::NoRepository
+            }
+            None if has(&"load(<data/") && ["no such file", "not exist", "unexpected eof"].iter().any(has) => {
+                Cause::Damaged
             }
             None => Cause::Other,
         }
@@ -126,6 +151,12 @@ impl Error {
         let error = error.into();
         let cause = if error.kind() == std::io::ErrorKind::StorageFull { Cause::LocalDiskFull } else { Cause::Other };
         Error::outside_restic(cause, format!("failed to {action}: {error}"))
+    }
+
+    /// Returns the error for a failed system call on the directory of a local repository.
+    pub(crate) fn of_repository_dir(error: &std::io::Error) -> Error {
+        let is_full = matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded);
+        Error::new(if is_full { Cause::RepositoryFull } else { Cause::NotWritable }, error.to_string())
     }
 
     /// Returns the failure to report to the user. It contains none of the repository's credentials.
@@ -178,6 +209,10 @@ impl Error {
             Cause::Unreadable => format!(
                 "the backup is incomplete because a file could not be read ({detail}); check the file and the disk"
             ),
+            Cause::Damaged => format!(
+                "{at} is damaged ({detail}); run `restic check --read-data`, repair the repository or set a new one, \
+                 and take a new backup"
+            ),
             Cause::Changed => "the volume changed during the backup although its tasks were stopped; stop the other \
                  containers and processes that write to it, and try again"
                 .to_owned(),
@@ -185,7 +220,13 @@ impl Error {
             Cause::Empty | Cause::Other => format!("restic failed on {at}: {detail}"),
         };
         let retryable = matches!(self.cause, Cause::Unreachable | Cause::Locked);
-        VolumeFailure { message, retryable, repository_full: self.cause == Cause::RepositoryFull }
+        VolumeFailure {
+            message,
+            retryable,
+            repository_full: self.cause == Cause::RepositoryFull,
+            repository_damaged: matches!(self.cause, Cause::Damaged | Cause::NoRepository),
+            repository_locked: self.cause == Cause::Locked,
+        }
     }
 }
 
@@ -207,7 +248,14 @@ mod tests {
             ("Fatal: write /cache/tmp/restic-temp-pack-1: no space left on device", Cause::LocalDiskFull),
             ("subprocess ssh: backup@host: Permission denied (publickey).", Cause::SshKey),
             ("Stat(<config/>) returned error: The specified bucket does not exist", Cause::NoRepository),
-            ("Fatal: invalid data returned", Cause::Other),
+            ("Fatal: packs from index missing in repo", Cause::Damaged),
+            (
+                "Load(<data/b8>, 31, 0) returned error, retrying after 1s: The specified key does not exist.",
+                Cause::Damaged,
+            ),
+            ("Load(<data/b8>, 31, 0) returned error, retrying after 1s: ReadFull: unexpected EOF", Cause::Damaged),
+            ("Load(<lock/b8>, 0, 0) returned error, retrying after 1s: no such file or directory", Cause::Other),
+            ("Fatal: invalid id", Cause::Other),
         ] {
             assert_eq!(Cause::of_line(line, "/cache"), cause, "{line}");
         }

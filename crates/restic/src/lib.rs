@@ -4,7 +4,8 @@
 //! volume's content is at the root of its snapshot. The snapshot's host name is the swarm's ID. Its tags are
 //! `swarmlite` and either `volume=NAME` or `swarm-state`.
 //!
-//! **Must never** put a credential on a command line or a disk, or list an incomplete snapshot as restorable.
+//! **Must never** put a credential on a command line or a disk, list an incomplete snapshot as restorable, or run
+//! restic outside its sandbox.
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +14,10 @@ mod directory;
 mod error;
 mod output;
 mod process;
+mod reserve;
+mod sandbox;
 mod snapshot;
+mod version;
 
 use backend::MemoryFile;
 use directory::Root;
@@ -28,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+use version::Version;
 
 /// The name of the file in a snapshot of the swarm's state.
 const STATE_FILE: &str = "swarm.bak";
@@ -101,7 +106,7 @@ impl Restic {
         result.await.map_err(|error| error.into_failure(repository))
     }
 
-    /// Backs up `data` as the file `swarm.bak`, in a single pass.
+    /// Backs up `data` as the file `swarm.bak`, in a single pass, and reads the backup to verify it.
     pub async fn backup_bytes(
         &self,
         repository: &BackupRepository,
@@ -113,6 +118,7 @@ impl Restic {
             open(&session, &options).await?;
             let tags = [format!("{BYTES}{}", data.len()), format!("{APPARENT_BYTES}{}", data.len())];
             let id = save_file(&session, &options, &tags, STATE_FILE, data).await?;
+            read_back(&session, &id).await?;
             saved_backup(&session, &options.subject, &id).await
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
@@ -127,7 +133,7 @@ impl Restic {
     ) -> Result<Vec<BackupInfo>, VolumeFailure> {
         let result = async {
             let session = self.session(repository)?;
-            let size = if restores_sparse_files(&session).await? { BYTES } else { APPARENT_BYTES };
+            let size = if version(&session).await?.restores_sparse_files() { BYTES } else { APPARENT_BYTES };
             let all = snapshots(&session, subject).await?;
             Ok(all.iter().filter(|snapshot| snapshot.is_complete).map(|snapshot| snapshot.info(size)).collect())
         };
@@ -147,14 +153,15 @@ impl Restic {
             // A restore takes no lock, so a concurrent prune can move data that the restore is about to read. The next
             // attempt finds the data in its new location.
             let may_have_moved = ["no such file", "not exist"].iter().any(|phrase| error.detail.contains(phrase));
-            let is_retryable = error.cause == Cause::Other && may_have_moved;
+            let is_retryable = error.cause == Cause::Damaged || error.cause == Cause::Other && may_have_moved;
             let failure = error.into_failure(repository);
             VolumeFailure { retryable: failure.retryable || is_retryable, ..failure }
         })
     }
 
     /// Applies `retention` to the backups of `subject` that `swarm` took. Preliminary backups are always deleted.
-    /// Afterward, this deletes the data that no backup uses, including partial uploads.
+    /// Afterward, this deletes the data that no backup uses, including partial uploads. Fails without applying
+    /// `retention` if a file that any backup needs is missing from the repository or has the wrong size.
     pub async fn expire(
         &self,
         repository: &BackupRepository,
@@ -162,11 +169,36 @@ impl Restic {
         swarm: &ClusterId,
         retention: BackupRetention,
     ) -> Result<(), VolumeFailure> {
-        let result = async { expire(&self.session(repository)?, subject, swarm, retention).await };
+        let result = async {
+            let session = self.session(repository)?;
+            match (expire(&session, subject, swarm, retention).await, session.repository_dir()) {
+                (Err(error), Some(dir)) if error.cause == Cause::RepositoryFull => {
+                    on_directory("free the reserved space in", dir, reserve::release).await?;
+                    expire(&session, subject, swarm, retention).await
+                }
+                (result, _) => result,
+            }
+        };
         result.await.map_err(|error| error.into_failure(repository))
     }
 
-    fn session(&self, repository: &BackupRepository) -> Result<Session<'_>, Error> {
+    /// Downloads and decrypts the latest backup of `subject` that `swarm` took, and discards the data.
+    pub async fn verify(
+        &self,
+        repository: &BackupRepository,
+        subject: &Subject,
+        swarm: &ClusterId,
+    ) -> Result<(), VolumeFailure> {
+        let result = async {
+            let session = self.session(repository)?;
+            let all = snapshots(&session, subject).await?;
+            let latest = all.iter().rfind(|snapshot| snapshot.is_complete && snapshot.hostname == swarm.as_str());
+            read_back(&session, &latest.ok_or_else(|| Error::new(Cause::Damaged, "the backup is missing"))?.id).await
+        };
+        result.await.map_err(|error: Error| error.into_failure(repository))
+    }
+
+    fn session(&self, repository: &BackupRepository) -> Result<Session, Error> {
         Session::new(repository, &self.cache_dir)
     }
 }
@@ -184,7 +216,7 @@ impl Subject {
 }
 
 async fn backup(
-    session: &Session<'_>,
+    session: &Session,
     options: &BackupOptions,
     dir: &Path,
     progress: &AtomicU64,
@@ -255,18 +287,24 @@ async fn backup(
 }
 
 /// Returns the snapshots of the backup's subject. Creates the repository if it is missing and the options allow that.
-async fn open(session: &Session<'_>, options: &BackupOptions) -> Result<Vec<Snapshot>, Error> {
-    match snapshots(session, &options.subject).await {
+async fn open(session: &Session, options: &BackupOptions) -> Result<Vec<Snapshot>, Error> {
+    version(session).await?.require_supported()?;
+    let listed = match snapshots(session, &options.subject).await {
         Err(error) if error.cause == Cause::NoRepository && options.create_repository => {
             session.run(&["init"], Settings::default()).await.map(|_| Vec::new())
         }
         listed => listed,
+    }?;
+    if let Some(dir) = session.repository_dir() {
+        // A backup does not need the reserve, and reports a repository that is full or read-only itself.
+        drop(on_directory("reserve space in", dir, reserve::create).await);
     }
+    Ok(listed)
 }
 
 /// Runs `restic backup` with the arguments `source`, and returns the snapshot's ID, which restic 0.14 abbreviates.
 async fn save(
-    session: &Session<'_>,
+    session: &Session,
     options: &BackupOptions,
     tags: &[String],
     source: &[&str],
@@ -285,7 +323,7 @@ async fn save(
 
 /// Saves a snapshot that contains one file.
 async fn save_file(
-    session: &Session<'_>,
+    session: &Session,
     options: &BackupOptions,
     tags: &[String],
     name: &str,
@@ -297,21 +335,21 @@ async fn save_file(
 }
 
 /// Returns all snapshots of a subject, oldest first.
-async fn snapshots(session: &Session<'_>, subject: &Subject) -> Result<Vec<Snapshot>, Error> {
+async fn snapshots(session: &Session, subject: &Subject) -> Result<Vec<Snapshot>, Error> {
     let args = ["snapshots", "--json", "--no-lock", &subject.tag_option()];
     Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
 }
 
 /// Returns the backup that was just saved with this ID. Also checks that the backup is marked as complete, because
 /// `restic tag` exits with 0 even if it fails to remove the `PRELIMINARY` tag.
-async fn saved_backup(session: &Session<'_>, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
+async fn saved_backup(session: &Session, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
     let saved = snapshots(session, subject).await?.into_iter().find(|s| s.is_complete && s.has_id(id));
     let incomplete = || Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again"));
     Ok(saved.ok_or_else(incomplete)?.info(BYTES))
 }
 
 /// Restores without a lock, so that it works on a full or read-only repository and does not block backups.
-async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU64) -> Result<(), Error> {
+async fn restore(session: &Session, id: &str, dir: &Path, progress: &AtomicU64) -> Result<(), Error> {
     let mut snapshot = None;
     // Try a lookup by ID first, because it is fast. Listing all snapshots is necessary in two cases: if only a separate
     // snapshot marks the backup as complete (see `CONFIRMS`), or if a change of tags has given the backup a new ID.
@@ -329,7 +367,7 @@ async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU
     })?;
     if !snapshot.has(EMPTY) {
         let mut args = vec!["restore", "--json", "--no-lock", "--target=.", snapshot.id.as_str()];
-        args.extend(restores_sparse_files(session).await?.then_some("--sparse"));
+        args.extend(version(session).await?.restores_sparse_files().then_some("--sparse"));
         session.run(&args, Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() }).await?;
     }
     progress.fetch_max(snapshot.number(BYTES).unwrap_or(0), Ordering::Relaxed);
@@ -341,13 +379,18 @@ async fn restore(session: &Session<'_>, id: &str, dir: &Path, progress: &AtomicU
     .await
 }
 
-/// Returns true if restic has the option `--sparse`, which version 0.15 added.
-async fn restores_sparse_files(session: &Session<'_>) -> Result<bool, Error> {
-    Ok(!session.run(&["version"], Settings::default()).await?.starts_with("restic 0.14."))
+async fn version(session: &Session) -> Result<Version, Error> {
+    session.run(&["version"], Settings::default()).await.map(Version)
+}
+
+/// Reads a whole snapshot from the repository itself. The cache could hide a damaged file.
+async fn read_back(session: &Session, id: &str) -> Result<(), Error> {
+    let settings = Settings { discards_output: true, ..Settings::default() };
+    session.run(&["dump", "--no-lock", "--no-cache", "--", id, "/"], settings).await.map(drop)
 }
 
 async fn expire(
-    session: &Session<'_>,
+    session: &Session,
     subject: &Subject,
     swarm: &ClusterId,
     retention: BackupRetention,
@@ -384,6 +427,8 @@ async fn expire(
 
     // Skip `forget` if there is only one snapshot, because every policy keeps the latest.
     if retention != BackupRetention::default() && all.len() > 1 {
+        // If the latest backup has lost data, an earlier one may be the only one that can be restored.
+        run_with_lock(session, &["prune", "--dry-run"], settings).await?;
         let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
         let periods = [
             ("last", last),
@@ -412,7 +457,7 @@ async fn expire(
 
 /// Runs a command that locks the repository. If the repository is already locked, removes stale locks and waits for
 /// active locks to be released.
-async fn run_with_lock(session: &Session<'_>, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
+async fn run_with_lock(session: &Session, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match session.run(args, settings).await {

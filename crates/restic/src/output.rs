@@ -67,7 +67,7 @@ impl Output {
             }
             Some("archival") => match Cause::of_line(text, cache_dir) {
                 // restic reports a failed upload as an error of the file that it was reading.
-                cause @ (Cause::LocalDiskFull | Cause::RepositoryFull) => Error::new(cause, text),
+                cause @ (Cause::LocalDiskFull | Cause::RepositoryFull | Cause::Damaged) => Error::new(cause, text),
                 _ => match message["error"]["Err"].as_i64().and_then(|code| i32::try_from(code).ok()) {
                     Some(code) => {
                         Error::new(Cause::Unreadable, format!("{item}: {}", std::io::Error::from_raw_os_error(code)))
@@ -75,11 +75,17 @@ impl Output {
                     None => Error::new(Cause::Unreadable, text),
                 },
             },
-            // This error is about a local file that is being restored, not about the repository.
+            // This error is about a file that is being restored.
             during if during == Some("restore") || text.starts_with("ignoring error for ") => {
-                let is_full = Cause::of_line(text, cache_dir) == Cause::RepositoryFull;
+                // The file's name is part of the text, and must not pass for a report of damage.
+                let reason = text.split_once(": ").map_or(text, |(_, reason)| reason);
+                let cause = match Cause::of_line(reason, cache_dir) {
+                    Cause::RepositoryFull => Cause::LocalDiskFull,
+                    Cause::Damaged => Cause::Damaged,
+                    _ => Cause::Other,
+                };
                 let detail = text.strip_prefix("ignoring error for ").unwrap_or(text);
-                Error::new(if is_full { Cause::LocalDiskFull } else { Cause::Other }, detail)
+                Error::new(cause, detail)
             }
             _ => Error::new(Cause::of_line(text, cache_dir), text),
         };
@@ -99,7 +105,8 @@ impl Output {
             (_, Some(error)) if error.cause == Cause::Unreadable || self.has_missed_snapshots => Err(error),
             (Some(0), _) => Ok(self.result),
             (Some(EXIT_INCOMPLETE), error)
-                if self.has_vanished_files && error.as_ref().is_none_or(|error| !error.cause.is_fatal()) =>
+                if self.has_vanished_files
+                    && error.as_ref().is_none_or(|error| !error.cause.is_fatal() && error.cause != Cause::Damaged) =>
             {
                 Ok(self.result)
             }

@@ -3,18 +3,21 @@
 use crate::backend::{Backend, MemoryFile};
 use crate::error::{Cause, Error};
 use crate::output::Output;
+use crate::sandbox::{self, Access, Sandbox};
 use rustix::process::{Pid, Signal};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::fs::File;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 /// A command is treated as failed after this long without CPU or I/O activity.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The shorter idle timeout that applies after a command has reported a network error.
+/// The shorter idle timeout that applies after a command has reported a network error or missing data.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a command's activity is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +29,12 @@ const ACTIVE_TICKS_MIN: u64 = 3;
 const STDOUT_LINE_BYTES_MAX: usize = 64 << 20;
 /// The length at which a line of error output is split.
 const STDERR_LINE_BYTES_MAX: usize = 64 << 10;
+
+/// The capabilities with which restic accesses a repository and its cache.
+const CAPABILITIES: &str = "--bounding-set=-all,+dac_override,+fowner";
+/// The capabilities with which restic reads or writes a volume. `sys_admin` gives access to the `trusted.*` extended
+/// attributes, which a backup would otherwise omit silently.
+const VOLUME_CAPABILITIES: &str = "--bounding-set=-all,+dac_override,+fowner,+chown,+fsetid,+mknod,+setfcap,+sys_admin";
 
 /// The variables that restic inherits from the daemon.
 const INHERITED: [&str; 9] = [
@@ -40,7 +49,8 @@ const INHERITED: [&str; 9] = [
     "SSL_CERT_DIR",
 ];
 
-/// The shell script that starts restic, in a new session. Its arguments are the input file and restic's arguments.
+/// The shell script that starts restic, in a new session. Its arguments are the input file, `keep` or `discard` for the
+/// standard output, and the command that enters the sandbox and runs restic.
 ///
 /// A background shell waits until the script's standard input is closed, which happens when the daemon drops the
 /// command or is killed. The shell then sends SIGINT, so that restic can remove its repository lock. Five seconds
@@ -51,27 +61,42 @@ exec 3<&0 4</proc/self/fd/1 5</proc/self/fd/2
 (read -r line <&3; kill -s INT $$; sleep 5; kill -s KILL 0) >/dev/null 2>&1 &
 { echo 0 >/proc/self/oom_score_adj; } 2>/dev/null
 input=$1
-shift
-exec nice -n 10 restic "$@" <"$input" 3<&- 4<&- 5<&-
+if [ "$2" = discard ]; then exec >/dev/null; fi
+shift 2
+exec nice -n 10 "$@" <"$input" 3<&- 4<&- 5<&-
 "#;
 
 /// A repository, and the local directory for restic's cache and temporary files.
-pub(crate) struct Session<'a> {
+pub(crate) struct Session {
     backend: Backend,
-    cache_dir: &'a Path,
+    cache_dir: PathBuf,
 }
 
 /// The optional settings of a command.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Settings<'a> {
-    /// The working directory.
+    /// The volume, which is the working directory. Only `restore` can write to it.
     pub(crate) dir: Option<&'a Path>,
     /// The standard input.
     pub(crate) input: Option<&'a MemoryFile>,
     /// Receives the number of bytes processed.
     pub(crate) progress: Option<&'a AtomicU64>,
+    /// Whether the standard output is file content that nobody needs.
+    pub(crate) discards_output: bool,
     /// Replaces [`IDLE_TIMEOUT`].
     pub(crate) idle_timeout: Option<Duration>,
+}
+
+/// A command that is ready to start.
+struct Launch {
+    /// The launcher, without the program that it runs.
+    command: Command,
+    /// restic's arguments.
+    args: Vec<String>,
+    sandbox: Sandbox,
+    volume: Option<(PathBuf, Access)>,
+    repository: Option<(PathBuf, Access)>,
+    creates_repository: bool,
 }
 
 /// The resources that a process has used since it started.
@@ -92,21 +117,26 @@ struct Lines<R> {
 
 // === impl Session ===
 
-impl<'a> Session<'a> {
-    pub(crate) fn new(repository: &model::BackupRepository, cache_dir: &'a Path) -> Result<Session<'a>, Error> {
+impl Session {
+    pub(crate) fn new(repository: &model::BackupRepository, cache_dir: &Path) -> Result<Session, Error> {
         let backend = Backend::new(repository)?;
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        if !std::env::split_paths(&path).any(|dir| dir.join("restic").is_file()) {
+        if sandbox::find_program("restic").is_none() {
             return Err(Error::new(Cause::NotInstalled, ""));
         }
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(cache_dir.join("tmp"));
-        created.map_err(|error| Error::local(&format!("create {}", cache_dir.display()), error))?;
+        let created = created.and_then(|()| cache_dir.canonicalize());
+        let cache_dir = created.map_err(|error| Error::local(&format!("create {}", cache_dir.display()), error))?;
         Ok(Session { backend, cache_dir })
+    }
+
+    /// Returns the repository's directory, if it is on this node.
+    pub(crate) fn repository_dir(&self) -> Option<&Path> {
+        self.backend.dir.as_deref()
     }
 
     /// Runs restic, and returns the last line of its standard output that is not a progress message.
     pub(crate) async fn run(&self, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
-        let mut child = self.command(args, settings).spawn().map_err(|error| Error::local("run setsid", error))?;
+        let (mut child, ssh_log) = self.start(args, settings).await?;
         // Closing this pipe stops restic. Take the pipe out of `child`, because `Child::wait` closes the child's stdin.
         let mut lifeline = child.stdin.take();
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
@@ -140,13 +170,14 @@ impl<'a> Session<'a> {
                     if activity.exceeds(previous) {
                         active_at = Instant::now();
                     }
-                    let network_error = output.error.as_ref().filter(|error| error.cause == Cause::Unreachable);
-                    let usual = if network_error.is_some() { RETRY_TIMEOUT } else { IDLE_TIMEOUT };
+                    let is_retried = |cause: &Cause| matches!(cause, Cause::Unreachable | Cause::Damaged);
+                    let retried = output.error.as_ref().map(|error| error.cause).filter(is_retried);
+                    let usual = if retried.is_some() { RETRY_TIMEOUT } else { IDLE_TIMEOUT };
                     let timeout = settings.idle_timeout.unwrap_or(usual);
                     if active_at.elapsed() >= timeout {
                         let silence = format!("no response for {} seconds", timeout.as_secs());
                         let detail = output.error.as_ref().map_or(silence, |error| error.detail.clone());
-                        return Err(failure.unwrap_or(Error::new(Cause::Unreachable, detail)));
+                        return Err(failure.unwrap_or(Error::new(retried.unwrap_or(Cause::Unreachable), detail)));
                     }
                 }
             }
@@ -165,7 +196,9 @@ impl<'a> Session<'a> {
         // Ends the launcher's background shell, and ssh if restic left it running.
         let _ = rustix::process::kill_process_group(pid, Signal::KILL);
         drop(lifeline);
-        for line in self.backend.ssh_errors().lines() {
+        let mut text = vec![0; 8 << 10];
+        let length = ssh_log.read_at(&mut text, 0).unwrap_or(0);
+        for line in String::from_utf8_lossy(&text[..length]).lines() {
             output.add_stderr(line, &cache_dir);
         }
         match failure {
@@ -174,17 +207,81 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn command(&self, args: &[&str], settings: Settings<'_>) -> tokio::process::Command {
+    /// Starts restic in its sandbox. Also returns ssh's log.
+    async fn start(&self, args: &[&str], settings: Settings<'_>) -> Result<(Child, File), Error> {
         let input = settings.input.map_or("/dev/null", |file| &file.path);
-        let mut command = tokio::process::Command::new("setsid");
-        command.args(["sh", "-c", LAUNCHER, "sh", input]).args(&self.backend.options).args(args);
+        let mut command = Command::new("setsid");
+        command.args(["sh", "-c", LAUNCHER, "sh", input, if settings.discards_output { "discard" } else { "keep" }]);
         command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.envs(self.backend.environment.iter().map(|(name, value)| (name, value)));
-        command.env("RESTIC_CACHE_DIR", self.cache_dir).env("TMPDIR", self.cache_dir.join("tmp"));
-        command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1");
-        command.current_dir(settings.dir.unwrap_or(Path::new("/")));
+        command.env("RESTIC_CACHE_DIR", &self.cache_dir).env("TMPDIR", self.cache_dir.join("tmp"));
+        command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1").current_dir("/");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command
+
+        let volume_access = if args.first() == Some(&"restore") { Access::Write } else { Access::Read };
+        let repository_access = if args.contains(&"--no-lock") { Access::Read } else { Access::Write };
+        let launch = Launch {
+            command,
+            args: self.backend.options.iter().cloned().chain(args.iter().map(|arg| (*arg).to_owned())).collect(),
+            sandbox: Sandbox { cache_dir: self.cache_dir.clone(), dirs: Vec::new(), files: self.backend.files.clone() },
+            volume: settings.dir.map(|dir| (dir.to_owned(), volume_access)),
+            repository: self.backend.dir.clone().map(|dir| (dir, repository_access)),
+            creates_repository: args == ["init"],
+        };
+        // The thread changes its mount namespace, so it cannot come from a pool. If nobody receives the child, dropping
+        // it closes its standard input, which stops restic.
+        let (runtime, (sender, started)) = (tokio::runtime::Handle::current(), tokio::sync::oneshot::channel());
+        let thread = std::thread::Builder::new().name("restic".into()).spawn(move || {
+            let _runtime = runtime.enter();
+            drop(sender.send(launch.run()));
+        });
+        thread.map_err(|error| Error::local("start a thread for restic", error))?;
+        match tokio::time::timeout(IDLE_TIMEOUT, started).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(Error::outside_restic(Cause::Other, "internal error: the thread for restic failed")),
+            Err(_) => Err(Error::new(Cause::Unreachable, "a file system does not respond")),
+        }
+    }
+}
+
+// === impl Launch ===
+
+impl Launch {
+    /// Builds the sandbox and starts the command. The calling thread must exit afterward.
+    fn run(mut self) -> Result<(Child, File), Error> {
+        let mut working_dir = PathBuf::from("/");
+        if let Some((dir, access)) = &self.volume {
+            let resolved = dir.canonicalize();
+            working_dir = resolved.map_err(|error| Error::local(&format!("open {}", dir.display()), error))?;
+            self.sandbox.dirs.push((working_dir.clone(), *access));
+        }
+        if let Some((dir, access)) = &self.repository {
+            if self.creates_repository {
+                let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+                created.map_err(|error| Error::of_repository_dir(&error))?;
+            }
+            // Reading the directory triggers an automount, which must happen before the mounts are copied.
+            match dir.read_dir().and_then(|_| dir.canonicalize()) {
+                Ok(dir) => {
+                    self.command.env("RESTIC_REPOSITORY", &dir);
+                    self.sandbox.dirs.push((dir, *access));
+                }
+                // restic reports the missing repository if the command needs it.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) => return Err(Error::of_repository_dir(&error)),
+            }
+        }
+        let log = self.sandbox.build().map_err(|error| {
+            let detail = format!(
+                "failed to confine restic to a mount namespace: {error}; run the daemon as root, with the capability \
+                 CAP_SYS_ADMIN"
+            );
+            Error::outside_restic(Cause::Other, detail)
+        })?;
+        let capabilities = if self.volume.is_some() { VOLUME_CAPABILITIES } else { CAPABILITIES };
+        self.command.args(["unshare", "--root"]).arg(&self.sandbox.cache_dir).arg("--wd").arg(working_dir);
+        self.command.args(["setpriv", "--no-new-privs", "--inh-caps=-all", capabilities, "restic"]).args(&self.args);
+        Ok((self.command.spawn().map_err(|error| Error::local("run setsid", error))?, log))
     }
 }
 

@@ -144,7 +144,7 @@ async fn restore_returns_the_content_and_the_root_directory() {
 }
 
 #[tokio::test]
-#[ignore = "requires restic"]
+#[ignore = "requires restic and root"]
 async fn empty_volume_is_restored_and_wrong_settings_are_explained() {
     let mut f = Fixture::new();
     assert_fails(f.backup(BackupOptions { create_repository: false, ..options(1) }).await, "is shared storage");
@@ -157,7 +157,7 @@ async fn empty_volume_is_restored_and_wrong_settings_are_explained() {
 }
 
 #[tokio::test]
-#[ignore = "requires restic"]
+#[ignore = "requires restic and root"]
 async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
     let f = Fixture::new();
     f.sh("echo old >data/old; touch -d 2020-01-01 data/old; echo new >data/new");
@@ -198,7 +198,7 @@ async fn incomplete_backup_is_not_listed() {
 }
 
 #[tokio::test]
-#[ignore = "requires restic"]
+#[ignore = "requires restic and root"]
 async fn stopped_backup_of_a_changing_volume_is_not_listed() {
     let f = Fixture::new();
     f.sh("echo a >data/file");
@@ -230,7 +230,7 @@ async fn full_repository_is_reported_and_pruned() {
 }
 
 #[tokio::test]
-#[ignore = "requires restic"]
+#[ignore = "requires restic and root"]
 async fn backup_succeeds_while_another_process_holds_a_lock() {
     let f = Fixture::new();
     f.sh("restic init; echo a >data/file");
@@ -261,7 +261,7 @@ async fn full_local_disk_is_reported() {
 }
 
 #[tokio::test]
-#[ignore = "requires restic"]
+#[ignore = "requires restic and root"]
 async fn unreachable_repository_is_reported() {
     let mut f = Fixture::new();
     f.repository.location = format!("s3:http://127.0.0.1:{}/bucket", free_port());
@@ -309,4 +309,95 @@ async fn sftp_checks_keys_and_a_dropped_backup_removes_its_lock() {
         () = wait_until("restic reads", || progress.load(Ordering::Relaxed) > 0) => assert_eq!(f.locks(), 1),
     }
     wait_until("the lock is removed", || f.locks() == 0).await;
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn restore_cannot_write_through_a_link_or_into_a_device() {
+    let f = Fixture::new();
+    f.sh("mkdir data/dir outside; echo a >data/dir/file");
+    let backup = f.backup(options(1)).await.unwrap();
+    // restic 0.14 writes through whatever has the name already, as it does for a snapshot with duplicate names.
+    for target in ["outside", "repository"] {
+        f.sh(&format!("rm -rf restored; mkdir restored; ln -s \"$PWD/{target}\" restored/dir"));
+        drop(f.restore(&backup).await);
+        assert!(!f.path(target).join("file").exists(), "{target}");
+    }
+    // The device is /dev/null. A restore either fails to open it, or replaces it with the file.
+    f.sh("rm -rf restored; mkdir -p restored/dir; mknod restored/dir/file c 1 3");
+    assert!(f.restore(&backup).await.is_err() || f.path("restored/dir/file").is_file());
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn backup_sees_only_the_volume_the_cache_and_the_repository() {
+    let mut f = Fixture::new();
+    f.sh("echo a >outside; mkdir real; ln -s real repository; truncate -s 1T data/large");
+    f.repository.location += "/";
+    let _mount = f.mount_tmpfs("data/mounted");
+    let (data, progress) = (f.path("data"), AtomicU64::new(0));
+    tokio::select! {
+        biased;
+        result = f.restic.backup(&f.repository, options(1), &data, &progress) => panic!("finished: {result:?}"),
+        () = wait_until("restic reads", || progress.load(Ordering::Relaxed) > 0) => {
+            f.sh(r#"for process in /proc/[0-9]*; do
+                      if [ "$(cat $process/comm)" = restic ] && [ $process/cwd -ef data ]; then root=$process/root; fi
+                    done
+                    test -e "${root:?}$PWD/data/large"; test -e "$root$PWD/real/config"
+                    for path in "$PWD/outside" /etc/shadow /proc /run "$PWD/cache/usr"; do test ! -e "$root$path"; done
+                    for path in /usr "$PWD/data" "$PWD/data/mounted" /; do test ! -w "$root$path"; done"#);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn special_files_and_privileged_attributes_are_restored() {
+    let f = Fixture::new();
+    f.sh("cd data; mknod device c 1 3; echo a >file; chown 70:71 file; chmod 6700 file");
+    rustix::fs::setxattr(f.path("data/file"), "trusted.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
+    let restored = f.restore(&f.backup(options(1)).await.unwrap()).await.unwrap();
+    for name in ["device", "file"] {
+        assert_eq!(metadata(&restored.join(name)), metadata(&f.path("data").join(name)), "{name}");
+    }
+    assert_eq!(rustix::fs::getxattr(restored.join("file"), "trusted.a", &mut [0; 1]), Ok(1));
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn damage_is_reported_and_stops_the_deletion_of_backups() {
+    let f = Fixture::new();
+    let (subject, swarm) = (options(0).subject, swarm("a"));
+    f.sh("echo a >data/small");
+    let intact = f.backup(options(1)).await.unwrap();
+    f.sh("head -c 2M /dev/urandom >data/large");
+    let backup = f.backup(options(2)).await.unwrap();
+    f.restic.verify(&f.repository, &subject, &swarm).await.unwrap();
+
+    let pack = "$(find repository/data -type f -size +1000k)";
+    f.sh(&format!("printf damaged | dd of={pack} bs=1 seek=100 conv=notrunc"));
+    assert!(f.restic.verify(&f.repository, &subject, &swarm).await.unwrap_err().repository_damaged);
+    assert!(f.restore(&backup).await.unwrap_err().repository_damaged);
+
+    f.sh(&format!("rm -r restored {pack}"));
+    assert!(f.restore(&backup).await.unwrap_err().repository_damaged);
+    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
+    assert!(f.restic.expire(&f.repository, &subject, &swarm, retention).await.unwrap_err().repository_damaged);
+    assert_eq!(f.list().await.unwrap(), [intact, backup]);
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn repository_without_any_free_space_is_pruned() {
+    let f = Fixture::new();
+    let _mount = f.mount_tmpfs("repository");
+    f.sh("mount -o remount,size=4m repository; head -c 1M /dev/urandom >data/file");
+    f.backup(options(1)).await.unwrap();
+    f.sh("echo a >data/file");
+    let last = f.backup(options(2)).await.unwrap();
+    f.sh("! cat /dev/zero >repository/filler");
+    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention).await.unwrap();
+    assert_eq!(f.list().await.unwrap(), [last]);
+    f.backup(options(3)).await.unwrap();
 }

@@ -16,6 +16,7 @@ mod error_pages;
 mod fail_closed_tests;
 mod forward_auth;
 mod host;
+mod ignored;
 mod key;
 mod labels;
 mod limits;
@@ -52,6 +53,7 @@ pub use dynamic_config::parse_dynamic_config;
 pub use error_pages::{ErrorBackend, ErrorPages};
 pub use forward_auth::{AUTHENTICATOR_PREFIX, AuthService, ForwardAuth, Resolution};
 pub use host::{Host, HostError};
+pub use ignored::ignored_options;
 pub use labels::{
     PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, read_with_users,
     traefik_labels,

@@ -66,9 +66,12 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.exec.v1.Exec/Relay", RequiredRole::Manager, RpcKind::Streaming),
     // The handler also requires a ticket that was issued for the caller.
     rule("/swarmlite.volume.v1.VolumeData/Connect", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.image.v1.ImageData/Find", RequiredRole::Member, RpcKind::Unary),
+    // The handlers of the next two calls also require that a worker needs the image.
     rule("/swarmlite.image.v1.ImageData/Resolve", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.image.v1.ImageData/GetChunk", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.image.v1.ImageData/Replicate", RequiredRole::Manager, RpcKind::Streaming),
+    rule("/swarmlite.image.v1.ImageData/Release", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.image.v1.ImageData/ListComplete", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.usage.v1.Usage/Report", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.usage.v1.Usage/Forward", RequiredRole::Manager, RpcKind::Unary),

@@ -85,13 +85,60 @@ pub(crate) fn add_default_contexts(tree: &mut Node, directory: &str) {
     }
 }
 
+/// Applies `resolve` to each path in an entry of `build.ssh`, which has the form `ID[=PATH[,PATH…]]`.
+pub(crate) fn map_ssh_paths(entry: &str, resolve: impl Fn(&str) -> String) -> String {
+    entry.split_once('=').map_or_else(|| entry.to_owned(), |(id, paths)| format!("{id}={}", map_paths(paths, resolve)))
+}
+
+fn map_paths(paths: &str, resolve: impl Fn(&str) -> String) -> String {
+    paths
+        .split(',')
+        .map(|path| if path.is_empty() { String::new() } else { resolve(path) })
+        .collect::<Vec<_>>()
+        .join(",")
+}
+
+/// Applies `resolve` to the directory in an entry of `build.cache_from` or `build.cache_to`. Only a cache of the type
+/// `local` has one.
+pub(crate) fn map_cache_path(entry: &str, resolve: impl Fn(&str) -> String) -> String {
+    let is_local = entry.split(',').any(|field| field == "type=local");
+    let map_field = |field: &str| match field.split_once('=') {
+        Some((key @ ("src" | "dest"), path)) if is_local && !path.is_empty() => format!("{key}={}", resolve(path)),
+        _ => field.to_owned(),
+    };
+    entry.split(',').map(map_field).collect::<Vec<_>>().join(",")
+}
+
+/// Replaces a string, or each string of a list.
+fn replace_texts(node: &mut Node, replace: &impl Fn(&str) -> String) {
+    match &mut node.value {
+        Value::Text(text) => *text = replace(text),
+        Value::List(items) => items.iter_mut().for_each(|item| replace_texts(item, replace)),
+        _ => {}
+    }
+}
+
+/// Rebases the paths of a `build` section. The Dockerfile is relative to the context, so it needs no change.
+fn relocate_build(build: &mut Node, directory: &str) {
+    let Value::Map(entries) = &mut build.value else { return };
+    let resolve = |path: &str| rebase(directory, path);
+    for Entry { key, node } in entries {
+        match (key.as_str(), &mut node.value) {
+            ("context", Value::Text(context)) if !is_remote_context(context) => *context = resolve(context),
+            ("ssh", Value::Map(keys)) => {
+                keys.iter_mut().for_each(|key| replace_texts(&mut key.node, &|paths| map_paths(paths, resolve)));
+            }
+            ("ssh", _) => replace_texts(node, &|entry| map_ssh_paths(entry, resolve)),
+            ("cache_from" | "cache_to", _) => replace_texts(node, &|entry| map_cache_path(entry, resolve)),
+            _ => {}
+        }
+    }
+}
+
 /// Rebases a service's paths onto `directory`.
 pub(crate) fn relocate(service: &mut Node, directory: &str) {
-    let context = service.get_mut("build").and_then(|build| build.get_mut("context"));
-    if let Some(Value::Text(context)) = context.map(|node| &mut node.value)
-        && !is_remote_context(context)
-    {
-        *context = rebase(directory, context);
+    if let Some(build) = service.get_mut("build") {
+        relocate_build(build, directory);
     }
     if let Some(files) = service.get_mut("env_file") {
         let files = match &mut files.value {

@@ -92,6 +92,22 @@ impl Snapshot {
         self.nodes().find(|n| (n.manager.is_some() || n.spec.role == model::Role::Manager) && !n.supports_format_4())
     }
 
+    /// Returns true if the state has fields of format 4 that must not be dropped: without them, a manager would delete
+    /// data, restore other data than the user chose, or call damaged backups healthy. The cost is linear in the number
+    /// of tasks.
+    pub fn needs_format_4(&self) -> bool {
+        let depends_on_details = |operation: &Arc<model::VolumeOperation>| {
+            let details = &operation.details;
+            !operation.has_result()
+                && (details.restore_from != model::RestoreFrom::Backup
+                    || !details.awaited.is_empty()
+                    || details.undoes.is_some())
+        };
+        self.cluster().is_some_and(|cluster| cluster.backup_damage.is_some())
+            || self.volume_operations().any(depends_on_details)
+            || self.tasks().any(|task| task.parked.is_some())
+    }
+
     /// Returns the object of this kind with this name. If there are several, returns the one with the lowest ID.
     pub fn named(&self, kind: Kind, name: &str) -> Option<Object> {
         self.get(self.id_named(kind, name)?)

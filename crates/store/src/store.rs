@@ -104,11 +104,15 @@ impl Store {
 
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
-        let format = if snapshot.networks().len() == 0 { FORMAT_WITH_NETWORKS - 1 } else { FORMAT_WITH_NETWORKS };
-        let format = if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() == 0 {
-            format
-        } else {
+        // The oldest format that can hold the state, so that managers of earlier releases can install the snapshot.
+        let format = if snapshot.needs_format_4() && snapshot.manager_before_format_4().is_none() {
+            4
+        } else if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() > 0 {
             FORMAT_WITH_VOLUMES
+        } else if snapshot.networks().len() > 0 {
+            FORMAT_WITH_NETWORKS
+        } else {
+            1
         };
         let persisted = PersistedState {
             format,

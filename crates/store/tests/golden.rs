@@ -32,11 +32,12 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 3] {
+fn samples() -> [Sample; 4] {
     [
         Sample { number: 1, transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: 2, transaction: sample::stated::transaction(), objects: sample::stated::objects() },
         Sample { number: 3, transaction: sample::volumes::transaction(), objects: sample::volumes::objects() },
+        Sample { number: 4, transaction: sample::local_data::transaction(), objects: sample::local_data::objects() },
     ]
 }
 
@@ -122,6 +123,16 @@ fn secret_and_config_encoding_is_unchanged() {
 fn snapshot_has_format_3_only_with_volume_records() {
     assert_eq!(snapshot()[8], 1);
     assert_eq!(snapshot_of(sample::volumes::objects())[8], 3);
+}
+
+// Promise: store-old
+#[test]
+fn snapshot_has_format_4_only_if_needed_and_every_manager_reads_it() {
+    assert_eq!(snapshot_of(sample::volumes::objects_with_operation())[8], 3);
+    let mut objects = sample::local_data::objects();
+    assert_eq!(snapshot_of(objects.clone())[8], 4);
+    objects.push(sample::node().into());
+    assert_eq!(snapshot_of(objects)[8], 3);
 }
 
 #[test]

@@ -55,6 +55,9 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("chaos", "faults in real processes on a real Docker Engine", Foreground, 15, |c| {
         end_to_end(c, "chaos", &skip(SLOW_CHAOS_TESTS))
     }),
+    step("volumes-basic", "a real move, backup and restore of a small volume", Foreground, 5, |c| {
+        on_hosts(c, "volumes", BASIC_VOLUME_TESTS)
+    }),
     step("unit", "unit and integration tests of all crates", Foreground, 35, unit),
     step("power-cut", "no acknowledged write is lost in 20 power cuts", Foreground, 10, power_cut),
     step("sim-fleet", "a manager with 50 simulated nodes loses a zone", Foreground, 3, simulation::fleet),
@@ -76,9 +79,11 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("chaos-slow", "faults under traffic and during key rotations", Foreground, 15, |c| {
         end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
     }),
-    step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, |c| on_hosts(c, "volumes")),
+    step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, |c| {
+        on_hosts(c, "volumes", &skip(BASIC_VOLUME_TESTS))
+    }),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
-        on_hosts(c, "operations")
+        on_hosts(c, "operations", &[])
     }),
     step("newer-engine", "the newest Docker Engine in Debian", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
@@ -95,6 +100,8 @@ pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bug
 const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
 /// The chaos tests that run only with `--all`. All others run by default.
 const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
+/// The volume tests that run by default. All others run only with `--all`.
+const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
 const MIGRATE_TESTS: &[&str] = &["migrate::"];
 
@@ -157,10 +164,11 @@ fn end_to_end(context: Context, target: &str, filters: &[&str]) -> StepResult {
 }
 
 /// Runs a test target whose nodes start their own engines, so Docker only has to be installed.
-fn on_hosts(context: Context, target: &str) -> StepResult {
+fn on_hosts(context: Context, target: &str, filters: &[&str]) -> StepResult {
     let mut command = context.test_command(target)?;
     docker::ensure_installed().map_err(Outcome::failed)?;
-    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args(target)), None, false)))
+    command.args(end_to_end::test_args(target)).args(filters);
+    Ok(context.tests(end_to_end::set_test_env(&mut command, None, false)))
 }
 
 /// Returns the libtest arguments that skip the tests matching `filters`.

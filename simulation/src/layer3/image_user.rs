@@ -1,4 +1,4 @@
-//! A simulated user that pushes tiny images while faults are injected. It also checks invariant S44 of
+//! A simulated user that pushes and removes tiny images while faults are injected. It also checks invariant S44 of
 //! `docs/internals/specification.md`: a push is acknowledged only after a majority of the managers has stored the
 //! image's chunks, and managers keep those chunks while the image exists.
 
@@ -31,6 +31,7 @@ pub(super) struct ImageUser {
 
 /// A push whose chunks have been uploaded.
 pub(super) struct Push {
+    name: String,
     id: Digest,
     chunks: [Digest; 3],
     stage: Stage,
@@ -49,12 +50,15 @@ enum Stage {
     Checked,
     /// The request failed or its response was lost. The image may still have been recorded.
     Unacknowledged,
+    /// The user has asked to remove the image, so its chunks may be deleted.
+    Removed,
 }
 
 // === impl ImageUser ===
 
 impl ImageUser {
-    /// Pushes a new image to a random manager every few seconds until the faults end.
+    /// Pushes a new image to a random manager every few seconds until the faults end. Some pushes coincide with a
+    /// removal, which starts a garbage collection.
     pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
         while self.run_state.lock().phase == Phase::Bootstrap {
             sleep(Duration::from_millis(100)).await;
@@ -64,11 +68,25 @@ impl ImageUser {
             version += 1;
             let name = format!("pushed:{version}");
             let host = self.rand.pick(&self.managers).expect("a cluster has a manager");
-            let response = self.push(host.ip, &name).await;
+            let (response, ()) = futures::future::join(self.push(host.ip, &name), self.sometimes_remove()).await;
             event!("pusher", "pushes {name} to {}: {}", host.name, response.summary());
             sleep(self.rand.millis(1000, 6000)).await;
         }
         Ok(())
+    }
+
+    async fn sometimes_remove(&self) {
+        let name = {
+            let mut pushes = self.pushes.lock();
+            let last = pushes.last_mut().filter(|push| push.stage == Stage::Checked && self.rand.chance(400));
+            let Some(push) = last else { return };
+            push.stage = Stage::Removed;
+            push.name.clone()
+        };
+        let host = self.rand.pick(&self.managers).expect("a cluster has a manager");
+        sleep(self.rand.millis(0, 100)).await;
+        let response = send_request(host.ip, Method::DELETE, &format!("/swarmlite/images/{name}"), None).await;
+        event!("pusher", "removes {name} on {}: {}", host.name, response.summary());
     }
 
     async fn push(&self, to: IpAddr, name: &str) -> ApiResponse {
@@ -89,6 +107,7 @@ impl ImageUser {
             }
         }
         self.pushes.lock().push(Push {
+            name: name.to_owned(),
             id: digest(&config),
             chunks: chunks.map(digest),
             stage: Stage::Committing,
@@ -110,7 +129,7 @@ impl ImageUser {
         for push in self.pushes.lock().iter_mut() {
             if matches!(push.stage, Stage::Committing | Stage::Acknowledged) {
                 push.memberships.extend(self.managers.iter().filter_map(|host| voters(host)));
-            } else if !is_full {
+            } else if !is_full || push.stage == Stage::Removed {
                 continue;
             }
             for host in &self.managers {
@@ -126,7 +145,7 @@ impl ImageUser {
 
     /// Returns the number of acknowledged pushes that have been checked for a copy on a majority of the managers.
     pub(super) fn checked_pushes(&self) -> usize {
-        self.pushes.lock().iter().filter(|push| push.stage == Stage::Checked).count()
+        self.pushes.lock().iter().filter(|push| matches!(push.stage, Stage::Checked | Stage::Removed)).count()
     }
 }
 

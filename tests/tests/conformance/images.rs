@@ -212,7 +212,9 @@ async fn resume_interrupted_push(manager: &Node, laptop: &Laptop) -> Outcome<Str
     // Kill the command after it has sent 9 MiB. A push has at most 6 MiB in flight, so the manager has stored some
     // chunks by then.
     laptop.kill_after_sending(manager, "image push large:1", LARGE_LAYER_BYTES * 3 / 4).await?;
-    check_lacks(&laptop.swarmlite(manager, "image ls", 0).await?.stdout, "large:1")?;
+    let listed = laptop.swarmlite(manager, "image ls", 0).await?.stdout;
+    check_lacks(&listed, "large:1")?;
+    check_contains(&listed, "<unfinished push: ")?;
     let (output, sent) = laptop.count_sent(manager, "image push large:1").await?;
     if sent >= LARGE_LAYER_BYTES {
         return Err(output.report(&format!("expected only the rest of the layer, but counted {sent} bytes")));

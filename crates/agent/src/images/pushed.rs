@@ -1,36 +1,58 @@
 //! Downloads a pushed image from the managers and loads it into the engine. A pushed image is one that a user uploaded
 //! to the swarm instead of a registry.
 
+use crate::disk;
 use engine::{Engine, EngineError};
-use futures::TryFutureExt as _;
-use images::{Downloader, ImageError, ImagePeer, Manifest};
+use futures::future::{Either, select};
+use images::{Downloader, ImageError, Manifest, UnpackedSizes};
 use model::{Digest, PUSHED_IMAGE_PREFIX};
-use std::sync::Arc;
+use std::pin::pin;
+use std::time::Duration;
 
 /// The maximum number of local images that are searched for reusable layers.
 const MAX_CANDIDATES: usize = 32;
 /// The number of chunks that are downloaded ahead of the engine.
 const READ_AHEAD_CHUNKS: usize = 2;
+/// How long the engine gets to discard a truncated archive.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A failure to load a pushed image.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadError {
+    #[error("failed to download the pushed image: {0}")]
+    Download(#[from] ImageError),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+}
+
+impl From<LoadError> for EngineError {
+    fn from(error: LoadError) -> EngineError {
+        match error {
+            LoadError::Engine(error) => error,
+            LoadError::Download(_) => EngineError::Failed(error.to_string()),
+        }
+    }
+}
 
 /// Loads the image `id` under `name`, and downloads only the layers that the engine lacks.
 pub(super) async fn load(
     engine: &dyn Engine,
-    peers: Vec<Arc<dyn ImagePeer>>,
+    mut downloader: Downloader,
+    sizes: &mut UnpackedSizes,
     id: &Digest,
     name: &str,
-) -> Result<(), EngineError> {
-    let mut downloader = Downloader::new(peers);
-    let manifest = downloader.manifest(id).await.map_err(download_failed)?;
+) -> Result<(), LoadError> {
+    let manifest = downloader.manifest(id).await?;
     let reusable = reusable_layers(engine, &manifest, name).await?;
-    match load_archive(engine, &mut downloader, &manifest, name, reusable).await {
+    match load_archive(engine, &mut downloader, sizes, &manifest, name, reusable).await {
         // Retry with all layers. The omitted layers may have been pruned meanwhile, or the engine's containerd image
         // store may hold them with a different compression.
-        Err(error) if reusable > 0 && !error.is_unavailable() => {
+        Err(LoadError::Engine(error)) if reusable > 0 && !error.is_unavailable() => {
             tracing::info!(
                 image = name,
                 "failed to load only the new layers of a pushed image ({error}); retrying with all layers"
             );
-            load_archive(engine, &mut downloader, &manifest, name, 0).await
+            load_archive(engine, &mut downloader, sizes, &manifest, name, 0).await
         }
         result => result,
     }
@@ -39,20 +61,44 @@ pub(super) async fn load(
 async fn load_archive(
     engine: &dyn Engine,
     downloader: &mut Downloader,
+    sizes: &mut UnpackedSizes,
     manifest: &Manifest,
     name: &str,
     omitted_layers: usize,
-) -> Result<(), EngineError> {
+) -> Result<(), LoadError> {
     let (sender, receiver) = futures::channel::mpsc::channel(READ_AHEAD_CHUNKS);
-    let download = images::write_archive(downloader, manifest, name, omitted_layers, sender).map_err(download_failed);
-    futures::future::try_join(download, engine.image_load(name, receiver)).await?;
-    // Verify the result, because the containerd image store reports a successful load even if layers are missing.
-    match engine.image_layers(name).await? {
-        Some(_) => Ok(()),
-        None => Err(EngineError::Failed(format!(
-            "the engine loaded image {name} but cannot use it: check that the image was built for this node's platform"
-        ))),
+    let check = |bytes| check_space(engine, bytes);
+    let download = pin!(images::write_archive(downloader, manifest, name, omitted_layers, sizes, check, sender));
+    match select(download, engine.image_load(name, receiver)).await {
+        Either::Left((Ok(()), loading)) => loading.await?,
+        Either::Left((Err(error), loading)) => {
+            // Let the engine reach the end of the archive and delete what it has received. The next load can then use
+            // that space.
+            let _ = tokio::time::timeout(DISCARD_TIMEOUT, loading).await;
+            return Err(error.into());
+        }
+        Either::Right((loaded, _)) => loaded?,
     }
+    Ok(())
+}
+
+/// Fails unless the engine can write `bytes` more. Its disks may be one file system or several, so each must have room
+/// for everything. An engine whose disks cannot be measured passes.
+async fn check_space(engine: &dyn Engine, bytes: u64) -> Result<(), ImageError> {
+    for disk in engine.disk_space().await.unwrap_or_default() {
+        let margin = disk::margin_for_loads(disk);
+        if bytes > disk.free_bytes.saturating_sub(margin) {
+            return Err(ImageError::NoSpace(format!(
+                "not enough disk space on this node: the engine needs at least {} MiB to store and unpack the image, \
+                 and has {} MiB free, of which {} MiB must stay free; run `docker system df` on the node to see what \
+                 uses the space",
+                bytes.div_ceil(1 << 20),
+                disk.free_bytes >> 20,
+                margin >> 20
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the number of consecutive layers that the engine already has, starting at the image's base layer.
@@ -75,6 +121,53 @@ async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -
     Ok(most)
 }
 
-fn download_failed(error: ImageError) -> EngineError {
-    EngineError::Failed(format!("failed to download the pushed image: {error}"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use engine::Images as _;
+    use engine::embedded::{EmbeddedEngine, EmbeddedOptions};
+    use images::{BlobHasher, Compression, Hold, ImagePeer, Layer, digest_of};
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    /// A manager with one image. The first chunk is its manifest.
+    struct Manager(Vec<Vec<u8>>);
+
+    #[async_trait::async_trait]
+    impl ImagePeer for Manager {
+        async fn resolve(&self, _: &Digest) -> Result<Digest, ImageError> {
+            Ok(digest_of(&self.0[0]))
+        }
+        async fn chunk(&self, digest: &Digest) -> Result<Bytes, ImageError> {
+            Ok(self.0.iter().find(|chunk| digest_of(chunk) == *digest).unwrap().clone().into())
+        }
+        async fn replicate(&self, _: &Hold) -> Result<(), ImageError> {
+            unreachable!("a node only downloads")
+        }
+        async fn release(&self, _: &Hold, _: bool) -> Result<(), ImageError> {
+            unreachable!("a node only downloads")
+        }
+        async fn complete_images(&self) -> Result<BTreeSet<Digest>, ImageError> {
+            unreachable!("a node only downloads")
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn image_is_loaded_only_if_its_archive_and_its_layers_fit() {
+        let (data, mut hasher, id) = (vec![1; 1 << 20], BlobHasher::default(), digest_of(b"{}"));
+        hasher.add(&data);
+        let layer = Layer { diff_id: digest_of(&data), compression: Compression::Gzip, blob: hasher.finish() };
+        let manifest = Manifest { config: id.clone(), layers: vec![layer] }.encode().unwrap();
+        let manager: Arc<dyn ImagePeer> = Arc::new(Manager(vec![manifest, data, b"{}".to_vec()]));
+        let env = seams::real::env();
+        let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
+        for (free_mib, fits) in [(0, false), (257, false), (258, true)] {
+            engine.set_disk_free_bytes(free_mib << 20);
+            let downloader = Downloader::new(vec![Arc::clone(&manager)]);
+            let loaded = load(&engine, downloader, &mut UnpackedSizes::default(), &id, "web:1").await;
+            assert_eq!(matches!(loaded, Err(LoadError::Download(ImageError::NoSpace(_)))), !fits, "{loaded:?}");
+            assert_eq!(engine.image("web:1").await.unwrap().is_some(), fits);
+        }
+    }
 }

@@ -1,12 +1,16 @@
 //! Readiness and connection draining for tasks that receive connections. The runner waits for the container to listen
 //! on a port before it reports the task as running. Before it stops the container, it waits until no new connections
-//! arrive. Both waits have a time limit.
+//! arrive and the HTTP proxies have finished their requests. All waits have a time limit.
+//!
+//! A proxy keeps a connection to a stopping task open only while a request is in flight on it. The container's socket
+//! table therefore shows the requests of all proxies, on any node, without a message between the nodes.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
 use engine::{ContainerPhase, ContainerState, Health};
-use model::{Attachment, PackedEndpoint, ServiceRecord, Task, TaskState, limits};
+use model::{Attachment, NetworkId, PackedEndpoint, ServiceRecord, Task, TaskState, limits};
 use network::DesiredNetworks;
+use network::balance::node_sources;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,8 +25,10 @@ const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// routes to the container. A shorter period could mistake a gap between connections for the end of the traffic. Such
 /// gaps occur under light load, for example at 50 connections per second across four containers.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Upper limit on draining. Docker always waits this long before it stops a task's container. After this time, the
-/// swarm no longer directs clients to the container, so waiting longer would not help.
+/// How long the proxies must have had no connection to a container. It covers the time in which they learn of the stop.
+const PROXY_QUIET_PERIOD: Duration = Duration::from_millis(100);
+/// Upper limit on waiting for the quiet period. Docker always waits this long before it stops a task's container.
+/// After this time, the swarm no longer directs clients to the container, so waiting longer would not help.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The state of a container's readiness wait and draining.
@@ -41,6 +47,8 @@ struct Drain {
     delay: Duration,
     /// The number of connections that the container has accepted, and when that number last changed.
     accepted: Option<(u64, Instant)>,
+    /// Until when the container keeps running for the requests of the proxies.
+    proxied_until: Option<Instant>,
 }
 
 // === impl Runner ===
@@ -78,9 +86,11 @@ impl Runner {
             since: Instant::now(),
             delay: self.with_desired(|desired| shutdown_delay(task, desired)),
             accepted: None,
+            proxied_until: None,
         };
         let mut drain = self.readiness.drain.unwrap_or_else(first);
-        if !drain.delay.is_zero()
+        let routed = self.with_desired(|desired| routed_network(task, desired));
+        if (!drain.delay.is_zero() || routed.is_some())
             && let Some(sockets) = self.context.engine.sockets(container).await
         {
             if !sockets.listens {
@@ -89,9 +99,18 @@ impl Runner {
             if drain.accepted.is_none_or(|(accepted, _)| accepted != sockets.accepted) {
                 drain.accepted = Some((sockets.accepted, Instant::now()));
             }
+            if let Some(ingress) = routed {
+                let has_requests = !sockets.clients.is_empty()
+                    && !self.with_desired(|desired| node_sources(desired, ingress)).is_disjoint(&sockets.clients);
+                if has_requests || drain.proxied_until.is_none() {
+                    let limit = task.spec.stop_grace_period().saturating_sub(drain.since.elapsed());
+                    drain.proxied_until = Some(Instant::now() + PROXY_QUIET_PERIOD.min(limit));
+                }
+            }
         }
         self.readiness.drain = Some(drain);
-        drain.remaining().min(POLL_INTERVAL)
+        let for_proxies = drain.proxied_until.map(|until| until.saturating_duration_since(Instant::now()));
+        drain.remaining().max(for_proxies.unwrap_or_default()).min(POLL_INTERVAL)
     }
 
     /// Reads a value from the desired network state, or returns the default if there is no state yet.
@@ -124,6 +143,13 @@ fn service<'a>(task: &Task, at: &Attachment, desired: &'a DesiredNetworks) -> Op
 fn publishes(task: &Task, desired: &DesiredNetworks) -> bool {
     let mut services = task.attachments.iter().filter_map(|at| service(task, at, desired));
     services.any(|service| !service.ports.is_empty() || service.has_routes)
+}
+
+/// Returns the network on which proxies reach the task. Returns `None` if its service is gone, has no routes, or has
+/// turned draining off with a shutdown delay of zero.
+fn routed_network<'a>(task: &'a Task, desired: &DesiredNetworks) -> Option<&'a NetworkId> {
+    let drains = |service: &Arc<ServiceRecord>| service.has_routes && service.shutdown_delay != Some(Duration::ZERO);
+    task.attachments.iter().find(|at| service(task, at, desired).is_some_and(drains)).map(|at| &at.network)
 }
 
 /// Returns the minimum time for which a stopping task keeps running. It is zero if the service is gone or has no other

@@ -1,13 +1,15 @@
 //! `/swarmlite/images`: endpoints for pushed images, which the managers store so that the swarm needs no registry.
 //! Clients can push, list and remove such images, and resolve their names to digests.
 
+use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, state::lookup};
 use control::change::image::{self, ImageRejection};
 use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage, errors};
-use images::{ImageError, Repository};
-use model::{Digest, Image, Meta, Platform, image_key};
+use images::{Hold, ImageError, PushStage, Repository};
+use model::{Digest, Image, Meta, Platform, Timestamp, image_key};
+use seams::RandExt as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use std::time::Duration;
 /// How long a client may take to send one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// `GET /swarmlite/images`
+/// `GET /swarmlite/images`. With `unfinished`, it also lists the unfinished pushes on this manager.
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
     let copies = if state.images().len() == 0 { BTreeMap::new() } else { repository(api)?.copies().await };
@@ -35,8 +37,27 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
         services: services.remove(&image.id).unwrap_or_default(),
         copies: copies.values().filter(|complete| complete.contains(&image.id)).count() as u64,
         managers: copies.len() as u64,
+        unfinished: String::new(),
     });
-    Ok(json(&images.collect::<Vec<_>>()))
+    let mut images: Vec<PushedImage> = images.collect();
+    if request.query.is_on("unfinished")
+        && let Ok(repository) = repository(api)
+    {
+        let pushes = repository.unfinished_pushes().await.map_err(failed)?;
+        let now = api.now().since(Timestamp(0));
+        images.extend(pushes.into_iter().map(|push| PushedImage {
+            id: push.id.to_string(),
+            size: push.size,
+            pushed_at: convert::time(Timestamp::from_unix(now.saturating_sub(push.idle_for))),
+            unfinished: match push.stage {
+                PushStage::Uploading => "uploading".into(),
+                PushStage::Interrupted => "interrupted".into(),
+                PushStage::Committing => "committing".into(),
+            },
+            ..PushedImage::default()
+        }));
+    }
+    Ok(json(&images))
 }
 
 /// `POST /swarmlite/images/known-layers`. This is the first request of a push, so it also checks that the swarm
@@ -56,8 +77,10 @@ pub(crate) async fn missing_chunks(api: &Api, mut request: Request) -> Result<Re
 /// `PUT /swarmlite/images/chunks/{digest}`
 pub(crate) async fn upload(api: &Api, mut request: Request, digest: &str) -> Result<Reply, Failure> {
     let digest = digest.parse().map_err(Failure::bad_request)?;
+    let repository = repository(api)?;
+    let _receiving = repository.receiving(&digest).await.map_err(failed)?;
     let data = request.bytes_within(CHUNK_TIMEOUT).await?;
-    repository(api)?.upload(&digest, data).await.map_err(failed)?;
+    repository.upload(&digest, data).await.map_err(failed)?;
     Ok(empty())
 }
 
@@ -70,7 +93,9 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
         return Err(Failure::bad_request("invalid image name: expected NAME or NAME:TAG, without a digest"));
     }
     let digest: Digest = sent.manifest.parse().map_err(Failure::bad_request)?;
-    let (manifest, config) = repository(api)?.finish_upload(&digest).await.map_err(failed)?;
+    let (repository, hold) =
+        (repository(api)?, Hold { manifest: digest.clone(), push: api.deps().env.rand.next_u64() });
+    let (manifest, config) = repository.finish_upload(&hold).await.map_err(failed)?;
     let pushed = Image {
         id: manifest.config.clone(),
         meta: Meta::default(),
@@ -81,26 +106,70 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
         pushed_at: api.now(),
     };
     api.change(|state, now| Ok(image::push(state, pushed.clone(), now).map_err(rejected)?)).await?;
+    repository.confirm(&hold).await;
     Ok(empty())
 }
 
-/// `DELETE /swarmlite/images/{name}`
+/// `DELETE /swarmlite/images/{name}`: removes a tag, an image or an unfinished push, and frees this manager's space.
+/// The other managers free theirs in their next round of maintenance, or as soon as a push needs it.
 pub(crate) async fn remove(api: &Api, request: Request, name: &str) -> Result<Reply, Failure> {
     let force = request.query.is_on("force");
-    api.change(|state, now| Ok(image::remove(state, name, force, now).map_err(rejected)?)).await?;
+    if !abandon_push(api, name, force).await? {
+        api.change(|state, now| Ok(image::remove(state, name, force, now).map_err(rejected)?)).await?;
+    }
+    if let Ok(repository) = repository(api)
+        && let Err(error) = repository.collect_garbage().await
+    {
+        return Err(Failure::new(500, format_args!("removed image {name}, but failed to free its space: {error}")));
+    }
     Ok(empty())
+}
+
+/// Gives up the unfinished push whose ID starts with `name`. Returns false if there is none.
+async fn abandon_push(api: &Api, name: &str, force: bool) -> Result<bool, Failure> {
+    let digits = name.trim_start_matches("sha256:");
+    let is_id = digits.len() >= image::MIN_ID_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let Some(repository) = repository(api).ok().filter(|_| is_id) else { return Ok(false) };
+    let pushes = repository.unfinished_pushes().await.map_err(failed)?;
+    let Some(push) = pushes.iter().find(|push| push.id.hex().starts_with(digits)) else { return Ok(false) };
+    let reason = match push.stage {
+        PushStage::Committing => "the managers are storing its image; wait until the push has ended",
+        PushStage::Uploading if !force => "its client was active recently; wait, or use --force to make the push fail",
+        PushStage::Uploading | PushStage::Interrupted => {
+            return repository.abandon(&push.id).await.map(|()| true).map_err(failed);
+        }
+    };
+    Err(Failure::new(409, format_args!("cannot remove unfinished push {name}: {reason}")))
 }
 
 /// `GET /distribution/{name}/json`, with which clients pin a tag to a digest. A pushed image takes precedence over a
-/// registry's image of the same name.
+/// registry's image of the same name, on every node.
 pub(crate) async fn resolve(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
-    let Ok(store) = api.store() else { return api.proxy(&mut request).await };
-    let state = api.current_fail_fast().await.unwrap_or_else(|_| store.local());
-    let Some(image) = image::find(&state, name) else { return api.proxy(&mut request).await };
+    let Some((id, platform)) = find(api, name).await? else { return api.proxy(&mut request).await };
     Ok(json(&serde_json::json!({
-        "Descriptor": { "mediaType": "application/vnd.oci.image.config.v1+json", "digest": image.id, "size": 0 },
-        "Platforms": [{ "os": image.platform.os, "architecture": image.platform.architecture }],
+        "Descriptor": { "mediaType": "application/vnd.oci.image.config.v1+json", "digest": id, "size": 0 },
+        "Platforms": [{ "os": platform.os, "architecture": platform.architecture }],
     })))
+}
+
+/// Returns the ID and platform of the pushed image with this name. Fails if the swarm's current state is unavailable,
+/// because a stale answer or a registry's answer would make the client deploy another image.
+async fn find(api: &Api, name: &str) -> Result<Option<(Digest, Platform)>, Failure> {
+    match api.deps().swarm.store() {
+        Ok(_) => {
+            let state = api.current_fail_fast().await?;
+            Ok(image::find(&state, name).map(|image| (image.id.clone(), image.platform.clone())))
+        }
+        Err(NotManager::NoSwarm) => Ok(None),
+        Err(_) if !docker_api::is_reference(name) => Ok(None),
+        Err(_) => api.deps().swarm.find_pushed_image(name).await.map_err(|reason| {
+            let advice = "try again, or send the request to a manager";
+            Failure::new(
+                503,
+                format_args!("cannot check whether image {name} was pushed to the swarm: {reason}; {advice}"),
+            )
+        }),
+    }
 }
 
 /// Fails if demoting the node would make a pushed image unavailable.
@@ -133,7 +202,10 @@ fn failed(error: ImageError) -> Failure {
     match error {
         ImageError::Invalid(_) => Failure::bad_request(error),
         ImageError::Missing(_) => Failure::new(409, format_args!("{error}: push the image again")),
-        ImageError::Disk(_) => Failure::new(507, error),
-        ImageError::Peer(_) | ImageError::Unavailable(_) | ImageError::NotReplicated(_) => Failure::new(503, error),
+        ImageError::Disk(_) | ImageError::NoSpace(_) => Failure::new(507, error),
+        ImageError::Peer(_)
+        | ImageError::Unreachable(_)
+        | ImageError::Unavailable(_)
+        | ImageError::NotReplicated(_) => Failure::new(503, error),
     }
 }

@@ -24,7 +24,9 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
     if version >= CLIENTS_PIN_SINCE || container.image.contains('@') || !docker_api::is_reference(&container.image) {
         return None;
     }
-    if api.store().is_ok_and(|store| control::change::image::find(&store.local(), &container.image).is_some()) {
+    // This manager's own state may lack a recent push. Without the current state, the tag stays unpinned.
+    let Ok(state) = api.current_fail_fast().await else { return Some(vec![warning(&container.image)]) };
+    if control::change::image::find(&state, &container.image).is_some() {
         // The image was pushed to the managers, not to a registry. `convert::service_spec` pins it later.
         return None;
     }

@@ -108,6 +108,8 @@ pub struct FakeSwarm {
     /// The reasons why tasks cannot start, which every node reports.
     pub start_obstacles: Mutex<Vec<String>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
+    /// The managers' answer to `find_pushed_image`.
+    pub pushed_image: Mutex<Result<Option<(model::Digest, model::Platform)>, String>>,
 }
 
 fn exec_error(e: EngineError) -> ExecError {
@@ -143,6 +145,9 @@ impl Swarm for FakeSwarm {
     }
     fn store(&self) -> Result<Arc<dyn StoreClient>, NotManager> {
         self.store.lock().clone()
+    }
+    async fn find_pushed_image(&self, _name: &str) -> Result<Option<(model::Digest, model::Platform)>, String> {
+        self.pushed_image.lock().clone()
     }
     fn raft(&self) -> Option<RaftView> {
         self.raft.lock().clone()
@@ -374,6 +379,7 @@ impl World {
             volume_results: Mutex::default(),
             start_obstacles: Mutex::default(),
             volume_requests: Mutex::default(),
+            pushed_image: Mutex::new(Ok(None)),
         });
         let fixed = Arc::new(FixedEnv(Mutex::new(0x1234_5678_9abc_def0)));
         let real = seams::real::env();

@@ -2,6 +2,7 @@
 //! immediately, and scales down after a delay. An idle service with `min=0` "sleeps": it has zero replicas until a
 //! request wakes it.
 
+use super::activity::busy_slots;
 use super::policy::{AutoscalePolicy, set_bounded_count};
 use super::recommendation::{Observation, ProxyCoverage};
 use crate::injected_bugs::InjectedBugs;
@@ -85,13 +86,14 @@ fn growth_limit(service: &Service, current: u64, now: Timestamp) -> u64 {
 
 /// Returns the transaction that sets the replica count to `to`. The commit fails if the service has changed since it
 /// was read.
-fn scale(service: &Service, to: u64, reason: String, now: Timestamp) -> Transaction {
+fn scale(service: &Service, to: u64, reason: String, busy_slots: BTreeMap<u64, u8>, now: Timestamp) -> Transaction {
     let mut scaled = service.clone();
     set_bounded_count(&mut scaled.spec, to);
     // Scale the previous spec too, so that the two specs still differ only by what the last update changed.
     scaled.previous_spec.iter_mut().for_each(|previous| set_bounded_count(previous, to));
     let steps = &mut scaled.progress.scaling;
-    steps.push(ScalingStep { at: now, from: service.spec.replicas().unwrap_or(0), to, reason });
+    steps.iter_mut().for_each(|step| step.busy_slots.clear());
+    steps.push(ScalingStep { at: now, from: service.spec.replicas().unwrap_or(0), to, reason, busy_slots });
     steps.drain(..steps.len().saturating_sub(STEPS_KEPT));
     let mut transaction = Transaction::new(now);
     transaction.update(scaled);
@@ -110,7 +112,7 @@ impl Autoscaler {
         let mut transactions = Vec::new();
         for service in snapshot.services().filter(|service| service.spec.replicas() == Some(0)) {
             if AutoscalePolicy::of(&service.spec).is_some() && load.demand(&service.id, now).waiting > 0 {
-                transactions.push(scale(service, 1, "a request is waiting".into(), now));
+                transactions.push(scale(service, 1, "a request is waiting".into(), BTreeMap::new(), now));
             }
         }
         transactions
@@ -131,7 +133,7 @@ impl Autoscaler {
             let observation = &*observation.get_or_insert_with(|| Observation::new(snapshot, load, now));
             if current == 0 {
                 let obstacle = sleep_obstacle(observation.coverage, service);
-                transactions.extend(obstacle.map(|reason| scale(service, 1, reason, now)));
+                transactions.extend(obstacle.map(|reason| scale(service, 1, reason, BTreeMap::new(), now)));
                 continue;
             }
             let mut history = earlier
@@ -140,9 +142,11 @@ impl Autoscaler {
             let (to, reason) = history.decide(observation, service, &policy, current);
             if to != current && self.bugs.scale_as_update.is_on() {
                 let updated = Service { spec_version: service.spec_version + 1, ..Service::clone(service) };
-                transactions.push(scale(&updated, to, reason, now));
+                transactions.push(scale(&updated, to, reason, BTreeMap::new(), now));
             } else if to != current {
-                transactions.push(scale(service, to, reason, now));
+                let chooses_tasks = (1..current).contains(&to) && snapshot.manager_before_format_4().is_none();
+                let busy = if chooses_tasks { busy_slots(snapshot, service, load, now) } else { BTreeMap::new() };
+                transactions.push(scale(service, to, reason, busy, now));
             }
             // Drop the history of a service that scales to zero. If the service wakes before the next evaluation, its
             // earlier idle time must not count.

@@ -7,6 +7,7 @@
 //! history has no other use, so it is kept only in memory. A new leader has no such history, so it waits for the full
 //! delay before it scales a service down.
 
+mod activity;
 mod autoscaler;
 pub mod driver;
 mod policy;

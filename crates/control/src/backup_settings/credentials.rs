@@ -48,6 +48,12 @@ pub fn credentials(snapshot: &Snapshot) -> Result<Credentials, String> {
     Credentials::read(snapshot, &settings)
 }
 
+/// Identifies the present content of the backup secret. Returns `None` if there is no such secret.
+pub(crate) fn secret_version(snapshot: &Snapshot) -> Option<model::PayloadId> {
+    let Object::Secret(secret) = snapshot.named(Kind::Secret, &SwarmBackup::of(snapshot)?.secret)? else { return None };
+    Some(snapshot.dependency(&DependencyId::Secret(secret.id.clone()))?.payload_id())
+}
+
 impl Credentials {
     /// Reads the credentials for these settings, which need not be in effect yet.
     ///

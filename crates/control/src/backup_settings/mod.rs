@@ -15,4 +15,5 @@ pub use labels::{
     STATE_SCHEDULE_LABEL, SWARM_LABELS, ServiceBackup, SwarmBackup, TIMEZONE_LABEL,
 };
 
+pub(crate) use credentials::secret_version;
 pub(crate) use labels::{REPOSITORY_REMEDY, SERVICE_PREFIX, parse_duration};

@@ -35,7 +35,7 @@ pub struct AutoPromotion {
     pub after: Duration,
     /// The number of requests that the canaries and the stable tasks must each have served.
     pub min_requests: u64,
-    /// The tolerated increase of the 5xx rate, in percentage points.
+    /// The tolerated increase of the share of requests that fail or hang, in percentage points.
     pub error_increase: f64,
     /// The tolerated increase of latency, in percent of the stable tasks' 95th percentile. `None` ignores latency.
     pub latency_increase: Option<u32>,

@@ -15,7 +15,7 @@ const MAX_TAGS: usize = 1000;
 /// How long an untagged image is kept after its push, because the client may not have deployed it yet.
 const DEPLOY_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 /// The minimum number of digits in an abbreviated image ID.
-const MIN_ID_DIGITS: usize = 12;
+pub const MIN_ID_DIGITS: usize = 12;
 
 /// The reason why an image cannot be pushed or removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

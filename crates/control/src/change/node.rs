@@ -2,6 +2,7 @@
 
 use super::Rejection;
 use crate::RaftGroup;
+use crate::alerts::AlertSettings;
 use model::{Availability, Cluster, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,13 +55,15 @@ pub fn update(
 }
 
 /// Returns true if the node's release is recent enough to manage the current state. An older release cannot decode
-/// volume or image records, and would drop route settings that restrict access.
+/// volume or image records, and would drop route settings that restrict access and fields that protect data.
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
     let has_settings =
         state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
-    !has_settings && state.volumes().len() + state.images().len() == 0
-        || node.description.is_none()
-        || node.supports_volumes()
+    let needs_format_3 = has_settings || state.volumes().len() + state.images().len() > 0;
+    let needs_format_4 = || state.needs_format_4() || AlertSettings::of(state).format_4_setting().is_some();
+    node.description.is_none()
+        || node.supports_format_4()
+        || (node.supports_volumes() || !needs_format_3) && !needs_format_4()
 }
 
 /// Rejects a demotion that would remove the last manager or break the quorum. Also makes the transaction check that the

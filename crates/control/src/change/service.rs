@@ -160,7 +160,11 @@ fn build_update(
     };
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
+    let asks_for_zero = !rollback && spec.replicas() == Some(0) && is_deliberate_count(service, version, 0);
     let mut new = with_spec(service, spec);
+    if asks_for_zero && new.spec.replicas() != Some(0) {
+        scale_to_zero(service, &mut new.spec)?;
+    }
     // If the service was autoscaled to zero and its tasks change, start one replica now. The next HTTP request then
     // does not wait for the image to be pulled.
     if new.spec.replicas() == Some(0) && !has_same_tasks(&new.spec, &service.spec) {
@@ -258,6 +262,32 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
+/// Returns false if the client only sends back the replica count that it read at `version`. The autoscaler may have
+/// changed the count since.
+fn is_deliberate_count(service: &Service, version: u64, count: u64) -> bool {
+    let is_outdated =
+        version != service.meta.version && service.progress.scaling.last().is_some_and(|step| step.from == count);
+    service.spec.replicas() != Some(count) && !is_outdated
+}
+
+/// Puts an autoscaled service to sleep, or rejects the request. A user who stops a service must be able to rely on the
+/// result, and some clients do not show warnings.
+fn scale_to_zero(service: &Service, spec: &mut ServiceSpec) -> Result<(), Rejection> {
+    let is_changing =
+        service.progress.canary.is_some() || service.current_update().is_some_and(|u| u.state.is_in_progress());
+    if is_changing || !autoscale::can_sleep(spec) {
+        let cause = if is_changing { "while it is being updated" } else { "below its minimum" };
+        let reason = format!(
+            "it cannot have 0 replicas {cause}; to stop it, also remove the label {}, and in a stack file that has \
+             this label, omit `replicas`",
+            autoscale::LABEL
+        );
+        return Err(Rejection::Autoscaling { service: spec.name.clone(), reason });
+    }
+    autoscale::set_bounded_count(spec, 0);
+    Ok(())
+}
+
 /// Returns a warning if autoscaling gives an update an effect that the user may not expect. `requested` is the replica
 /// count, if the client sent one.
 pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested: Option<u64>) -> Option<String> {
@@ -268,11 +298,7 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
         return (requested == 0 && is_unchanged && autoscale::can_sleep(&service.spec))
             .then(|| format!("service {name} has 0 replicas and no longer autoscales: scale it up to start it"));
     }
-    // The autoscaler may have changed the count after the client read the service. Do not warn if the client only sends
-    // back that old count.
-    let is_outdated = update.version != service.meta.version
-        && service.progress.scaling.last().is_some_and(|step| step.from == requested);
-    (!is_unchanged && !is_outdated).then(|| {
+    (requested != 0 && is_deliberate_count(service, update.version, requested)).then(|| {
         format!(
             "the replica count {requested} is ignored, because service {name} is autoscaled: change min= and max= in the label {label}, or remove the label"
         )

@@ -144,8 +144,8 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
         .collect()
 }
 
-/// Returns warnings, one sentence each, about a service's routing problems. They cover invalid labels, conflicts with
-/// other routes, and published ports that take traffic away from the proxy.
+/// Returns warnings, one sentence each, about a service's routing problems. They cover invalid and ignored labels,
+/// conflicts with other routes, and published ports that take traffic away from the proxy.
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (own, others): (Vec<_>, Vec<_>) =
         parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
@@ -170,7 +170,21 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
             "requests on port {port} do not reach the service's routes, because service {name} publishes that port"
         ))
     });
-    errors.chain(override_warnings(snapshot, id)).chain(ports).chain(hidden).collect()
+    errors
+        .chain(ignored_options(snapshot, id))
+        .chain(override_warnings(snapshot, id))
+        .chain(ports)
+        .chain(hidden)
+        .collect()
+}
+
+/// Returns a warning for each of the service's Traefik options that has no effect in the built-in proxy.
+fn ignored_options(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
+    let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
+    let Some((policy, service)) = policy.zip(snapshot.service(id)) else { return Vec::new() };
+    let no_file = Labels::new();
+    let file = if service.spec.has_traefik_routes { &policy.routes.traefik.file } else { &no_file };
+    routes::ignored_options(&labels_of(&service.spec, &policy.routes), file)
 }
 
 /// Returns true if the service publishes this TCP port. The service then receives all traffic on the port, bypassing

@@ -25,7 +25,7 @@ pub struct RequestMeter {
 pub struct TrafficRates {
     /// Requests per second.
     pub requests: f32,
-    /// Responses with a 5xx status per second.
+    /// Failed requests per second.
     pub errors: f32,
     /// The 50th, 95th and 99th percentiles of the latency in milliseconds, or `None` without requests.
     pub latency_ms: Option<[f32; 3]>,
@@ -81,7 +81,7 @@ impl TrafficRates {
         let millis = |q| counts.latency.quantile(q).unwrap_or_default().as_micros() as f32 / 1000.0;
         TrafficRates {
             requests: counts.requests as f32 / seconds,
-            errors: counts.errors as f32 / seconds,
+            errors: counts.errors.min(counts.requests) as f32 / seconds,
             latency_ms: (counts.requests > 0).then(|| [0.5, 0.95, 0.99].map(millis)),
         }
     }

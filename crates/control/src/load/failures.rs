@@ -41,14 +41,16 @@ pub(crate) struct Failures {
 impl FailureTracker {
     /// Adds the requests of one proxy's report.
     pub(super) fn record(&mut self, counts: &RequestCounts, now: Timestamp) {
-        if counts.requests == 0 {
+        // A response that breaks off can be reported later than its request.
+        let requests = counts.requests.max(counts.errors);
+        if requests == 0 {
             return;
         }
         if self.has_recovered(now) {
             *self = FailureTracker::default();
         }
-        let kept = KEPT_PER_REQUEST.powi(i32::try_from(counts.requests).unwrap_or(i32::MAX)).max(KEPT_PER_REPORT_MIN);
-        self.share = self.share * kept + (counts.errors as f64 / counts.requests as f64).min(1.0) * (1.0 - kept);
+        let kept = KEPT_PER_REQUEST.powi(i32::try_from(requests).unwrap_or(i32::MAX)).max(KEPT_PER_REPORT_MIN);
+        self.share = self.share * kept + counts.errors as f64 / requests as f64 * (1.0 - kept);
         self.has_succeeded = counts.errors == 0;
         if !self.has_succeeded {
             self.last_error_at = now;

@@ -111,7 +111,7 @@ fn extreme_reports_stay_within_the_limits_and_removed_objects_are_dropped() {
     let state = swarm((0..MAX_SERIES).map(|n| service(&format!("s{n}x")).into()));
     let (mut load, max) = (Load::default(), u64::MAX);
     let latency = LatencyHistogram([max; LatencyHistogram::BUCKETS]);
-    let huge = RequestCounts { requests: max, errors: max, latency, in_flight_micros: max };
+    let huge = RequestCounts { requests: max, errors: max, latency, in_flight_micros: max, ..Default::default() };
     (0..200).for_each(|n| load.record(&state, &node("h1").id, &traffic(&n.to_string(), huge.clone()), at(0)));
     load.record(&state, &node("h1").id, &cpu(max), at(0));
     (1..3).for_each(|n| load.advance(&state, at(n)));

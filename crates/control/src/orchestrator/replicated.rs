@@ -6,7 +6,12 @@ use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
 use crate::volume_location::VolumeLocator;
 use crate::volumes::local_data;
 use model::{SlotId, SlotKey, TaskState};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long after a scaling step its measurements of the slots are still used.
+const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Scales the service up or down. New slots get the lowest free numbers. One call creates at most `context.slot_budget`
 /// slots. Returns true if more slots are still needed.
@@ -37,8 +42,8 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     }
 }
 
-/// Removes all but `keep` slots. Slots without a running task are removed first, and then those on the nodes with the
-/// most replicas.
+/// Removes all but `keep` slots. Slots without a running task are removed first, then those that the autoscaler found
+/// least busy, and then those on the nodes with the most replicas.
 ///
 /// Two rules override this order, so that the remaining replicas keep their data. If each slot has its own volume, the
 /// slots with the lowest numbers are kept. When scaling to one replica, the slot on the node that holds the service's
@@ -47,20 +52,28 @@ fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
     let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();
     let is_home = |slot: &Slot| home.is_some() && slot.present().any(|i| i.is_wanted() && i.task.node_id == home);
+    let step = context.service.progress.scaling.last().filter(|step| context.now.since(step.at) < MEASUREMENT_LIFETIME);
+    let busyness = |key: &SlotKey| match &key.slot {
+        SlotId::Number(number) => step.and_then(|step| step.busy_slots.get(number)).copied().unwrap_or(0),
+        SlotId::Node(_) => 0,
+    };
+    let mut occupied: Vec<_> = slots.iter().filter(|(_, s)| s.is_occupied()).collect();
+    occupied.sort_by_key(|(key, _)| Reverse(busyness(key)));
     let mut copies: BTreeMap<_, usize> = BTreeMap::new();
-    let mut order: Vec<(bool, usize, SlotKey)> = Vec::new();
-    for (key, slot) in slots.iter().filter(|(_, s)| s.is_occupied()) {
+    let mut order = Vec::new();
+    for (key, slot) in occupied {
         let on = running_on(slot);
         let copy = on.as_ref().map_or(0, |node| {
             let copies = copies.entry(node.clone()).or_default();
             *copies += 1;
             *copies
         });
-        let has_data = by_number || is_home(slot);
-        order.push(if has_data { (false, 0, key.clone()) } else { (on.is_none(), copy + 1, key.clone()) });
+        let (has_data, level) = (by_number || is_home(slot), Reverse(if by_number { 0 } else { busyness(key) }));
+        let rank = if has_data { (false, false, level, 0) } else { (true, on.is_none(), level, copy) };
+        order.push((rank, key.clone()));
     }
     order.sort_unstable();
-    for (_, _, key) in order.into_iter().skip(keep) {
+    for (_, key) in order.into_iter().skip(keep) {
         let items = slots.get_mut(&key).map(|s| &mut s.items);
         items.into_iter().flatten().for_each(|i| i.stop(StopMode::Remove));
     }

@@ -250,10 +250,13 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     }
 }
 
-/// Returns how long the agent may keep the task running after the stop request.
-fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
+/// Returns how long the agent may keep the task running after the stop request: for the shutdown delay, or
+/// for the stop grace period if the proxies have requests in flight.
+pub(crate) fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
     let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
-    service.map_or(Duration::ZERO, |s| s.effective_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))
+    let Some(spec) = service.map(|service| service.effective_spec()) else { return Duration::ZERO };
+    let delay = spec.shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT);
+    if spec.has_routes() && !delay.is_zero() { delay.max(task.spec.stop_grace_period()) } else { delay }
 }
 
 /// Returns true if a task that was told to stop has ended. For [`ShutdownState::Unconfirmed`], schedules another pass
@@ -293,4 +296,27 @@ fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey
 pub(crate) fn must_precede(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
     let may_overlap = service.spec.cron.as_ref().is_some_and(|c| c.concurrency == Concurrency::Allow);
     old == new || old.run != new.run && old.node() == new.node() && !may_overlap
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::testing;
+
+    #[test]
+    fn routed_task_may_drain_for_its_grace_period() {
+        for (routes, expected) in [
+            (Vec::new(), limits::SHUTDOWN_DELAY_DEFAULT),
+            (vec!["a.org".parse().unwrap()], limits::STOP_GRACE_PERIOD_DEFAULT),
+        ] {
+            let (store, mut tx) = (store::Store::new(), store::Transaction::new(Timestamp(1)));
+            let mut service = testing::service("web");
+            service.spec.routes = routes;
+            let attachment = model::Attachment { network: testing::id(1), addresses: Vec::new(), aliases: Vec::new() };
+            let task = Task { service_id: service.id.clone(), attachments: vec![attachment], ..testing::task() };
+            tx.create(service);
+            store.apply(1, &tx).unwrap();
+            assert_eq!(shutdown_delay(&store.snapshot(), &task), expected);
+        }
+    }
 }

@@ -9,7 +9,7 @@ use super::arrival::{self, Arrival};
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate, unfinished_tasks};
 use super::target::Targets;
-use super::{records, remove};
+use super::{damage, records, remove};
 use crate::orchestrator::eligibility::is_down;
 use crate::volume_location::{host, node_name};
 use model::OperationPhase::{
@@ -41,6 +41,9 @@ const HELD_RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// after the window are retried, up to [`ATTEMPTS_MAX`] attempts. A failure after the window is assumed to mean that a
 /// long transfer was interrupted.
 const UNREACHABLE_PERIOD: Range<Duration> = Duration::from_secs(30)..Duration::from_secs(120);
+/// How long a backup waits for a lock on the repository while its tasks run. That covers the 30 minutes after which
+/// restic discards the lock of a process that has died.
+const LOCK_TIMEOUT: Duration = HOUR;
 /// The minimum time limit of the final copy pass, which runs while tasks are stopped.
 const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 /// The assumed speed of the final pass. The time to copy the volumes at this speed is added to the pass's time limit.
@@ -82,6 +85,10 @@ pub(super) struct PhaseResult {
     pub(super) repository: String,
     /// The backup of the swarm's state.
     pub(super) state_backup: Option<BackupInfo>,
+    /// The version of the backup secret that a backup used.
+    pub(super) secret: Option<model::PayloadId>,
+    /// The number of the repository's damage after which the cleanup has verified the backup.
+    pub(super) verified_after: Option<u64>,
 }
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
@@ -411,6 +418,7 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         status.last_success = of_volume.or_else(|| result.state_backup.clone());
         status.repository.clone_from(&result.repository);
         status.last_failure = None;
+        status.secret = result.secret.clone().filter(|_| snapshot.manager_before_format_4().is_none());
     });
     transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
     transaction
@@ -428,7 +436,9 @@ pub(super) fn fail(
     if failure.retryable && is_replacing_in_place(operation) && failures >= ATTEMPTS_MAX {
         message = format!("{message}{CANCEL_HINT}");
     }
-    if failure.retryable && may_repeat(operation, failures, now) {
+    let waits_for_lock =
+        failure.repository_locked && operation.phase == Copying && now.since(operation.phase_since) < LOCK_TIMEOUT;
+    if waits_for_lock || failure.retryable && may_repeat(operation, failures, now) {
         let mut transaction = Transaction::new(now);
         transaction.update(VolumeOperation { failures, last_failure: Some((now, message)), ..operation.clone() });
         transaction
@@ -533,6 +543,7 @@ fn finish_cleanup(snapshot: &Snapshot, finished: VolumeOperation, result: &Phase
             records::remove_if_empty(snapshot, &mut transaction, name, &finished);
         }
     }
+    damage::record_verification(snapshot, &mut transaction, &finished, result.verified_after);
     transaction.update(finished);
     transaction
 }

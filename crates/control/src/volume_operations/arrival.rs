@@ -36,6 +36,13 @@ pub(super) enum Arrival {
     Failed(String),
 }
 
+/// Returns the specs whose images the operation's target pulls in advance.
+pub(crate) fn arriving_specs(snapshot: &Snapshot, operation: &VolumeOperation) -> Vec<std::sync::Arc<model::TaskSpec>> {
+    let services = Group::of_operation(snapshot, operation).unwrap_or_default().services;
+    let of_tasks = arriving_tasks(snapshot, operation).into_iter().map(|task| task.spec);
+    of_tasks.chain(services.into_iter().map(|service| service.spec.task.clone())).collect()
+}
+
 /// Returns tasks like those that will start on the operation's target, one for each service. Omits services that start
 /// no task on their own: those without replicas, and jobs without a schedule.
 pub fn arriving_tasks(snapshot: &Snapshot, operation: &VolumeOperation) -> Vec<Task> {

@@ -61,7 +61,7 @@ pub(super) struct Scan<'a> {
 /// The action that a backup schedule requires now.
 enum Due {
     /// The schedule has changed. Contains the new status to store.
-    Reset(BackupStatus),
+    Reset(Box<BackupStatus>),
     /// A scheduled time has passed, or the swarm's state needs a new backup because a volume has changed nodes.
     Backup,
     /// The backup for the last scheduled time failed.
@@ -290,7 +290,7 @@ impl Scan<'_> {
         let due = self.due(schedule.as_ref(), &stored.backup, snapshot.operations_of(name))?;
         if let Due::Reset(backup) = due {
             let mut transaction = Transaction::new(self.now);
-            records::write(snapshot, &mut transaction, Volume { backup, ..records::read(snapshot, name) });
+            records::write(snapshot, &mut transaction, Volume { backup: *backup, ..records::read(snapshot, name) });
             return Some(transaction);
         }
         // A backup that is due waits for other operations instead of failing.
@@ -320,7 +320,7 @@ impl Scan<'_> {
         if let Due::Reset(backup) = due {
             require_upgraded_managers(snapshot).ok()?;
             let mut transaction = Transaction::new(self.now);
-            transaction.update(model::Cluster { state_backup: backup, ..cluster.as_ref().clone() });
+            transaction.update(model::Cluster { state_backup: *backup, ..cluster.as_ref().clone() });
             return Some(transaction);
         }
         if history().any(|operation| operation.is_in_progress()) {
@@ -344,9 +344,10 @@ impl Scan<'_> {
         // `scheduled_until` is in the future, and no backup would be due until the clock reached it.
         if key != status.schedule || status.scheduled_until.since(self.now) > BACKUP_BACKOFF.max {
             let since = if schedule.is_some() { self.now } else { Timestamp::default() };
-            let reset =
-                BackupStatus { schedule: key, scheduled_since: since, scheduled_until: since, ..status.clone() };
-            return Some(Due::Reset(reset));
+            // Backups from before the removal of a schedule no longer count as healthy.
+            let scheduled_since = if status.last_success.is_some() { self.now } else { since };
+            let reset = BackupStatus { schedule: key, scheduled_since, scheduled_until: since, ..status.clone() };
+            return Some(Due::Reset(Box::new(reset)));
         }
         if schedule?.next_after(status.scheduled_until).is_some_and(|at| self.is_due(at)) {
             return Some(Due::Backup);

@@ -10,12 +10,13 @@ mod local_restore;
 use super::advance::{PhaseResult, staging_name};
 use super::arrival::arriving_tasks;
 use super::backup_choice::Criteria;
+use super::damage;
 use super::executor::VolumeExecutor;
 use super::group::{Group, unfinished_tasks};
 use super::hidden_data;
 use super::settings;
 use super::start::state_key;
-use crate::backup_settings::credentials;
+use crate::backup_settings::{credentials, secret_version};
 use crate::injected_bugs::InjectedBugs;
 use crate::volume_location::node_name;
 use futures::future::{Either, select};
@@ -70,11 +71,11 @@ impl Attempt<'_> {
             (Restore { at }, Preparing) => self.prepare_restore(*at, out).await,
             (Restore { .. }, _) => self.restore(out).await,
             (Backup(method), Preparing) => self.prepare_backup(method, out).await,
-            (Backup(_), CleaningUp) => self.expire().await,
+            (Backup(_), CleaningUp) => self.expire(out).await,
             (Backup(BackupMethod::Stop), Copying) => self.back_up(BackupPass::Preliminary, out).await,
             (Backup(BackupMethod::Stop), _) => self.back_up(BackupPass::Stopped, out).await,
             (Backup(_), _) => self.back_up(BackupPass::Live, out).await,
-            (StateBackup, CleaningUp) => self.expire_state().await,
+            (StateBackup, CleaningUp) => self.expire_state(out).await,
             (StateBackup, _) => self.back_up_state(out).await,
             (Remove { copies, .. }, _) => self.remove(copies).await,
         }?;
@@ -109,8 +110,15 @@ impl Attempt<'_> {
             candidates.push((name, backups));
         }
         let allows_other_swarms = self.operation.trigger == OperationTrigger::User;
+        let is_lost = candidates.iter().any(|(name, backups)| {
+            let status = self.snapshot.volume(name).map(|volume| &volume.backup);
+            let recorded = status.filter(|s| s.repository == repository.location).and_then(|s| s.last_success.as_ref());
+            recorded.is_some_and(|recorded| backups.iter().all(|backup| backup.time < recorded.time))
+        });
+        let failure =
+            |message: String| VolumeFailure { repository_damaged: is_lost, ..VolumeFailure::permanent(message) };
         let chosen = Criteria { at, swarm: swarm.as_str(), allows_other_swarms }.choose(candidates);
-        for (volume, backup) in result.volumes.values_mut().zip(chosen.map_err(VolumeFailure::permanent)?) {
+        for (volume, backup) in result.volumes.values_mut().zip(chosen.map_err(failure)?) {
             volume.bytes = backup.bytes;
             volume.backup = Some(backup);
         }
@@ -290,20 +298,24 @@ impl Attempt<'_> {
             volume.backup = (pass != BackupPass::Preliminary).then_some(backup);
         }
         result.repository = repository.location;
+        result.secret = secret_version(self.snapshot);
         Ok(())
     }
 
     /// Deletes the backups that the retention policy does not keep. Also deletes preliminary backups, which were taken
     /// before the tasks stopped.
-    async fn expire(&self) -> Outcome {
+    async fn expire(&self, result: &mut PhaseResult) -> Outcome {
         let retention = settings::retention(&self.group()?).map_err(VolumeFailure::permanent)?;
         let keep_all = BackupRetention::default();
         let shrunk = if retention == keep_all { None } else { self.shrunk_volume().await? };
         // Linked volumes are restored together, so if one of them must keep all its backups, the others must too.
         let retention = if shrunk.is_some() || self.is_partly_backed_up().await? { keep_all } else { retention };
+        result.verified_after = damage::to_verify(self.snapshot, self.operation);
+        let verify = result.verified_after.is_some();
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);
-            self.call(self.source()?, VolumeRequest::ExpireBackups { volume, repository, swarm, retention }).await?;
+            let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify };
+            self.call(self.source()?, request).await?;
         }
         shrunk.map_or(Ok(()), |name| {
             Err(VolumeFailure::permanent(format!(
@@ -360,13 +372,16 @@ impl Attempt<'_> {
         let create = settings::may_create_repository(self.snapshot, &repository.location);
         result.state_backup = Some(self.executor.back_up_state(&repository, &key, self.now, create).await?);
         result.repository = repository.location;
+        result.secret = secret_version(self.snapshot);
         Ok(())
     }
 
-    async fn expire_state(&self) -> Outcome {
+    async fn expire_state(&self, result: &mut PhaseResult) -> Outcome {
         let Some(settings) = settings::of_swarm(self.snapshot).map_err(VolumeFailure::permanent)? else {
             return Ok(());
         };
+        // Every backup of the state is read back when it is taken.
+        result.verified_after = damage::to_verify(self.snapshot, self.operation);
         self.executor.expire_state_backups(&self.repository()?, settings.retention).await
     }
 

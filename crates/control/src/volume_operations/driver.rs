@@ -232,7 +232,8 @@ impl Driver {
         while let Some(snapshot) = self.snapshot_if_running(operation) {
             let transaction = match &result {
                 Ok(result) => advance::complete(&snapshot, operation, result, ended_at, self.now()),
-                Err(failure) => Some(advance::fail(&snapshot, operation, failure, self.now())),
+                Err(failure) => super::damage::record(&snapshot, operation, failure, self.now())
+                    .or_else(|| Some(advance::fail(&snapshot, operation, failure, self.now()))),
             };
             match transaction {
                 Some(transaction) => _ = self.propose(transaction, &mut failures).await?,

@@ -11,6 +11,7 @@ mod arrival;
 mod automatic;
 mod backup_choice;
 mod calls;
+mod damage;
 pub mod driver;
 mod error;
 mod executor;
@@ -34,4 +35,5 @@ pub use remove::{Removal, start_remove};
 pub use revert::start_revert;
 pub use start::{Started, estimate_downtime, start_backup, start_move, start_restore, start_state_backup};
 
+pub(crate) use arrival::arriving_specs;
 pub(crate) use automatic::{MovePlan, apply_move, drain_plan};

@@ -43,6 +43,7 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let is_discarded = |task: &&Task| {
         let node = task.node_id.as_ref();
         let is_supported = *support.entry(task.node_id.clone()).or_insert_with(|| is_supported_on(snapshot, node));
+        let is_supported = is_supported && !task.anonymous_volumes().is_empty();
         let may_stay = node.and_then(|id| snapshot.node(id)).is_some_and(|node| spec.task.is_allowed_on(node));
         let is_inherited =
             || is_supported && may_stay && !starts_first(spec) && is_same_container(&task.spec, &spec.task);

@@ -8,7 +8,9 @@ use crate::autoscale::can_sleep;
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, Slots};
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on};
-use model::{Mode, NodeId, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName};
+use model::{
+    ContainerStatus, Mode, NodeId, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName,
+};
 use std::cmp::Reverse;
 use store::Snapshot;
 
@@ -34,10 +36,14 @@ pub(crate) fn is_same_container(old: &TaskSpec, new: &TaskSpec) -> bool {
 
 /// Returns the slot's tasks that have started, newest first.
 fn started(slot: &Slot) -> impl Iterator<Item = &Task> {
-    slot.present()
-        .rev()
-        .map(|item| item.task.as_ref())
-        .filter(|task| task.has_started() && task.job_iteration.is_none())
+    // A task that ends before it is healthy never reports `Running`, but its container has the data all the same.
+    let took_over = |task: &Task| {
+        let mounts_inherited =
+            |c: &ContainerStatus| !task.inherited_volumes.is_empty() && !c.anonymous_names.is_empty();
+        task.status.container.as_ref().is_some_and(|c| c.exit_code.is_some() || mounts_inherited(c))
+    };
+    let tasks = slot.present().rev().map(|item| item.task.as_ref());
+    tasks.filter(move |task| (task.has_started() || took_over(task)) && task.job_iteration.is_none())
 }
 
 /// Returns the tasks with anonymous volumes that belong to a container with this spec, newest first. The first one has
@@ -80,8 +86,10 @@ pub(crate) fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
         // A start-first replacement runs alongside the old task, and the two must not write to the same files.
         let can_inherit = |old: &&Task| old.node_id == new.node_id && (!old.should_run() || new.is_held_back());
         let Some(old) = holders(slot, &new.spec).next().filter(can_inherit) else { continue };
-        let (volumes, is_required) =
-            (old.anonymous_volumes().clone(), is_protected(old) && !is_disposable(context.service));
+        // Nothing protects the volumes of a version that an update has replaced, so a rollback cannot wait for them.
+        let is_latest = started(slot).next().is_some_and(|last| is_same_container(&last.spec, &old.spec));
+        let is_required = is_latest && is_protected(old) && !is_disposable(context.service);
+        let volumes = old.anonymous_volumes().clone();
         let new = slot.items[index].edit();
         new.required_volumes.extend(volumes.values().filter(|_| is_required).cloned());
         new.inherited_volumes = volumes;
@@ -128,21 +136,32 @@ pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
     }
 }
 
-/// Returns the tasks that the reaper must keep, at most three:
+/// Returns the tasks that the reaper must keep:
 ///
 /// - the one with the slot's current anonymous volumes;
-/// - the last one whose anonymous volumes were left behind, so that a user can recover their data;
+/// - the one with the anonymous volumes of an earlier spec, while the slot still runs that spec;
+/// - the first one whose anonymous volumes were left behind, so that a user can recover the original data;
 /// - the last one that ran, if it is parked and has bind mounts, or has named volumes to protect while it sleeps.
 pub(crate) fn retained(context: &ServiceContext<'_>, slot: &Slot) -> Vec<TaskId> {
-    let mut holders = holders(slot, &context.service.spec.task);
-    let current = holders.next();
-    let left_behind = holders.find(|task| Some(task.anonymous_volumes()) != current.map(Task::anonymous_volumes));
+    let all: Vec<&Task> = holders(slot, &context.service.spec.task).collect();
+    let current = all.first().copied();
+    let original =
+        all.last().map(|task| task.anonymous_volumes()).filter(|v| Some(*v) != current.map(Task::anonymous_volumes));
+    let left_behind = all.iter().copied().find(|task| Some(task.anonymous_volumes()) == original);
+    let is_outdated = |task: &&Task| task.should_run() && !is_same_container(&task.spec, &context.service.spec.task);
+    let outdated = slot.present().map(|item| item.task.as_ref()).rfind(is_outdated);
+    let not_updated = outdated.and_then(|task| holders(slot, &task.spec).next());
     let last = started(slot).next().filter(|task| match task.parked {
         Some(Parked::Asleep) if task.spec.has_local_volumes() => true,
         parked => parked.is_some() && task.spec.data_binds().next().is_some(),
     });
     let has_node = |task: &&Task| task.node_id.as_ref().is_some_and(|id| context.snapshot.node(id).is_some());
-    [current, left_behind, last].into_iter().flatten().filter(has_node).map(|task| task.id.clone()).collect()
+    [current, not_updated, left_behind, last]
+        .into_iter()
+        .flatten()
+        .filter(has_node)
+        .map(|task| task.id.clone())
+        .collect()
 }
 
 /// Returns the free slots that have parked tasks, in the order in which a scale-up should fill them.

@@ -234,7 +234,17 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
         let id = ObjectId::from(mount.name);
         snapshot.services_referencing(&id).any(|other| other.spec.labels.contains_key(SCHEDULE_LABEL))
     };
-    if !has_labels && !restores {
+    let was_scheduled = service.previous_spec.as_ref().is_some_and(|before| before.labels.contains_key(SCHEDULE_LABEL));
+    if was_scheduled
+        && is_pinned
+        && !spec.labels.contains_key(SCHEDULE_LABEL)
+        && !service.local_mounts(1).all(is_scheduled)
+    {
+        Some(format!(
+            "the volumes of service {name} are no longer backed up, because the service label {SCHEDULE_LABEL} was \
+             removed; set it again to resume the backups"
+        ))
+    } else if !has_labels && !restores {
         None
     } else if !is_pinned {
         Some(format!(

@@ -274,7 +274,9 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
                 let grace = task.spec.stop_grace_period();
                 // `updated_at` approximates the time of the stop request: the request updates the task, and the node
                 // sends no further status until the task has stopped.
-                let late = explainer.now.since(task.meta.updated_at.plus(grace.saturating_add(limits::KILL_MARGIN)));
+                let delay = crate::orchestrator::restart::shutdown_delay(explainer.snapshot, task);
+                let limit = delay.saturating_add(grace).saturating_add(limits::KILL_MARGIN);
+                let late = explainer.now.since(task.meta.updated_at.plus(limit));
                 if late.is_zero() {
                     return format!(
                         "is being stopped on node {name}; its stop grace period is {}",

@@ -134,6 +134,10 @@ fn backups(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> impl Iterato
     let last = last.map(|backup| format!("the last backup of volume {id} was taken {} ago", ago(backup.time)));
     let problem = match backup_health::of_volume(snapshot, volume, now) {
         BackupHealth::NotConfigured | BackupHealth::Ok => None,
+        BackupHealth::Pending if last.is_some() => Some(format!(
+            "volume {id} has no verified backup since the backup settings or the repository changed; to take one now, \
+             run `swarmlite volume backup {id}`"
+        )),
         BackupHealth::Pending => Some(format!("volume {id} has not had its first scheduled backup yet")),
         BackupHealth::Overdue { due } => Some(format!(
             "the backup of volume {id} is overdue: it was scheduled {} ago; to take one now, run `swarmlite volume backup {id}`",

@@ -29,9 +29,30 @@ use std::time::Duration;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 impl DockerEngine {
-    async fn inspect_image(&self, reference: &str) -> Result<Option<Value>, EngineError> {
+    async fn inspect_image(&self, reference: &str, query: &str) -> Result<Option<Value>, EngineError> {
         check_reference(reference)?;
-        self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &format!("{reference}/json")).await
+        let path = format!("{reference}/json{query}");
+        self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &path).await
+    }
+
+    /// Loads an archive, and checks that the engine then has the complete image.
+    async fn load_and_verify(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {
+        let version = self.client().await?.client_version();
+        let request = http::Request::post(format!("/v{version}/images/load?quiet=1"))
+            .header(http::header::HOST, "docker")
+            .header(http::header::CONTENT_TYPE, "application/x-tar")
+            .body(StreamBody::new(archive.map(|data| Ok(Frame::data(data)))))
+            .expect("the request is valid");
+        // The engine reports no progress while it receives the archive, so only the total time is limited.
+        self.send_with_progress("load an image", PULL_TIMEOUT, PULL_TIMEOUT, request).await?;
+        // The containerd image store reports a successful load even if layers are missing.
+        match self.image_layers(name).await? {
+            Some(_) => Ok(()),
+            None => Err(EngineError::Failed(format!(
+                "the engine loaded image {name} but cannot use it: check that the image was built for this node's \
+                 platform"
+            ))),
+        }
     }
 
     /// Sends a request to `/images/PATH`, and returns `None` for status 404. The request bypasses bollard, which cannot
@@ -64,26 +85,43 @@ fn image_state(image: &Value) -> Option<ImageState> {
     Some(ImageState { id: image["Id"].as_str()?.to_owned(), references: references.collect() })
 }
 
+/// Returns whether an inspect response describes an image whose layers are all present.
+///
+/// Until Engine 29.1.1, an incomplete image has no `RootFS`. Later engines describe it like any other image, and only
+/// `Manifests` tells the difference. The classic image store has neither that field nor incomplete images.
+fn is_complete(image: &Value) -> bool {
+    let is_usable = |manifest: &Value| {
+        manifest["Available"] == true && manifest["ImageData"]["Platform"]["architecture"] == image["Architecture"]
+    };
+    let manifests = image["Manifests"].as_array().filter(|manifests| !manifests.is_empty());
+    image["RootFS"]["Type"] == "layers" && manifests.is_none_or(|manifests| manifests.iter().any(is_usable))
+}
+
 #[async_trait]
 impl Images for DockerEngine {
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError> {
-        Ok(self.inspect_image(reference).await?.as_ref().and_then(image_state))
+        Ok(self.inspect_image(reference, "").await?.as_ref().and_then(image_state))
     }
 
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {
-        let found = self.inspect_image(reference).await?.filter(|image| image["RootFS"]["Type"] == "layers");
+        let found = self.inspect_image(reference, "?manifests=1").await?.filter(is_complete);
         Ok(found.map(|mut image| serde_json::from_value(image["RootFS"]["Layers"].take()).unwrap_or_default()))
     }
 
-    async fn image_load(&self, _name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {
-        let version = self.client().await?.client_version();
-        let request = http::Request::post(format!("/v{version}/images/load?quiet=1"))
-            .header(http::header::HOST, "docker")
-            .header(http::header::CONTENT_TYPE, "application/x-tar")
-            .body(StreamBody::new(archive.map(|data| Ok(Frame::data(data)))))
-            .expect("the request is valid");
-        // The engine reports no progress while it receives the archive, so only the total time is limited.
-        self.send_with_progress("load an image", PULL_TIMEOUT, PULL_TIMEOUT, request).await
+    async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {
+        check_reference(name)?;
+        let loaded = self.load_and_verify(name, archive).await;
+        if loaded.as_ref().is_err_and(|error| !error.is_unavailable()) {
+            // The containerd image store keeps an image that it failed to unpack. The removal is not forced, so an
+            // image that has a container or another name stays.
+            let path = format!("{name}?noprune=1");
+            if let Err(error) =
+                self.image_request(("remove an image", WRITE_TIMEOUT), http::Method::DELETE, &path).await
+            {
+                tracing::warn!(image = name, "cannot remove an image that failed to load: {error}");
+            }
+        }
+        loaded
     }
 
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {

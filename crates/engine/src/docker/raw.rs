@@ -312,9 +312,14 @@ async fn read_progress(
     }
 }
 
+/// The start of the ordinary progress line with which the containerd image store reports that it loaded an image but
+/// could not unpack it (moby daemon/containerd/image_exporter.go).
+const UNPACK_FAILURE: &str = "Error unpacking image ";
+
 /// Checks a progress line for an error. Once the response has started, the engine reports errors this way.
 fn parse_progress_line(line: &[u8]) -> ProgressOutcome {
-    let json: Option<serde_json::Value> = serde_json::from_slice(line).ok();
-    let error = json.as_ref().and_then(|j| j.get("error")).and_then(|e| e.as_str());
+    let json: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
+    let unpack_failure = json["stream"].as_str().filter(|text| text.starts_with(UNPACK_FAILURE)).map(str::trim_end);
+    let error = json["error"].as_str().or(json["errorDetail"]["message"].as_str()).or(unpack_failure);
     error.map_or(ProgressOutcome::Done, |error| ProgressOutcome::Failed(EngineError::Failed(error.to_owned())))
 }

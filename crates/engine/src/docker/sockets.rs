@@ -3,16 +3,18 @@
 
 use crate::{ContainerState, Sockets};
 use model::Listeners;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 /// The kernel's state codes for a listening TCP socket and an unconnected UDP socket.
 const TCP_LISTEN: &str = "0A";
 const UDP_UNCONNECTED: &str = "07";
-/// The first octet of an IPv4 loopback address. The socket tables show addresses in hexadecimal, with each 4-byte group
-/// in host byte order.
-const LOOPBACK_V4: u8 = 127;
+/// The states in which a client still waits for data: `ESTABLISHED`, `SYN_RECV`, and `FIN_WAIT1`, in which the
+/// container has closed a connection but the kernel has not delivered everything.
+const TCP_OPEN: [&str; 3] = ["01", "03", "04"];
 /// The address of the engine's DNS server in each container.
 const ENGINE_DNS: [u8; 4] = [127, 0, 0, 11];
 
@@ -71,9 +73,26 @@ fn read_sockets(process: &Path) -> Option<Sockets> {
         return None;
     }
     let list = |name: &str| fs::read_to_string(process.join("net").join::<PathBuf>(name.into())).unwrap_or_default();
-    let any = |names: [&str; 2], state| names.iter().any(|name| has_open(&list(name), state));
-    let listens = any(["tcp", "tcp6"], TCP_LISTEN) || any(["udp", "udp6"], UDP_UNCONNECTED);
-    Some(Sockets { listens, accepted: accepted(&list("snmp"))? })
+    let tcp = ["tcp", "tcp6"].map(list);
+    let listens = tcp.iter().any(|table| has_open(table, TCP_LISTEN))
+        || ["udp", "udp6"].iter().any(|name| has_open(&list(name), UDP_UNCONNECTED));
+    Some(Sockets { listens, accepted: accepted(&list("snmp"))?, clients: clients(&tcp.concat()) })
+}
+
+/// Returns the IPv4 peers of the open connections to listening ports in the TCP socket tables `list`.
+fn clients(list: &str) -> BTreeSet<Ipv4Addr> {
+    let sockets = list.lines().filter_map(|line| {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        Some((fields.next()?.split_once(':')?.1, fields.next()?.split_once(':')?.0, fields.next()?))
+    });
+    let listening: BTreeSet<&str> =
+        sockets.clone().filter(|(_, _, state)| *state == TCP_LISTEN).map(|(port, ..)| port).collect();
+    let open = sockets.filter(|(port, _, state)| TCP_OPEN.contains(state) && listening.contains(port));
+    open.filter_map(|(_, peer, _)| match parse_address(peer)? {
+        IpAddr::V4(peer) => Some(peer),
+        IpAddr::V6(_) => None,
+    })
+    .collect()
 }
 
 /// Returns whether the socket table `list` has a socket in `state` that is bound to a non-loopback address. The
@@ -88,14 +107,19 @@ fn has_open(list: &str, state: &str) -> bool {
 }
 
 fn is_loopback(address: &str) -> bool {
+    parse_address(address).is_some_and(|address| address.is_loopback())
+}
+
+/// Parses an address of a socket table, where it is hexadecimal, with each 4-byte group in host byte order. Returns an
+/// IPv4-mapped address as IPv4.
+fn parse_address(address: &str) -> Option<IpAddr> {
     let groups = address.as_bytes().chunks(8).map(|group| {
         let group = std::str::from_utf8(group).ok()?;
         u32::from_str_radix(group, 16).ok().map(u32::to_ne_bytes)
     });
-    match groups.collect::<Option<Vec<[u8; 4]>>>().as_deref() {
-        Some([v4]) | Some([[0, 0, 0, 0], [0, 0, 0, 0], [0, 0, 0xff, 0xff], v4]) => v4[0] == LOOPBACK_V4,
-        Some(v6) => v6.as_flattened() == std::net::Ipv6Addr::LOCALHOST.octets(),
-        None => false,
+    match groups.collect::<Option<Vec<[u8; 4]>>>()?.as_slice() {
+        [v4] => Some(IpAddr::from(*v4)),
+        v6 => Some(IpAddr::from(<[u8; 16]>::try_from(v6.as_flattened()).ok()?).to_canonical()),
     }
 }
 
@@ -162,6 +186,22 @@ mod tests {
             let ports: Vec<String> = exposed.split(' ').map(str::to_owned).collect();
             assert_eq!(only_tcp_port(ports.iter()), expected, "{exposed}");
         }
+    }
+
+    #[test]
+    fn clients_are_the_peers_of_open_incoming_connections() {
+        let hex = |octets: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(octets));
+        let line = |port: u16, peer: String, state: &str| format!("0: 00000000:{port:04X} {peer}:9C40 {state} 0:0\n");
+        let list = [
+            "  sl  local_address rem_address   st\n".to_owned(),
+            line(80, hex([10, 0, 0, 1]), "01"),
+            line(80, hex([0; 4]), TCP_LISTEN),
+            line(80, [[0; 4], [0; 4], [0, 0, 0xff, 0xff], [10, 0, 0, 2]].map(hex).concat(), "04"),
+            line(80, hex([10, 0, 0, 3]), "06"),
+            line(80, hex([10, 0, 0, 4]), "08"),
+            line(50000, hex([10, 0, 0, 5]), "01"),
+        ];
+        assert_eq!(clients(&list.concat()), [Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2)].into());
     }
 
     #[test]

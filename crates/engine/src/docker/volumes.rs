@@ -333,6 +333,15 @@ impl Volumes for DockerEngine {
         restic_writing(work, restic(access).restore(access.repository, backup, &dir, work.counter())).await
     }
 
+    async fn volume_verify_backup(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+        swarm: &ClusterId,
+    ) -> Result<(), VolumeFailure> {
+        restic(access).verify(access.repository, &Subject::Volume(name.clone()), swarm).await
+    }
+
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,

@@ -78,7 +78,11 @@ impl Images for EmbeddedEngine {
     }
 
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {
-        archive.count().await;
+        let last = archive.fold(Bytes::new(), |_, data| std::future::ready(data)).await;
+        // A tar archive ends with two blocks of zeros.
+        if !last.ends_with(&[0; 1024]) {
+            return Err(EngineError::Failed("the image archive is truncated".into()));
+        }
         self.image_call(|s| s.images.pull(name))
     }
 

@@ -211,7 +211,7 @@ impl Networks for EmbeddedEngine {
     }
 
     async fn sockets(&self, _: &ContainerState) -> Option<Sockets> {
-        self.inner.with(|s, _| s.sockets)
+        self.inner.with(|s, _| s.sockets.clone())
     }
 
     async fn listeners(&self, _: &ContainerState) -> Option<model::Listeners> {

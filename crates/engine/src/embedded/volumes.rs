@@ -377,6 +377,17 @@ impl Volumes for EmbeddedEngine {
         self.volume_call(|table| table.replace(name, writes).map(drop)).await
     }
 
+    async fn volume_verify_backup(
+        &self,
+        access: RepositoryAccess<'_>,
+        name: &VolumeName,
+        swarm: &ClusterId,
+    ) -> Result<(), VolumeFailure> {
+        let exists = self.volume_backups(access, name).await?.iter().any(|backup| backup.swarm == swarm.as_str());
+        let missing = VolumeFailure::permanent(format!("the backup of volume {name} is missing; take a new backup"));
+        if exists { Ok(()) } else { Err(VolumeFailure { repository_damaged: true, ..missing }) }
+    }
+
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,

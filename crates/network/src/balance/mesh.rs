@@ -101,6 +101,13 @@ pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<
     nodes.into_iter().map(peer).collect()
 }
 
+/// Returns the source addresses that a container on this node sees in connections from the nodes' own processes, such
+/// as their HTTP proxies. Clients of published ports on other hosts keep their own addresses.
+pub fn node_sources(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeSet<Ipv4Addr> {
+    let nodes = peers(desired, ingress).into_values().flat_map(|peer| [peer.address, peer.alias()]);
+    nodes.chain([crate::ingress::GATEWAY]).collect()
+}
+
 /// Computes this node's mesh rules. `own_ports` are the host-mode ports, by container address.
 pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<PortConfig>)>) -> Mesh {
     let v4 = |address: &IpAddr| if let IpAddr::V4(v4) = address { Some(*v4) } else { None };

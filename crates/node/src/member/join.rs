@@ -240,6 +240,7 @@ pub(crate) async fn plan_init(
         tunnel_keys: Default::default(),
         acme: Default::default(),
         state_backup: Default::default(),
+        backup_damage: None,
         alerts: Default::default(),
         removed_nodes: Default::default(),
         security: ClusterSecurity {

@@ -233,6 +233,10 @@ impl Member {
         self.membership.borrow().clone()
     }
 
+    pub(crate) fn channels(&self) -> &Channels {
+        &self.channels
+    }
+
     pub(crate) fn gossip(&self) -> &Gossip {
         &self.gossip
     }

@@ -205,6 +205,12 @@ impl Swarm for Node {
         Some(self.member()?.manager()?.images.clone())
     }
 
+    async fn find_pushed_image(&self, name: &str) -> Result<Option<(model::Digest, model::Platform)>, String> {
+        let member = self.member().ok_or("this node is locked or has not finished joining the swarm")?;
+        let managers = member.membership().managers.iter().map(|manager| manager.addr).collect();
+        crate::image_rpc::find(managers, member.channels(), name).await.map_err(|error| error.to_string())
+    }
+
     async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
         let manager = self.relay_manager().map_err(|error| VolumeFailure::transient(error.message))?;
         crate::volume_calls::call(&manager.calls, node, &VolumeCall { fence: None, request }).await

@@ -3,16 +3,12 @@
 use super::StackScope;
 use super::reader::{Field, Section};
 use crate::file_source::Variables;
-use crate::paths::{is_remote_context, join};
+use crate::paths::{ProjectDirectory, is_remote_context, join, map_cache_path, map_ssh_paths};
 
 /// Keys that map to a flag of `docker build`. If a key has a list of values, the flag is repeated for each value.
-const VALUE_FLAGS: &[(&str, &str)] = &[
-    ("cache_from", "--cache-from"),
-    ("cache_to", "--cache-to"),
-    ("network", "--network"),
-    ("shm_size", "--shm-size"),
-    ("target", "--target"),
-];
+const VALUE_FLAGS: &[(&str, &str)] = &[("network", "--network"), ("shm_size", "--shm-size"), ("target", "--target")];
+/// Like [`VALUE_FLAGS`], but a value may contain a directory.
+const CACHE_FLAGS: &[(&str, &str)] = &[("cache_from", "--cache-from"), ("cache_to", "--cache-to")];
 /// Keys that are rejected, because ignoring them could produce a different image.
 const UNSUPPORTED_KEYS: &[&str] =
     &["additional_contexts", "dockerfile_inline", "entitlements", "extra_hosts", "privileged", "secrets", "ulimits"];
@@ -46,6 +42,13 @@ pub struct ImageBuild {
     pub platform: String,
 }
 
+impl ImageBuild {
+    /// Returns the path of the Dockerfile. The result is meaningful only for a local context.
+    pub fn dockerfile(&self) -> String {
+        join(&self.context, self.flags.iter().find_map(|flag| flag.strip_prefix("--file=")).unwrap_or("Dockerfile"))
+    }
+}
+
 /// Returns the name that Compose gives to the image of a service without an `image` key.
 pub(super) fn default_image_name(stack: &str, service: &str) -> String {
     format!("{stack}-{service}").to_lowercase()
@@ -57,9 +60,11 @@ pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, va
     let context = field.scalar().unwrap_or_else(|| section.text_or("context", "."));
     let is_remote = is_remote_context(&context);
     let context = if is_remote { context } else { scope.directory.absolute(&context) };
-    let mut flags = flags(&mut section, variables);
+    let mut flags = flags(&mut section, variables, scope.directory);
     let dockerfile = section.text("dockerfile");
-    if !dockerfile.is_empty() {
+    if dockerfile.starts_with("~/") && !is_remote {
+        flags.push(format!("--file={}", scope.directory.absolute(&dockerfile)));
+    } else if !dockerfile.is_empty() {
         // Compose resolves the Dockerfile's path relative to the build context. `docker build` does so only for a
         // remote context, so join the paths here if the context is local.
         flags.push(format!("--file={}", if is_remote { dockerfile } else { join(&context, &dockerfile) }));
@@ -78,8 +83,8 @@ pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, va
     ImageBuild { context, flags, platform }
 }
 
-fn flags(section: &mut Section<'_>, variables: &Variables<'_>) -> Vec<String> {
-    let mut flags = Vec::new();
+fn flags(section: &mut Section<'_>, variables: &Variables<'_>, directory: &ProjectDirectory) -> Vec<String> {
+    let (mut flags, resolve) = (Vec::new(), |path: &str| directory.absolute(path));
     for (name, value) in section.take("args").map(|args| args.pairs()).unwrap_or_default() {
         // An argument without a value comes from the environment. If it is unset, the Dockerfile's default applies.
         flags.extend(value.or_else(|| variables.get(&name)).map(|value| format!("--build-arg={name}={value}")));
@@ -88,7 +93,13 @@ fn flags(section: &mut Section<'_>, variables: &Variables<'_>) -> Vec<String> {
     if let Some(ssh) = section.take("ssh") {
         let with_path = |(id, path): (String, Option<String>)| path.map(|path| format!("{id}={path}")).unwrap_or(id);
         let keys = if ssh.scalar().is_some() { ssh.texts() } else { ssh.pairs().into_iter().map(with_path).collect() };
-        flags.extend(keys.iter().filter(|key| !key.is_empty()).map(|key| format!("--ssh={key}")));
+        flags.extend(
+            keys.iter().filter(|key| !key.is_empty()).map(|key| format!("--ssh={}", map_ssh_paths(key, resolve))),
+        );
+    }
+    for (key, flag) in CACHE_FLAGS {
+        let caches = section.texts(key).into_iter().filter(|cache| !cache.is_empty());
+        flags.extend(caches.map(|cache| format!("{flag}={}", map_cache_path(&cache, resolve))));
     }
     for (key, flag) in VALUE_FLAGS {
         flags

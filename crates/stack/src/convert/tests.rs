@@ -397,6 +397,32 @@ fn build_ssh_is_a_list_or_a_map() {
 }
 
 #[test]
+fn build_paths_are_relative_to_their_file() {
+    for (keys, expected) in [
+        ("ssh: [git=./key]", "--ssh=git=DIR/key"),
+        ("ssh: git=key", "--ssh=git=DIR/key"),
+        ("ssh: {git: 'keys/a,~/b,/c'}", "--ssh=git=DIR/keys/a,/root/b,/c"),
+        ("ssh: default", "--ssh=default"),
+        ("cache_from: ['type=local,src=cache']", "--cache-from=type=local,src=DIR/cache"),
+        ("cache_to: ['dest=~/cache,type=local,mode=max']", "--cache-to=dest=/root/cache,type=local,mode=max"),
+        ("cache_from: ['type=registry,ref=team/cache']", "--cache-from=type=registry,ref=team/cache"),
+        ("cache_from: [team/cache]", "--cache-from=team/cache"),
+        ("dockerfile: ~/Dockerfile", "--file=/root/Dockerfile"),
+    ] {
+        let text = web(&format!("build: {{context: app, {keys}}}"));
+        assert_eq!(built(&[&text]).unwrap().build.unwrap().flags, [expected.replace("DIR", "/srv/shop")]);
+
+        // `include` and `extends` relocate a file from another directory.
+        let mut loaded = load(&[Source { name: "shop.yml".into(), text: text.into() }], &[], &FakeFiles).unwrap();
+        crate::paths::relocate_all(&mut loaded.tree, "parts");
+        let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
+        let (stack, _) =
+            super::convert_with("shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always).unwrap();
+        assert_eq!(stack.services[0].build.as_ref().unwrap().flags, [expected.replace("DIR", "/srv/shop/parts")]);
+    }
+}
+
+#[test]
 fn build_is_validated_only_when_it_is_used() {
     let file = web("build: {secrets: [token]}");
     assert!(built(&[&file]).unwrap_err().contains("build.secrets: is not supported by --build"));

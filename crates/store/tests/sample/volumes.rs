@@ -33,8 +33,8 @@ pub(crate) fn transaction() -> Transaction {
     transaction
 }
 
-/// Returns a cluster, a volume and a volume operation that set the fields used by volume moves and backups. No golden
-/// file contains these fields yet.
+/// Returns a cluster, a volume and a volume operation that set the fields used by volume moves and backups.
+/// Version 4 of the golden files contains them.
 pub(crate) fn objects_with_operation() -> Vec<Object> {
     let info = BackupInfo { id: "4f2a".into(), time: Timestamp(90), swarm: "swarm".into(), bytes: Some(7), files: 0 };
     let failure = Some((Timestamp(91), "the repository is full".to_owned()));
@@ -45,6 +45,7 @@ pub(crate) fn objects_with_operation() -> Vec<Object> {
         schedule: "0 3 * * * UTC".into(),
         scheduled_since: Timestamp(80),
         scheduled_until: Timestamp(92),
+        ..BackupStatus::default()
     };
     let name: VolumeName = "shop_data.oooooooo".parse().expect("a volume name");
     let replaced =

@@ -90,7 +90,11 @@ impl FamilyWriter {
 
     fn requests(&mut self, counts: &RequestCounts) {
         self.value("requests_total", "HTTP responses.", counts.requests);
-        self.value("request_errors_total", "HTTP responses with a 5xx status.", counts.errors);
+        self.value(
+            "request_errors_total",
+            "Responses with a 5xx status, a gRPC server error or an incomplete body.",
+            counts.errors,
+        );
         let (name, labels, text) =
             self.family("request_duration_seconds", "histogram", "Time from an HTTP request to its response headers.");
         let bounds = LatencyHistogram::BOUNDS_MS.map(|millis| (millis as f64 / 1000.0).to_string());

@@ -1,8 +1,9 @@
 //! Runs the user's `docker` program, so that the user's context, registry logins and builders apply.
 
+use seams::RandExt as _;
 use stack::ImageBuild;
-use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
@@ -26,7 +27,7 @@ fn cannot_run(error: io::Error) -> io::Error {
 }
 
 /// Runs a command and returns its output. If it fails, the error has Docker's message.
-pub(super) async fn output(args: &[&str]) -> io::Result<String> {
+pub(crate) async fn output(args: &[&str]) -> io::Result<String> {
     run(args, Stdio::piped()).await
 }
 
@@ -41,12 +42,53 @@ pub(super) async fn run(args: &[&str], stdout: Stdio) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Starts to remove tags, without waiting for the result. The process may outlive the CLI.
-pub(super) fn untag_in_background(tags: &BTreeSet<String>) {
-    let mut command = std::process::Command::new("docker");
-    command.args(["rmi", "--no-prune"]).args(tags).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // A tag that remains is harmless, and the next push of the image removes it.
-    drop(command.spawn());
+/// A tag that only this command uses. Other commands can move an image's name at any time, but not this tag.
+///
+/// A background process removes the tag once this value is dropped or the CLI ends, even if the CLI is killed.
+pub(crate) struct PrivateTag {
+    tag: String,
+    /// Runs [`REMOVE_TAGS`].
+    remover: std::process::Child,
+}
+
+/// Waits for the end of its input, which lists additional tags of the image, and then removes those tags and the tag
+/// `$1`. Removing an image's last tag would delete the image and its build cache, so `$1` is first moved to an empty
+/// image.
+const REMOVE_TAGS: &str = r#"for tag in $(cat); do docker rmi --no-prune "$tag"; done
+docker image inspect "$1" || exit
+head -c 1024 /dev/zero | docker import - "$1"
+docker rmi --no-prune "$1""#;
+
+impl PrivateTag {
+    /// Chooses a tag, which the caller then gives to an image.
+    pub(crate) fn new() -> io::Result<PrivateTag> {
+        let tag = format!("localhost/swarmlite-temporary:{}", seams::real::env().rand.id25());
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", REMOVE_TAGS, "sh", &tag]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        // In its own process group, the process does not receive the terminal's Ctrl-C.
+        let remover = command.process_group(0).spawn();
+        let remover = remover.map_err(|error| io::Error::other(format!("cannot run `sh`: {error}")))?;
+        Ok(PrivateTag { tag, remover })
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.tag
+    }
+
+    /// Gives the image another temporary tag in `repository`, and returns that tag.
+    pub(super) async fn add_alias(&mut self, repository: &str) -> io::Result<String> {
+        let alias = format!("{repository}:{}", seams::real::env().rand.id25());
+        let input = self.remover.stdin.as_mut().expect("the input is a pipe");
+        io::Write::write_all(input, format!("{alias}\n").as_bytes())?;
+        output(&["tag", &self.tag, &alias]).await?;
+        Ok(alias)
+    }
+}
+
+/// Returns the result of `docker image inspect` for one image.
+pub(crate) async fn inspect(image: &str) -> io::Result<serde_json::Value> {
+    let images: Vec<serde_json::Value> = serde_json::from_str(&output(&["image", "inspect", image]).await?)?;
+    images.into_iter().next().ok_or_else(|| io::Error::other(format!("`docker image inspect` did not find {image}")))
 }
 
 /// Runs `docker build` with options that suit the installed Docker version.
@@ -55,7 +97,7 @@ pub(crate) struct ImageBuilder {
     /// versions use it whenever it is installed.
     requests_buildkit: bool,
     /// Whether `docker build` accepts `--load`. Only buildx has this flag. Without it, a remote buildx builder would
-    /// not copy its result to the engine, and the tag would still refer to the old image.
+    /// not copy its result to the engine, and the tag would not exist there.
     has_load_flag: bool,
 }
 
@@ -68,15 +110,18 @@ impl ImageBuilder {
         Ok(ImageBuilder { requests_buildkit, has_load_flag: help.contains("--load") })
     }
 
-    /// Builds an image and tags it as `name`. Docker's progress goes to standard error.
-    pub(crate) async fn build(&self, name: &str, build: &ImageBuild, quiet: bool) -> io::Result<()> {
-        let mut command = command();
+    /// Builds an image, and returns its only tag. Docker's progress goes to standard error.
+    ///
+    /// `--iidfile` cannot replace the tag: some versions of buildx write a digest to it that the containerd image store
+    /// does not accept as an image ID.
+    pub(crate) async fn build(&self, build: &ImageBuild, quiet: bool) -> io::Result<PrivateTag> {
+        let (tag, mut command) = (PrivateTag::new()?, command());
         command.envs(self.requests_buildkit.then_some(("DOCKER_BUILDKIT", "1")));
-        command.arg("build").arg(format!("--tag={name}")).arg(format!("--platform={}", build.platform));
+        command.arg("build").arg(format!("--tag={}", tag.as_str())).arg(format!("--platform={}", build.platform));
         command.args(self.has_load_flag.then_some("--load"));
         command.args(quiet.then_some("--quiet")).args(&build.flags).arg("--").arg(&build.context);
         command.stdout(if quiet { Stdio::null() } else { io::stderr().into() });
         let status = command.status().await.map_err(cannot_run)?;
-        if status.success() { Ok(()) } else { Err(io::Error::other("`docker build` failed with the error above")) }
+        if status.success() { Ok(tag) } else { Err(io::Error::other("`docker build` failed with the error above")) }
     }
 }

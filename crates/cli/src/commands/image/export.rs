@@ -4,18 +4,18 @@
 //! layers. Docker Desktop, rootless engines and remote engines cannot reach that registry. For them, the fallback is
 //! `docker save`, which always writes the whole image.
 
+use super::docker::{self, PrivateTag};
 use super::loopback_registry::{LoopbackRegistry, REPOSITORY};
-use super::spool::{SpooledBlob, cannot_write, temporary_file};
-use super::{docker, platform};
+use super::platform;
+use super::spool::{Spool, SpooledBlob, cannot_write, temporary_file};
 use crate::client::{ClientError, decode};
 use crate::commands::service::resolve::familiar_name;
 use crate::context::Context;
 use crate::error::CliError;
 use docker_api::DigestList;
 use images::{Compression, Digest, ImageConfig, Layer, Manifest};
-use seams::Listener;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::net::Ipv4Addr;
@@ -32,30 +32,6 @@ pub(crate) struct ExportedImage {
 
 /// The layers that the swarm has, by their uncompressed digests.
 type KnownLayers = BTreeMap<Digest, Layer>;
-
-/// The destination of `docker push`: a loopback listener, and a temporary image tag that contains the listener's
-/// address. Dropping this value removes the tag.
-struct PushTarget {
-    listener: Box<dyn Listener>,
-    tag: String,
-    /// `tag`, plus any temporary tags that earlier, interrupted pushes left behind.
-    tags_to_remove: BTreeSet<String>,
-}
-
-impl PushTarget {
-    async fn new(name: &str) -> io::Result<PushTarget> {
-        let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
-        let tag = format!("{}/{REPOSITORY}:latest", listener.local_addr()?);
-        docker::output(&["tag", name, &tag]).await?;
-        Ok(PushTarget { listener, tags_to_remove: [tag.clone()].into(), tag })
-    }
-}
-
-impl Drop for PushTarget {
-    fn drop(&mut self) {
-        docker::untag_in_background(&self.tags_to_remove);
-    }
-}
 
 impl ExportedImage {
     /// Returns the reference that pins this image.
@@ -87,49 +63,60 @@ impl ExportedImage {
     }
 }
 
-/// Exports an image. If the image has several platforms, `platform` is preferred.
-///
-/// The layers of the `earlier` images are not read again, so the caller must push those images first.
-pub(crate) async fn export(
-    ctx: &Context,
-    name: &str,
-    platform: &str,
-    earlier: &[ExportedImage],
-) -> Result<ExportedImage, CliError> {
+/// Returns an image name in its short form, or an error if it is not a name that an image can be pushed as.
+pub(crate) fn checked_name(name: &str) -> Result<String, CliError> {
     if !docker_api::is_reference(name) || name.contains('@') {
         return Err(CliError::text(format!(
             "invalid image name {name:?}: expected NAME[:TAG], with NAME in lowercase"
         )));
     }
-    let (given, name) = (name, familiar_name(name));
-    let failed = |error: io::Error| CliError::text(format!("cannot prepare image {name} for pushing: {error}"));
-    let unnamed = || CliError::text(format!("cannot push image {given} by its ID: give it a name with `docker tag`"));
-    // Reject an image ID. The export adds a temporary tag and later removes it. If the image has no other tag, that
-    // removal would delete the image.
-    if name.starts_with("sha256:") {
-        return Err(unnamed());
+    if name.starts_with("sha256:") { Err(unnamed(name)) } else { Ok(familiar_name(name)) }
+}
+
+fn unnamed(id: &str) -> CliError {
+    CliError::text(format!("cannot push image {id} by its ID: give it a name with `docker tag`"))
+}
+
+fn cannot_prepare(name: &str, error: &io::Error) -> CliError {
+    CliError::text(format!("cannot prepare image {name} for pushing: {error}"))
+}
+
+/// Exports the image that has the name `given` now, even if the name moves to another image during the export.
+pub(super) async fn export_named(ctx: &Context, given: &str, platform: &str) -> Result<ExportedImage, CliError> {
+    let name = checked_name(given)?;
+    let failed = |error: io::Error| cannot_prepare(&name, &error);
+    let inspected = docker::inspect(given).await.map_err(failed)?;
+    let id = inspected["Id"].as_str().unwrap_or_default();
+    let has_name = strings(&inspected["RepoTags"]).iter().any(|tag| familiar_name(tag) == name);
+    if !has_name && id.trim_start_matches("sha256:").starts_with(given) {
+        return Err(unnamed(given));
     }
-    let (inspected, target) =
-        futures::future::join(docker::output(&["image", "inspect", given]), PushTarget::new(&name)).await;
-    let inspected = inspected.map_err(failed)?;
-    let inspected: Value = serde_json::from_str(&inspected).map_err(|error| failed(error.into()))?;
-    let tags = strings(&inspected[0]["RepoTags"]);
-    if !tags.iter().any(|tag| familiar_name(tag) == name) {
-        return Err(unnamed());
-    }
-    let mut known = known_layers(ctx, strings(&inspected[0]["RootFS"]["Layers"])).await?;
+    let tag = PrivateTag::new().map_err(failed)?;
+    docker::output(&["tag", id, tag.as_str()]).await.map_err(failed)?;
+    export(ctx, &name, tag, &inspected, platform, &[]).await
+}
+
+/// Exports the image with the tag `source` under the name `name`. `inspected` is its [`docker::inspect`] result. If the
+/// image has several platforms, `platform` is preferred.
+///
+/// The layers of the `earlier` images are not read again, so the caller must push those images first.
+pub(crate) async fn export(
+    ctx: &Context,
+    name: &str,
+    mut source: PrivateTag,
+    inspected: &Value,
+    platform: &str,
+    earlier: &[ExportedImage],
+) -> Result<ExportedImage, CliError> {
+    let mut known = known_layers(ctx, strings(&inspected["RootFS"]["Layers"])).await?;
     for layer in earlier.iter().flat_map(|image| &image.manifest.layers) {
         known.insert(layer.diff_id.clone(), layer.clone());
     }
-    if let Ok(mut target) = target {
-        let suffix = format!("/{REPOSITORY}:latest");
-        target.tags_to_remove.extend(tags.into_iter().filter(|tag| tag.ends_with(&suffix) && *tag != name));
-        if let Ok(image) = export_with_push(&name, &target, platform, &known).await {
-            return Ok(image);
-        }
+    if let Ok(image) = export_with_push(name, &mut source, platform, &known).await {
+        return Ok(image);
     }
     ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
-    export_with_save(&name, platform, &known).await.map_err(failed)
+    export_with_save(name, source.as_str(), platform, &known).await.map_err(|error| cannot_prepare(name, &error))
 }
 
 async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers, CliError> {
@@ -146,18 +133,21 @@ async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers
 /// Exports an image with `docker push`.
 async fn export_with_push(
     name: &str,
-    target: &PushTarget,
+    source: &mut PrivateTag,
     platform: &str,
     known: &KnownLayers,
 ) -> io::Result<ExportedImage> {
-    let registry = LoopbackRegistry::new(known.values().map(|l| (l.blob.digest.clone(), l.blob.size)).collect());
-    let push = ["push", &target.tag];
+    let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
+    let sizes = known.values().map(|layer| (layer.blob.digest.clone(), layer.blob.size)).collect();
+    let registry = LoopbackRegistry::new(Spool::new()?, sizes);
+    let target = source.add_alias(&format!("{}/{REPOSITORY}", listener.local_addr()?)).await?;
+    let push = ["push", &target];
     let pushed = tokio::select! {
         biased;
         output = docker::output(&push) => output?,
-        error = registry.serve(&*target.listener) => return Err(error),
+        error = registry.serve(&*listener) => return Err(error),
     };
-    let digest = pushed.split_once("latest: digest: ").and_then(|(_, rest)| rest.split(' ').next());
+    let digest = pushed.split_once(": digest: ").and_then(|(_, rest)| rest.split(' ').next());
     let received = |digest: Option<&str>| digest.and_then(|d| registry.get(d)).ok_or_else(|| missing("a blob"));
     let mut manifest: Value = received(digest)?.json()?;
     if let Some(index) = manifest["manifests"].as_array() {
@@ -171,12 +161,12 @@ async fn export_with_push(
 }
 
 /// Exports an image with `docker save`.
-async fn export_with_save(name: &str, platform: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
+async fn export_with_save(name: &str, source: &str, platform: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
     let mut archive = temporary_file()?;
     // `--platform` fails if Docker is older than version 28 or the image lacks that platform. Then retry without it.
-    if docker::run(&["save", "--platform", platform, name], archive.try_clone()?.into()).await.is_err() {
+    if docker::run(&["save", "--platform", platform, source], archive.try_clone()?.into()).await.is_err() {
         archive = temporary_file()?;
-        let saved = docker::run(&["save", name], archive.try_clone()?.into()).await;
+        let saved = docker::run(&["save", source], archive.try_clone()?.into()).await;
         saved.map_err(|error| if error.to_string().contains("/dev/stdout") { cannot_write(error) } else { error })?;
     }
     let (name, known) = (name.to_owned(), known.clone());
@@ -201,13 +191,14 @@ fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Resu
         let ((offset, size), mut archive) = (extents.get(path).ok_or_else(|| missing(path))?, archive);
         archive.seek(SeekFrom::Start(*offset)).map(|_| BufReader::new(archive.take(*size)))
     };
-    let manifest: Value = SpooledBlob::copy_from(open(Some("manifest.json"))?)?.json()?;
-    let config = SpooledBlob::copy_from(open(manifest[0]["Config"].as_str())?)?;
+    let spool = Spool::new()?;
+    let manifest: Value = spool.copy_from(open(Some("manifest.json"))?)?.json()?;
+    let config = spool.copy_from(open(manifest[0]["Config"].as_str())?)?;
     ExportedImage::assemble(name, config, known, |index| {
         let mut layer = open(manifest[0]["Layers"][index].as_str())?;
         match Compression::detect(layer.fill_buf()?) {
-            Some(_) => SpooledBlob::copy_from(layer),
-            None => SpooledBlob::copy_from(flate2::bufread::GzEncoder::new(layer, flate2::Compression::default())),
+            Some(_) => spool.copy_from(layer),
+            None => spool.copy_from(flate2::bufread::GzEncoder::new(layer, flate2::Compression::default())),
         }
     })
 }

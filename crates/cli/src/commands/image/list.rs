@@ -23,19 +23,26 @@ const VIEW: TableView = TableView {
     ],
 };
 
-/// Lists the images, newest first.
+/// Lists the images, newest first. Only the default table includes unfinished pushes, because scripts expect images.
 pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
-    let mut images: Vec<PushedImage> = ctx.client.get("/swarmlite/images", &[]).await?;
+    let is_default = !args.quiet && args.format.as_deref().is_none_or(|format| format == "table");
+    let query = [("unfinished", is_default.to_string())];
+    let mut images: Vec<PushedImage> = ctx.client.get("/swarmlite/images", &query).await?;
     images.sort_by_key(|image| std::cmp::Reverse(image.pushed_at));
     let rows = images.iter().map(|image| {
+        let (name, copies) = match image.unfinished.as_str() {
+            "" if image.tags.is_empty() => ("<none>".to_owned(), format!("{}/{}", image.copies, image.managers)),
+            "" => (image.tags.join(", "), format!("{}/{}", image.copies, image.managers)),
+            stage => (format!("<unfinished push: {stage}>"), String::new()),
+        };
         row! {
-            "Name": if image.tags.is_empty() { "<none>".to_owned() } else { image.tags.join(", ") },
+            "Name": name,
             "ID": short_id(image.id.trim_start_matches("sha256:")),
             "Digest": image.id.as_str(),
             "Platform": image.platform.as_str(),
             "Size": size::unsigned(image.size),
             "Pushed": ago(image.pushed_at, ctx.now()),
-            "Copies": format!("{}/{}", image.copies, image.managers),
+            "Copies": copies,
             "Services": image.services.join(", "),
         }
     });

@@ -5,7 +5,7 @@
 //! digest of its content. The CLI looks up the manifest by the digest that `docker push` prints, and reads only the
 //! blobs that this manifest references.
 
-use super::spool::{SpoolWriter, SpooledBlob};
+use super::spool::{Spool, SpoolWriter, SpooledBlob};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -30,8 +30,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct LoopbackRegistry(Arc<Mutex<Contents>>);
 
-#[derive(Default)]
 struct Contents {
+    spool: Spool,
     /// The sizes of the blobs that the engine need not send.
     sizes: BTreeMap<Digest, u64>,
     /// The received blobs and manifests.
@@ -43,8 +43,9 @@ struct Contents {
 
 impl LoopbackRegistry {
     /// Creates a registry that claims to have the blobs with these digests and sizes.
-    pub(super) fn new(sizes: BTreeMap<Digest, u64>) -> LoopbackRegistry {
-        LoopbackRegistry(Arc::new(Mutex::new(Contents { sizes, ..Contents::default() })))
+    pub(super) fn new(spool: Spool, sizes: BTreeMap<Digest, u64>) -> LoopbackRegistry {
+        let (received, uploads) = Default::default();
+        LoopbackRegistry(Arc::new(Mutex::new(Contents { spool, sizes, received, uploads, last_upload_id: 0 })))
     }
 
     /// Returns a blob or manifest that the engine has sent.
@@ -88,6 +89,7 @@ impl LoopbackRegistry {
         let (head, body) = request.into_parts();
         let path: Vec<&str> = head.uri.path().split('/').filter(|part| !part.is_empty()).collect();
         let upload = |id: &str| self.0.lock().uploads.remove(id).ok_or(io::ErrorKind::NotFound);
+        let new_upload = || self.0.lock().spool.writer();
         Ok(match (head.method.as_str(), path.as_slice()) {
             ("GET", ["v2"]) => status(200),
             ("HEAD", ["v2", REPOSITORY, "blobs", digest]) => match self.0.lock().sizes.get(*digest) {
@@ -97,11 +99,11 @@ impl LoopbackRegistry {
                     .header("Docker-Content-Digest", *digest),
                 None => status(404),
             },
-            ("POST", ["v2", REPOSITORY, "blobs", "uploads"]) => self.suspend(SpoolWriter::new()?),
+            ("POST", ["v2", REPOSITORY, "blobs", "uploads"]) => self.suspend(new_upload()),
             ("PATCH", ["v2", REPOSITORY, "blobs", "uploads", id]) => self.suspend(append(upload(id)?, body).await?),
             ("PUT", ["v2", REPOSITORY, "blobs", "uploads", id]) => self.store(append(upload(id)?, body).await?)?,
             ("DELETE", ["v2", REPOSITORY, "blobs", "uploads", id]) => upload(id).map(|_| status(204))?,
-            ("PUT", ["v2", REPOSITORY, "manifests", _]) => self.store(append(SpoolWriter::new()?, body).await?)?,
+            ("PUT", ["v2", REPOSITORY, "manifests", _]) => self.store(append(new_upload(), body).await?)?,
             _ => status(404),
         })
     }

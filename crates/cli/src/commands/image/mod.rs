@@ -58,7 +58,7 @@ pub(crate) async fn run(ctx: &Context, command: ImageCommand) -> Result<(), CliE
         ImageCommand::Push(args) => {
             let nodes = platform::NodePlatforms::read(ctx).await?;
             each!(ctx, &args.images, async |name: &String| {
-                let image = export::export(ctx, name, nodes.most_common(), &[]).await?;
+                let image = export::export_named(ctx, name, nodes.most_common()).await?;
                 nodes.warn_about_mismatch(ctx, &image.name, &image.config.architecture);
                 push::push(ctx, &image, args.quiet).await?;
                 ctx.line(image.reference())

@@ -1,7 +1,7 @@
 //! Uploads an exported image to the swarm, in chunks that are identified by their digests.
 
 use super::export::ExportedImage;
-use super::spool::SpooledBlob;
+use super::spool::{Spool, SpooledBlob};
 use crate::client::decode;
 use crate::context::Context;
 use crate::error::CliError;
@@ -39,7 +39,7 @@ pub(crate) async fn push(ctx: &Context, image: &ExportedImage, quiet: bool) -> R
 
 /// Returns the number of bytes sent.
 async fn upload(ctx: &Context, image: &ExportedImage, show: impl Fn(&str)) -> Result<u64, Box<dyn Error>> {
-    let manifest = SpooledBlob::copy_from(image.manifest.encode()?.as_slice())?;
+    let manifest = Spool::new()?.copy_from(image.manifest.encode()?.as_slice())?;
     let mut chunks: BTreeMap<&Digest, (&SpooledBlob, usize)> = BTreeMap::new();
     for file in image.files.iter().chain([&manifest]) {
         chunks.extend(file.blob.chunks.iter().enumerate().map(|(index, digest)| (digest, (file, index))));

@@ -188,7 +188,8 @@ fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<Str
     proxy_ports.into_iter().filter(|port| !WEB_PORTS.contains(port)).find_map(|port| {
         let is_match = |p: &model::PortConfig| {
             p.fixed() == Some((Protocol::Tcp, port))
-                && (p.host_ips.is_empty() || p.host_ips.iter().any(IpAddr::is_unspecified))
+                && (p.host_ips.is_empty()
+                    || p.host_ips.iter().any(|ip| ip.is_unspecified() || *ip == desired.data_path))
         };
         let name = &desired.services_on(ingress(desired)?).find(|record| record.ports.iter().any(is_match))?.name;
         Some(format!("{PORT_PUBLISHED} by service {name}; change the daemon's --http-port or --https-port from {port}"))
@@ -277,6 +278,7 @@ impl ProxySupervisor {
                 access_log: is_logged,
                 load_balancers: balancers,
                 trusted_proxies,
+                keyed_cookies,
             } = routing
             else {
                 self.report(None);
@@ -299,6 +301,7 @@ impl ProxySupervisor {
                 access_log: is_logged,
                 balancers,
                 trusted_proxies,
+                keyed_cookies,
             };
             if let Some(update) = next_update(&mut sent, config) {
                 frames::write(&mut stream, &update).await?;
@@ -367,6 +370,10 @@ mod tests {
         assert_eq!(port_conflict(&desired, [8080, 8443]), None);
         for ports in [[8081, 443], [80, 8081]] {
             assert!(port_conflict(&desired, ports).unwrap().contains("published by service web"));
+        }
+        for (bound, is_conflict) in [(desired.data_path, true), (IpAddr::from([127, 0, 0, 9]), false)] {
+            desired.services.values_mut().for_each(|record| Arc::make_mut(record).ports[0].host_ips = [bound].into());
+            assert_eq!(port_conflict(&desired, [8081, 443]).is_some(), is_conflict, "{bound}");
         }
     }
 
