@@ -95,14 +95,17 @@ async fn oversized_record_leaves_no_stale_rollback_target() {
     let old = json!({"now": {"networks": [], "services": [{"Name": "a".repeat(450_000)}]}});
     let spec = json!({"Name": "swarmlite.stack.shop", "Data": BASE64_STANDARD.encode(old.to_string())});
     for (services, fits_alone) in [(1, true), (9, false)] {
-        let daemon = daemon()
+        let mut large = service(7, 1);
+        large["Spec"]["Labels"]["a"] = "a".repeat(450_000).into();
+        let daemon = daemon_of(large)
             .on("GET /configs/swarmlite.stack.shop", Reply::json(json!({"ID": id, "Spec": spec})))
             .on("POST /services/create", Reply::json(json!({"ID": web})))
+            .on(&format!("DELETE /services/{web}"), Reply::json(json!({})))
             .on(&update, Reply::json(json!({})))
             .on(&delete, Reply::json(json!({})));
         let service = |n| format!("  s{n}: {{image: a, environment: {{A: {}}}}}\n", "a".repeat(64_000));
         let file = format!("services:\n{}", (0..services).map(service).collect::<Vec<_>>().concat());
-        let args = ["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"];
+        let args = ["stack", "deploy", "--resolve-image", "never", "--prune", "-c", "-", "shop"];
         let run = with_input(&daemon, &args, file.as_bytes()).await;
         assert!(run.code == Some(0) && run.stderr.contains("exceed 500 KiB"), "{}", run.stderr);
         let (line, body) = daemon.requests().into_iter().find(|(line, _)| line.contains(&id)).unwrap();

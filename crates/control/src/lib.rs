@@ -42,6 +42,7 @@ pub mod volume_operations;
 pub mod volumes;
 pub mod why;
 
+mod alert_kind;
 mod image_access;
 mod images;
 mod injected_bugs;

@@ -5,7 +5,7 @@ use crate::alerts::{NO_MESSAGES, messages, messages_of, set, stored, world};
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
-use swarmlite_control::alerts::{AlertInputs, AlertSettings, AlertTracker, problems};
+use swarmlite_control::alerts::{AlertInputs, AlertTracker, format_4_setting, problems};
 use swarmlite_control::certificate_use::CertificateScope;
 use swarmlite_control::change::service::{self, ServiceUpdate};
 use swarmlite_control::load::Sampled;
@@ -208,8 +208,9 @@ fn route_fires_only_for_lasting_errors() {
     assert_eq!(serve(50, 5, 100, 10), NO_MESSAGES, "a few errors");
     assert_eq!(serve(1, 600, 100, 100), NO_MESSAGES, "one burst, and then no requests");
     assert_eq!(serve(5, 5, 100, 0), NO_MESSAGES);
-    for (seconds, requests, errors) in [(5, 100, 100), (5, 100, 50), (300, 1, 1)] {
-        assert_eq!(serve(30, seconds, requests, errors), ["+route-failing"], "{errors} of {requests}");
+    // With few requests, the alert is a warning at first, and is sent again once it is critical.
+    for (seconds, requests, errors, count) in [(5, 100, 100, 1), (5, 100, 50, 1), (300, 1, 1, 2)] {
+        assert_eq!(serve(30, seconds, requests, errors), vec!["+route-failing"; count], "{errors} of {requests}");
         assert_eq!(serve(1, 600, 0, 0), NO_MESSAGES, "silence is no recovery");
         assert_eq!(serve(1, 200, 1, 0), ["-route-failing"]);
     }
@@ -383,7 +384,7 @@ fn settings_that_release_0_2_rejects_are_detected() {
         ("mute", "disk-full, job-failed:dump", true),
         ("heartbeat-secret", "monitor", true),
     ] {
-        let settings = AlertSettings::from_labels(&[(format!("swarmlite.alert.{setting}"), value.into())].into());
-        assert_eq!(settings.unwrap().format_4_setting().is_some(), is_new, "{value}");
+        let labels = [(format!("swarmlite.alert.{setting}"), value.into())].into();
+        assert_eq!(format_4_setting(&labels).is_some(), is_new, "{value}");
     }
 }

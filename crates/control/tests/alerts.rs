@@ -209,6 +209,8 @@ fn new_outage_is_sent_during_a_flood() {
         assert!(!run(&mut world, 200).concat().contains("service-degraded"));
         assert_eq!(stored(&world).alerts.len(), ALERTS_PER_KIND_MAX + 1);
     }
+    // A service that has failed repeatedly counts as recovered only after a while.
+    assert_eq!(run(&mut world, 1800), [""; 0]);
     assert_eq!(messages(&mut world, 200), ["+service-degraded"], "a new leader repeats only the summary");
     previews.iter().for_each(|id| world.remove_service(id));
     assert_eq!(run(&mut world, 200).len(), 1);

@@ -4,6 +4,7 @@
 use crate::volume_operations::{MINUTE, assert_failed, back_up, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
 use model::*;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Transaction;
 use swarmlite_control::anonymous_volumes::operation_warnings;
@@ -137,6 +138,7 @@ impl Database {
             self.volumes_created += 1;
             let fresh = name(&format!("{:064x}", self.volumes_created));
             let volume = task.inherited_volumes.get(self.path).cloned().unwrap_or(fresh);
+            self.swarm.state().data.insert((task.node_id.clone().unwrap(), volume.clone()), 1);
             let container = task.status.container.insert(ContainerStatus::default());
             container.anonymous_volumes = vec![self.path.into()];
             container.anonymous_names = [(self.path.into(), volume)].into();
@@ -343,7 +345,10 @@ async fn volume_that_was_left_behind_is_kept_but_not_used_again() {
     }
     let last = database.running().remove(0);
     assert_eq!((last.node_id, last.inherited_volumes.len()), (first.node_id, 0));
-    assert_eq!(database.swarm.snapshot().tasks().count(), 2, "only one such volume is kept");
+    database.perform(Action::Crashes).await;
+    let snapshot = database.swarm.snapshot();
+    let kept: BTreeSet<_> = snapshot.tasks().flat_map(|task| task.anonymous_volumes().values()).collect();
+    assert_eq!(kept.len(), 2, "only one such volume is kept");
 }
 
 #[tokio::test(start_paused = true)]

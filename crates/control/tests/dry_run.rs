@@ -194,7 +194,7 @@ fn report_omits_secret_values() {
             container.registry_auth = Some(RegistryAuth("hunter2".into()));
         })],
     );
-    assert_eq!(report.objects, ["service web: environment"]);
+    assert_eq!(report.objects, ["service web: environment, registry credentials"]);
     assert!(!format!("{report:?}").contains("hunter2"));
 }
 

@@ -25,8 +25,9 @@ fn fault(before: Option<&Service>, after: &Service) -> Option<String> {
     let before = before?;
     let from = before.spec.replicas()?;
     if after.progress.scaling == before.progress.scaling {
-        // An update may start one replica of a service that was scaled to zero.
-        let is_kept = to == from.clamp(min, max) || (from, to) == (0, 1);
+        // An update may start one replica of a service that was scaled to zero. A user may also ask for zero.
+        let is_requested = to == 0 && after.spec_version != before.spec_version;
+        let is_kept = to == from.clamp(min, max) || (from, to) == (0, 1) || is_requested;
         return (!is_kept).then(|| format!("went from {from} to {to} replicas without a scaling step"));
     }
     let rollback_target = |service: &Service| service.previous_spec.as_ref().map(|spec| spec.task.clone());

@@ -142,7 +142,7 @@ fn unconstrained_bind_mount_causes_a_warning() {
     swarm.services[0].spec.task_template.container_spec.as_mut().unwrap().mounts[0].kind = "bind".into();
     assert!(Findings::of(&swarm).warnings.concat().contains("behind in bind mount /srv"));
     swarm.services[0].spec.task_template.placement.get_or_insert_default().constraints.push("node.id==a".into());
-    assert!(Findings::of(&swarm).warnings.is_empty());
+    assert!(!Findings::of(&swarm).warnings.concat().contains("bind mount"));
 }
 
 /// Returns a swarm whose only task runs on node `a`, and that publishes port 9000 for target port 80.

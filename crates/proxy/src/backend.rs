@@ -49,8 +49,6 @@ pub(crate) struct Backend {
     /// Unique in this process, even if a later task gets the same address.
     pub(crate) id: usize,
     pub(crate) address: SocketAddr,
-    /// The name of the task's service.
-    pub(crate) service: String,
     /// Whether clients may hold an unkeyed sticky-session cookie for this backend.
     pub(crate) has_unkeyed_cookies: AtomicBool,
     /// Whether the task no longer gets new requests.
@@ -126,12 +124,11 @@ pub(crate) enum SendError {
 // === impl Backend ===
 
 impl Backend {
-    pub(crate) fn new(service: &str, address: SocketAddr, is_local: bool) -> Backend {
+    pub(crate) fn new(address: SocketAddr, is_local: bool) -> Backend {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         Backend {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             address,
-            service: service.to_owned(),
             has_unkeyed_cookies: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             is_local,

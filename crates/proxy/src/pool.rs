@@ -4,7 +4,9 @@ use crate::backend::Backend;
 use crate::metrics::{Meter, MeterSubject, Metrics, WaitingRequest};
 use crate::sticky::{self, Session};
 use model::{ServiceId, TaskId};
+use parking_lot::Mutex;
 use std::cmp::Reverse;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,8 +15,8 @@ use tokio::time::Instant;
 /// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
 /// middle of a replacement, and many applications need seconds until they listen.
 const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Replaces `BACKEND_WAIT_TIMEOUT` if the service's last task is still finishing its requests. By default it may do so
-/// for 10 s, and its replacement starts only afterward.
+/// Replaces `BACKEND_WAIT_TIMEOUT` if the service's last task is still stopping. By default it may finish the requests
+/// of any proxy for 10 s, and its replacement starts only afterward.
 const DRAIN_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Replaces `BACKEND_WAIT_TIMEOUT` for a service that scales to zero. Such a service may need to create a task first.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,6 +26,9 @@ const MAX_WAKING_REQUESTS: u64 = 1000;
 /// reduce the total retry rate, a request uses a longer delay if many others are already waiting.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The addresses of a service's most recent ready tasks. Each is removed when its container exits.
+pub(crate) type LastTasks = Arc<Mutex<Vec<IpAddr>>>;
 
 /// The backends to which a route sends its requests.
 #[derive(Clone, Default)]
@@ -38,8 +43,7 @@ pub(crate) struct BackendPool {
     pub(crate) canary_percent: Option<u8>,
     /// Whether the service scales to zero.
     pub(crate) can_sleep: bool,
-    /// Whether the service has no ready task, and had requests in flight when it lost its last one.
-    pub(crate) is_draining: bool,
+    pub(crate) last_tasks: LastTasks,
 }
 
 /// A backend, with the request metrics and canary status of its task.
@@ -135,6 +139,11 @@ impl BackendPool {
         })
     }
 
+    /// Returns true if the service has no ready task, but the container of a former one is still running.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.members.is_empty() && !self.last_tasks.lock().is_empty()
+    }
+
     /// Adds the backends of a service that shares the route. The new `canary_percent` is the average of the two pools'
     /// percentages, weighted by their numbers of tasks.
     pub(crate) fn merge(&mut self, other: &BackendPool) {
@@ -165,7 +174,7 @@ impl<'a> BackendWait<'a> {
     /// waited too long, or if too many requests are already waiting for a service that scales to zero.
     pub(crate) fn next_attempt(&mut self, pool: &BackendPool, metrics: &'a Metrics) -> Option<Instant> {
         let waiting = self.waiting.get_or_insert_with(|| metrics.wait(pool.service_id.clone()));
-        if pool.is_draining {
+        if pool.is_draining() {
             self.limit = DRAIN_WAIT_TIMEOUT;
         }
         let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { self.limit });
@@ -187,7 +196,7 @@ mod tests {
     #[test]
     fn idle_local_canary_gets_only_its_share() {
         let members = [false, true].map(|is_canary| {
-            let backend = Arc::new(Backend::new("web", ([127, 0, 0, 1], 80).into(), is_canary));
+            let backend = Arc::new(Backend::new(([127, 0, 0, 1], 80).into(), is_canary));
             PoolMember::new(backend, None, is_canary)
         });
         let _busy = members[0].backend.track_request();
@@ -203,7 +212,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn request_outwaits_a_draining_task() {
         let (metrics, mut wait) = (Metrics::new(), BackendWait::begin());
-        let draining = BackendPool { is_draining: true, ..BackendPool::default() };
+        let draining = BackendPool::default();
+        draining.last_tasks.lock().push(IpAddr::from([10, 0, 0, 2]));
         assert!(wait.next_attempt(&draining, &metrics).is_some());
         advance(Duration::from_secs(19)).await;
         assert!(wait.next_attempt(&BackendPool::default(), &metrics).is_some());

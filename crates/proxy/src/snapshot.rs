@@ -5,8 +5,9 @@ use crate::certificates::Certificates;
 use crate::config::{Config, Service, ServiceDetails, TaskAddress, UsersFile};
 use crate::headers::Client;
 use crate::metrics::{Meter, MeterSubject};
-use crate::pool::{BackendPool, PoolMember};
+use crate::pool::{BackendPool, LastTasks, PoolMember};
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use routes::{
     AuthService, ErrorBackend, Labels, ParsedLabels, Protocol, Resolution, Route, RouteConflict, RouteRequest,
     RouteTable, TcpRoute,
@@ -31,6 +32,8 @@ pub(crate) struct RoutingSnapshot {
     /// Removed backends that still have requests in flight. They get no new requests. If a task reappears, its backend
     /// is reused.
     draining: BTreeMap<BackendKey, Weak<Backend>>,
+    /// Keyed by service name.
+    last_tasks: BTreeMap<String, LastTasks>,
     /// The backends of each auth service.
     auth_services: BTreeMap<AuthService, BackendPool>,
     pub(crate) certificates: Certificates,
@@ -89,6 +92,7 @@ struct BackendSetBuilder<'a> {
     previous: &'a RoutingSnapshot,
     details: &'a BTreeMap<String, ServiceDetails>,
     all: BTreeMap<BackendKey, Arc<Backend>>,
+    last_tasks: &'a BTreeMap<String, LastTasks>,
 }
 
 /// The port and protocol to which a route sends requests.
@@ -135,7 +139,7 @@ impl BackendSetBuilder<'_> {
             // Reuse a draining backend to keep its count of requests in flight. A task can reappear if its node only
             // missed a few heartbeats.
             let known = known.or_else(|| self.previous.draining.get(&key)?.upgrade());
-            let task = known.unwrap_or_else(|| Arc::new(Backend::new(&service.name, address, at.is_local)));
+            let task = known.unwrap_or_else(|| Arc::new(Backend::new(address, at.is_local)));
             Arc::clone(self.all.entry(key).or_insert(task))
         };
         let members = service.tasks.iter().enumerate().map(|(at, address)| {
@@ -148,7 +152,7 @@ impl BackendSetBuilder<'_> {
         BackendPool {
             service: service.name.clone(),
             service_id: details.map(|details| details.id.clone()),
-            is_draining: members.is_empty() && self.previous.has_requests_in_flight(&service.name),
+            last_tasks: self.last_tasks.get(&service.name).cloned().unwrap_or_default(),
             members,
             canary_percent: details.filter(|_| has_canary).map(|details| details.canary_percent),
             can_sleep: service.labels.contains_key(routes::WAKE_LABEL),
@@ -218,7 +222,10 @@ impl RoutingSnapshot {
     /// Builds the snapshot that replaces `previous`.
     pub(crate) fn update(previous: &RoutingSnapshot, config: Config) -> RoutingSnapshot {
         let routes = Routes::update(&previous.routes, &config);
-        let mut tasks = BackendSetBuilder { previous, details: &config.details, all: BTreeMap::new() };
+        let last_tasks: BTreeMap<String, LastTasks> =
+            config.services.iter().map(|service| (service.name.clone(), previous.last_tasks_of(service))).collect();
+        let mut tasks =
+            BackendSetBuilder { previous, details: &config.details, all: BTreeMap::new(), last_tasks: &last_tasks };
         let mut services = Vec::new();
         let mut auth_services = BTreeMap::new();
         for auth_service in &routes.auth_services {
@@ -284,6 +291,7 @@ impl RoutingSnapshot {
             services,
             backends: tasks,
             draining,
+            last_tasks,
             auth_services,
             certificates,
             acme_responses,
@@ -300,17 +308,21 @@ impl RoutingSnapshot {
     /// Records for each backend whether its container exists. If `containers` is `None`, all are assumed to exist.
     /// Requests to missing containers are aborted.
     pub(crate) fn set_containers(&self, containers: Option<&BTreeSet<IpAddr>>) {
-        for task in self.all_backends() {
+        let draining = self.draining.values().filter_map(Weak::upgrade);
+        for task in self.backends.values().cloned().chain(draining) {
             task.set_container_exists(containers.is_none_or(|present| present.contains(&task.address.ip())));
+        }
+        for addresses in self.last_tasks.values() {
+            addresses.lock().retain(|address| containers.is_some_and(|present| present.contains(address)));
         }
     }
 
-    fn all_backends(&self) -> impl Iterator<Item = Arc<Backend>> {
-        self.backends.values().cloned().chain(self.draining.values().filter_map(Weak::upgrade))
-    }
-
-    fn has_requests_in_flight(&self, service: &str) -> bool {
-        self.all_backends().any(|task| task.in_flight() > 0 && task.service == service)
+    /// Returns the ready tasks of `service`, or those that this snapshot remembers if it has none.
+    fn last_tasks_of(&self, service: &Service) -> LastTasks {
+        if service.tasks.is_empty() {
+            return self.last_tasks.get(&service.name).cloned().unwrap_or_default();
+        }
+        Arc::new(Mutex::new(service.tasks.iter().map(|task| task.address).collect()))
     }
 
     /// Returns the route, service and backends for a request, or `None` if no route matches.
@@ -411,6 +423,26 @@ mod tests {
             RoutingSnapshot::update(&snapshot, config_with(none, None)).draining.is_empty(),
             "the backend has no requests in flight"
         );
+    }
+
+    // Promise: rollout-requests
+    #[test]
+    fn service_is_draining_until_its_last_container_exits() {
+        let (present, none): (&[IpAddr], &[IpAddr]) = (&[IpAddr::from([10, 0, 0, 2])], &[]);
+        let is_draining = |snapshot: &RoutingSnapshot| {
+            snapshot.find(true, &RouteRequest::new("a.org", "/", "GET")).unwrap().backends.is_draining()
+        };
+        let mut snapshot = RoutingSnapshot::default();
+        // This proxy has no request in flight, but another one may.
+        for (tasks, expected) in [(none, false), (present, false), (none, true), (none, true)] {
+            snapshot = RoutingSnapshot::update(&snapshot, config_with(tasks, Some(present)));
+            assert_eq!(is_draining(&snapshot), expected, "{tasks:?}");
+        }
+        // The container exits, and then another one gets its address.
+        for containers in [none, present] {
+            snapshot.set_containers(Some(&containers.iter().copied().collect()));
+            assert!(!is_draining(&snapshot), "{containers:?}");
+        }
     }
 
     #[test]

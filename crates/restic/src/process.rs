@@ -5,6 +5,7 @@ use crate::error::{Cause, Error};
 use crate::output::Output;
 use crate::sandbox::{self, Access, Sandbox};
 use rustix::process::{Pid, Signal};
+use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
@@ -30,11 +31,14 @@ const STDOUT_LINE_BYTES_MAX: usize = 64 << 20;
 /// The length at which a line of error output is split.
 const STDERR_LINE_BYTES_MAX: usize = 64 << 10;
 
-/// The capabilities with which restic accesses a repository and its cache.
-const CAPABILITIES: &str = "--bounding-set=-all,+dac_override,+fowner";
-/// The capabilities with which restic reads or writes a volume. `sys_admin` gives access to the `trusted.*` extended
-/// attributes, which a backup would otherwise omit silently.
-const VOLUME_CAPABILITIES: &str = "--bounding-set=-all,+dac_override,+fowner,+chown,+fsetid,+mknod,+setfcap,+sys_admin";
+/// The capabilities that every command keeps. restic treats a lock as stale if it cannot signal its process, so without
+/// `kill` it would remove the lock of another user's running restic. `unshare` needs `sys_chroot` to enter the sandbox.
+const CAPABILITIES: &str = "+dac_override,+fowner,+kill,+sys_chroot";
+/// The additional capabilities with which restic reads or writes a volume. `sys_admin` gives access to the `trusted.*`
+/// extended attributes, which a backup would otherwise omit silently.
+const VOLUME_CAPABILITIES: &str = ",+chown,+fsetid,+mknod,+setfcap,+sys_admin";
+/// The file with the number of the kernel's last capability.
+const LAST_CAPABILITY_FILE: &str = "/proc/sys/kernel/cap_last_cap";
 
 /// The variables that restic inherits from the daemon.
 const INHERITED: [&str; 9] = [
@@ -278,11 +282,36 @@ impl Launch {
             );
             Error::outside_restic(Cause::Other, detail)
         })?;
-        let capabilities = if self.volume.is_some() { VOLUME_CAPABILITIES } else { CAPABILITIES };
-        self.command.args(["unshare", "--root"]).arg(&self.sandbox.cache_dir).arg("--wd").arg(working_dir);
-        self.command.args(["setpriv", "--no-new-privs", "--inh-caps=-all", capabilities, "restic"]).args(&self.args);
+        let last = last_capability().map_err(|error| Error::local(&format!("read {LAST_CAPABILITY_FILE}"), error))?;
+        self.command.args(confinement(last, self.volume.is_some(), &self.sandbox.cache_dir, &working_dir));
+        self.command.arg("restic").args(&self.args);
         Ok((self.command.spawn().map_err(|error| Error::local("run setsid", error))?, log))
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "needed for a real process, which the simulation never starts")]
+fn last_capability() -> std::io::Result<u8> {
+    std::fs::read_to_string(LAST_CAPABILITY_FILE)?.trim().parse().map_err(std::io::Error::other)
+}
+
+/// Returns the start of a command line that runs a program with few capabilities, and with `root` as its root.
+///
+/// `setpriv` must run outside the sandbox, because it needs `/proc` with libcap-ng 0.7.9, as in Ubuntu 22.04. Before
+/// util-linux 2.37, it rejects `-all` if the kernel has a capability that it does not know, so they are all listed.
+fn confinement(last_capability: u8, has_volume: bool, root: &Path, working_dir: &Path) -> Vec<OsString> {
+    let none = (0..=last_capability).map(|number| format!("-cap_{number}")).collect::<Vec<_>>().join(",");
+    let for_volume = if has_volume { VOLUME_CAPABILITIES } else { "" };
+    vec![
+        "setpriv".into(),
+        "--no-new-privs".into(),
+        format!("--inh-caps={none}").into(),
+        format!("--bounding-set={none},{CAPABILITIES}{for_volume}").into(),
+        "unshare".into(),
+        "--root".into(),
+        root.into(),
+        "--wd".into(),
+        working_dir.into(),
+    ]
 }
 
 // === impl Activity ===
@@ -319,5 +348,20 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         self.is_open = read.is_ok() && !self.line.is_empty();
         let line = std::mem::take(&mut self.line);
         self.is_open.then(|| String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn capabilities_are_dropped_by_number_before_the_root_changes() {
+        let line = confinement(1, false, Path::new("/cache"), Path::new("/")).join(std::ffi::OsStr::new(" "));
+        let expected = format!(
+            "setpriv --no-new-privs --inh-caps=-cap_0,-cap_1 --bounding-set=-cap_0,-cap_1,{CAPABILITIES} unshare \
+             --root /cache --wd /"
+        );
+        assert_eq!(line.to_string_lossy(), expected);
     }
 }

@@ -29,7 +29,7 @@ const SYSTEM_PATHS: &str = "/usr /bin /sbin /lib /lib32 /lib64 /nix/store /etc/a
     /etc/pki/ca-trust /etc/pki/tls/certs /etc/pki/tls/cert.pem /etc/crypto-policies /var/lib/ca-certificates";
 const DEVICES: [&str; 2] = ["/dev/null", "/dev/urandom"];
 /// The programs that run in the sandbox. They can be installed outside [`SYSTEM_PATHS`].
-const PROGRAMS: [&str; 3] = ["setpriv", "restic", "ssh"];
+const PROGRAMS: [&str; 2] = ["restic", "ssh"];
 
 /// What restic may do with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -253,6 +253,23 @@ async fn backup_succeeds_while_another_process_holds_a_lock() {
 
 #[tokio::test]
 #[ignore = "requires restic and root"]
+async fn lock_of_another_users_process_is_kept() {
+    let f = Fixture::new();
+    f.sh("restic init; chown -R 70:70 repository; chmod 755 .");
+    let mut other = tokio::process::Command::new("restic");
+    other.args(["backup", "--quiet", "--no-cache", "--stdin", "--repo", &f.repository.location]).uid(70).gid(70);
+    other.env("RESTIC_PASSWORD", &f.repository.password).env_remove("TMPDIR").stdin(std::process::Stdio::piped());
+    let _other = other.kill_on_drop(true).spawn().unwrap();
+    // A lock's temporary file has a longer name.
+    let is_lock = |file: std::io::Result<fs::DirEntry>| file.unwrap().file_name().len() == 64;
+    wait_until("the repository is locked", || fs::read_dir(f.path("repository/locks")).unwrap().any(is_lock)).await;
+    let expired = f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await;
+    assert_fails(expired, "is locked");
+    assert_eq!(f.locks(), 1);
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
 async fn full_local_disk_is_reported() {
     let f = Fixture::new();
     let _mount = f.mount_tmpfs("restored");
@@ -336,9 +353,11 @@ async fn backup_sees_only_the_volume_the_cache_and_the_repository() {
     f.repository.location += "/";
     let _mount = f.mount_tmpfs("data/mounted");
     let (data, progress) = (f.path("data"), AtomicU64::new(0));
+    // Dropping this future stops restic, so it must outlive the `select!`.
+    let mut backup = std::pin::pin!(f.restic.backup(&f.repository, options(1), &data, &progress));
     tokio::select! {
         biased;
-        result = f.restic.backup(&f.repository, options(1), &data, &progress) => panic!("finished: {result:?}"),
+        result = &mut backup => panic!("finished: {result:?}"),
         () = wait_until("restic reads", || progress.load(Ordering::Relaxed) > 0) => {
             f.sh(r#"for process in /proc/[0-9]*; do
                       if [ "$(cat $process/comm)" = restic ] && [ $process/cwd -ef data ]; then root=$process/root; fi

@@ -17,7 +17,8 @@ pub(crate) fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Resul
     let before = state.cluster().map(|cluster| &cluster.spec.labels);
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
     check_managers(state, "alerts", changed.map(str::to_owned))?;
-    if let Some((setting, old)) = settings.format_4_setting().and_then(|s| Some((s, state.manager_before_format_4()?)))
+    if let Some((setting, old)) =
+        control::alerts::format_4_setting(&cluster.spec.labels).zip(state.manager_before_format_4())
     {
         let name = old.description.as_ref().map_or(old.id.as_str(), |description| description.hostname.as_str());
         return Err(Failure::rpc(

@@ -1,5 +1,6 @@
-//! The basic alert types. A [`Condition`] is a current problem in the swarm, and [`AlertKind`] is its category.
+//! A [`Condition`] is a current problem in the swarm. An [`AlertKind`] is its category.
 
+pub use crate::alert_kind::AlertKind;
 use crate::why::explain_task;
 use model::{AlertKey, TaskId, Timestamp};
 use std::time::Duration;
@@ -12,55 +13,6 @@ pub(super) const OVERFLOW_SUBJECT: &str = "(others)";
 /// How long a task may take to pull its image, wait for its dependencies and become healthy. A task that replaces a
 /// failed task gets no such grace period.
 pub(super) const STARTUP_GRACE: Duration = Duration::from_secs(600);
-
-/// A kind of problem. Messages list alerts in the order of these variants, which puts causes before their effects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AlertKind {
-    /// The webhook does not accept messages. This alert is only listed, because it could not be delivered.
-    WebhookFailing,
-    /// A manager cannot reach a quorum. The manager sends this alert itself, because there is no leader to do so.
-    QuorumLost,
-    /// A node is not ready. Drained nodes are ignored.
-    NodeDown,
-    /// A manager is unreachable, and one more manager failure would break the quorum.
-    QuorumAtRisk,
-    /// A manager does not take part in the Raft group, and is not already reported as a node that is down.
-    ManagerUnreachable,
-    /// A node's disk is nearly full.
-    DiskFull,
-    /// The swarm's state is close to its size limit.
-    StateFull,
-    /// A node cannot use swarm networks.
-    NetworkUnavailable,
-    /// A node has not renewed its certificate in time.
-    NodeCertificateExpiring,
-    /// A change of the CA is waiting for nodes.
-    RotationStuck,
-    /// An automatic move or restore failed, or a volume operation does not end.
-    VolumeStuck,
-    /// Tasks fit on no node.
-    CapacityMissing,
-    /// An update paused, was rolled back automatically, or has a canary that does not start.
-    UpdateFailed,
-    /// An update is waiting for a dependency, a published port, or a task that does not start.
-    UpdateStuck,
-    /// A canary deployment is waiting for a user to promote it or roll it back.
-    CanaryWaiting,
-    /// A service runs fewer replicas than desired, or is crash-looping.
-    ServiceDegraded,
-    /// The latest run of a job failed.
-    JobFailed,
-    /// A job cannot start, or skips its scheduled runs.
-    JobStuck,
-    /// The load of a service requires more replicas than its autoscaling maximum.
-    AutoscaleAtMax,
-    /// Requests for a service's routes fail.
-    RouteFailing,
-    /// A certificate cannot be ordered or renewed, or is about to expire.
-    CertificateFailing,
-    /// A backup failed or is overdue.
-    BackupFailing,
-}
 
 /// A problem that exists now. It becomes an alert if it persists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,73 +50,6 @@ pub(super) fn one_line(text: &str) -> String {
 // === impl AlertKind ===
 
 impl AlertKind {
-    /// All kinds, in order.
-    pub const ALL: [AlertKind; 22] = [
-        AlertKind::WebhookFailing,
-        AlertKind::QuorumLost,
-        AlertKind::NodeDown,
-        AlertKind::QuorumAtRisk,
-        AlertKind::ManagerUnreachable,
-        AlertKind::DiskFull,
-        AlertKind::StateFull,
-        AlertKind::NetworkUnavailable,
-        AlertKind::NodeCertificateExpiring,
-        AlertKind::RotationStuck,
-        AlertKind::VolumeStuck,
-        AlertKind::CapacityMissing,
-        AlertKind::UpdateFailed,
-        AlertKind::UpdateStuck,
-        AlertKind::CanaryWaiting,
-        AlertKind::ServiceDegraded,
-        AlertKind::JobFailed,
-        AlertKind::JobStuck,
-        AlertKind::AutoscaleAtMax,
-        AlertKind::RouteFailing,
-        AlertKind::CertificateFailing,
-        AlertKind::BackupFailing,
-    ];
-
-    /// Returns the name that is stored and shown.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            AlertKind::WebhookFailing => "webhook-failing",
-            AlertKind::QuorumLost => "quorum-lost",
-            AlertKind::NodeDown => "node-down",
-            AlertKind::QuorumAtRisk => "quorum-at-risk",
-            AlertKind::ManagerUnreachable => "manager-unreachable",
-            AlertKind::DiskFull => "disk-full",
-            AlertKind::StateFull => "state-full",
-            AlertKind::NetworkUnavailable => "network-unavailable",
-            AlertKind::NodeCertificateExpiring => "node-certificate-expiring",
-            AlertKind::RotationStuck => "rotation-stuck",
-            AlertKind::VolumeStuck => "volume-stuck",
-            AlertKind::CapacityMissing => "capacity-missing",
-            AlertKind::UpdateFailed => "update-failed",
-            AlertKind::UpdateStuck => "update-stuck",
-            AlertKind::CanaryWaiting => "canary-waiting",
-            AlertKind::ServiceDegraded => "service-degraded",
-            AlertKind::JobFailed => "job-failed",
-            AlertKind::JobStuck => "job-stuck",
-            AlertKind::AutoscaleAtMax => "autoscale-at-max",
-            AlertKind::RouteFailing => "route-failing",
-            AlertKind::CertificateFailing => "certificate-failing",
-            AlertKind::BackupFailing => "backup-failing",
-        }
-    }
-
-    /// Returns true if release 0.2.0 knows this kind. That release sends no alerts at all if the settings mute a kind
-    /// that it does not know.
-    pub(super) fn is_before_format_4(self) -> bool {
-        use AlertKind::*;
-        matches!(self, QuorumLost | NodeDown | QuorumAtRisk | DiskFull | CapacityMissing)
-            || matches!(self, UpdateFailed | ServiceDegraded | CertificateFailing | BackupFailing)
-    }
-
-    /// Parses the name of a kind.
-    pub fn parse(name: &str) -> Option<AlertKind> {
-        AlertKind::ALL.into_iter().find(|kind| kind.as_str() == name)
-    }
-
     /// Returns the key of the alert of this kind about `subject`, such as a node or service name.
     pub fn key(self, subject: &str) -> AlertKey {
         AlertKey { kind: self.as_str().to_owned(), subject: one_line(subject) }

@@ -18,6 +18,7 @@ mod tracker;
 mod updates;
 mod volumes;
 
+pub use crate::alert_kind::format_4_setting;
 pub use capacity::{MissingCapacity, missing_capacity};
 pub use condition::{AlertKind, Condition, severity};
 pub use problems::{AlertInputs, problems};

@@ -9,11 +9,11 @@ use std::time::Duration;
 use store::{Kind, Snapshot};
 
 const SECRET: &str = crate::change::secret::ALERT_SECRET_LABEL;
-const HEARTBEAT: &str = crate::change::secret::HEARTBEAT_SECRET_LABEL;
+const HEARTBEAT: &str = crate::alert_kind::HEARTBEAT_SECRET_LABEL;
 const FORMAT: &str = "swarmlite.alert.format";
 const DELAY: &str = "swarmlite.alert.delay";
 const NAME: &str = "swarmlite.alert.name";
-const MUTE: &str = "swarmlite.alert.mute";
+const MUTE: &str = crate::alert_kind::MUTE_LABEL;
 /// The swarm labels of the alert settings.
 pub const LABELS: [&str; 6] = [SECRET, HEARTBEAT, FORMAT, DELAY, NAME, MUTE];
 
@@ -177,13 +177,6 @@ impl AlertSettings {
     /// secret. The URL is a credential.
     pub fn heartbeat_url(&self, snapshot: &Snapshot) -> Option<Result<String, String>> {
         Some(read_url(snapshot, self.heartbeat_secret.as_ref()?).0)
-    }
-
-    /// Describes a setting that release 0.2.0 does not understand, if there is one.
-    pub fn format_4_setting(&self) -> Option<String> {
-        let mut kinds = self.muted.iter().filter_map(|entry| AlertKind::parse(entry.split(':').next()?));
-        let mute = kinds.find(|kind| !kind.is_before_format_4()).map(|kind| format!("mute {}", kind.as_str()));
-        mute.or_else(|| self.heartbeat_secret.as_ref().map(|_| "set a heartbeat URL".to_owned()))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use crate::RaftGroup;
-use crate::alerts::AlertSettings;
+use crate::alert_kind::format_4_setting;
 use model::{Availability, Cluster, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,8 @@ pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
     let has_settings =
         state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
     let needs_format_3 = has_settings || state.volumes().len() + state.images().len() > 0;
-    let needs_format_4 = || state.needs_format_4() || AlertSettings::of(state).format_4_setting().is_some();
+    let has_new_alerts = state.cluster().is_some_and(|c| format_4_setting(&c.spec.labels).is_some());
+    let needs_format_4 = || has_new_alerts || state.needs_format_4();
     node.description.is_none()
         || node.supports_format_4()
         || (node.supports_volumes() || !needs_format_3) && !needs_format_4()

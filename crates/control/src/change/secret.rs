@@ -1,6 +1,7 @@
 //! Creation, update and removal of secrets and configs, which follow the same rules.
 
 use super::rejection::{DataQuotaExceeded, InUse, MAX_TOTAL_DATA_BYTES, Rejection, TooManyVersions};
+use crate::alert_kind::HEARTBEAT_SECRET_LABEL;
 use crate::backup_settings::SwarmBackup;
 use crate::tls::acme_settings::AcmeSettings;
 use crate::tls::certificate_use::{ParseCertificate, replacements};
@@ -11,8 +12,6 @@ use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 /// The swarm label that names the secret with the alert webhook. It is defined here because `alerts` depends on this
 /// module.
 pub(crate) const ALERT_SECRET_LABEL: &str = "swarmlite.alert.secret";
-/// The swarm label that names the secret with the heartbeat URL.
-pub(crate) const HEARTBEAT_SECRET_LABEL: &str = "swarmlite.alert.heartbeat-secret";
 
 /// A request to update a secret or config.
 #[derive(Debug, Clone)]

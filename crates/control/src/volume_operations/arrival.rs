@@ -244,15 +244,14 @@ fn is_running(task: &Task) -> bool {
     task.should_run() && task.status.state == TaskState::Running
 }
 
-/// Returns the service's tasks that mount one of the operation's volumes, each once.
+/// Returns the service's tasks that mount one of the operation's volumes, including those that have no node yet.
 fn tasks_of<'a>(
     snapshot: &'a Snapshot,
     operation: &VolumeOperation,
     service: &ServiceId,
 ) -> impl Iterator<Item = &'a Task> + use<'a> {
-    let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name));
-    let own = tasks.filter(|task| task.service_id == *service).map(|task| (&task.id, task.as_ref()));
-    own.collect::<BTreeMap<_, _>>().into_values()
+    let is_affected = |task: &&Task| task.local_mounts().any(|mount| operation.volumes.contains_key(&mount.name));
+    Vec::from_iter(snapshot.tasks_of_service(service).map(AsRef::as_ref).filter(is_affected)).into_iter()
 }
 
 /// Returns the service's tasks that have ended on their own since the operation took the volumes to the target.

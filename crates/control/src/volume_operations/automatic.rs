@@ -263,7 +263,8 @@ impl Scan<'_> {
         if !stale.contains(&best) {
             return None;
         }
-        if !snapshot.tasks_mounting(name).any(|task| task.should_run() && task.node_id.is_none()) {
+        let mut tasks = group.services.iter().flat_map(|service| snapshot.tasks_of_service(&service.id));
+        if !tasks.any(|task| task.should_run() && task.node_id.is_none()) {
             // A new task does not trigger a scan.
             self.is_due(self.now.plus(PENDING_CHECK_INTERVAL));
             return None;

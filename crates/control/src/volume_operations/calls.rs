@@ -309,9 +309,12 @@ impl Attempt<'_> {
         let keep_all = BackupRetention::default();
         let shrunk = if retention == keep_all { None } else { self.shrunk_volume().await? };
         // Linked volumes are restored together, so if one of them must keep all its backups, the others must too.
-        let retention = if shrunk.is_some() || self.is_partly_backed_up().await? { keep_all } else { retention };
         result.verified_after = damage::to_verify(self.snapshot, self.operation);
         let verify = result.verified_after.is_some();
+        // After damage, the newest backups may be the unreadable ones.
+        let is_in_doubt = !verify && damage::is_unverified(self.snapshot, self.operation);
+        let keeps_all = shrunk.is_some() || is_in_doubt || self.is_partly_backed_up().await?;
+        let retention = if keeps_all { keep_all } else { retention };
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);
             let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify };

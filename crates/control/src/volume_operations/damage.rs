@@ -57,12 +57,17 @@ pub(super) fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Opt
     let is_needed = if operation.kind == OperationKind::StateBackup {
         cluster.state_backup.verified_after != damage.number
     } else {
-        let mut volumes = operation.volumes.keys().filter_map(|name| snapshot.volume(name));
         // An earlier release would ignore the request to verify.
-        snapshot.node(operation.source.as_ref()?)?.supports_format_4()
-            && volumes.any(|volume| volume.backup.verified_after != damage.number)
+        snapshot.node(operation.source.as_ref()?)?.supports_format_4() && is_unverified(snapshot, operation)
     };
     (is_needed && operation.outcome == Some(OperationOutcome::Succeeded)).then_some(damage.number)
+}
+
+/// Returns true if no backup of one of the operation's volumes has been read back since the repository was damaged.
+pub(super) fn is_unverified(snapshot: &Snapshot, operation: &VolumeOperation) -> bool {
+    let damage = || snapshot.cluster()?.backup_damage_in(&SwarmBackup::of(snapshot)?.location);
+    let mut volumes = operation.volumes.keys().filter_map(|name| snapshot.volume(name));
+    damage().is_some_and(|damage| volumes.any(|volume| volume.backup.verified_after != damage.number))
 }
 
 /// Records that a cleanup has found all of the repository's files, and has read the operation's backups.

@@ -39,6 +39,9 @@ async fn removal_makes_room_on_all_managers_at_once() {
     let new = swarm.push_image(&large(2)).await.unwrap();
     assert_eq!(stages(&swarm).await, []);
 
+    // The first manager reports that the push has ended, and the second one then deletes its hold.
+    swarm.maintain_after(0, 0).await;
+    swarm.maintain_after(0, 1).await;
     for n in 0..2 {
         restart(&swarm, n);
         tokio::time::timeout(Duration::from_secs(1), swarm.manager(n).maintain()).await.unwrap_err();
