@@ -164,7 +164,10 @@ impl Keepers {
         loop {
             // The keepers of an earlier process may belong to an operation that is still in progress.
             if !has_adopted && let Ok(volumes) = self.engine.kept_volumes(self.node.as_str()).await {
-                volumes.iter().for_each(|volume| self.state.lock().record(volume, true));
+                // After a reboot, they have stopped.
+                for volume in &volumes {
+                    self.keep(volume, true).await;
+                }
                 has_adopted = true;
             }
             let volumes: BTreeSet<VolumeName> = {

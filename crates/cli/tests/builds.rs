@@ -140,9 +140,9 @@ async fn interrupted_build_leaves_no_tag() {
     let mut child = command.process_group(0).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = tokio::io::BufReader::new(child.stderr.take().unwrap()).lines();
     while lines.next_line().await.unwrap().expect("the build starts") != "building" {}
-    // A terminal sends Ctrl-C to the whole process group.
+    // Like Ctrl-C, this reaches the whole process group. SIGINT itself is ignored if the tests run in the background.
     let group = rustix::process::Pid::from_raw(child.id().unwrap().cast_signed()).unwrap();
-    rustix::process::kill_process_group(group, rustix::process::Signal::INT).unwrap();
+    rustix::process::kill_process_group(group, rustix::process::Signal::TERM).unwrap();
     assert!(!child.wait().await.unwrap().success());
     assert_eq!(fixture.removed_image().await, "empty");
 }

@@ -388,3 +388,23 @@ fn settings_that_release_0_2_rejects_are_detected() {
         assert_eq!(format_4_setting(&labels).is_some(), is_new, "{value}");
     }
 }
+
+// Promise: alert-coverage
+#[test]
+fn task_that_waits_for_a_missing_volume_gets_no_time_to_start() {
+    let mut world = world(1);
+    let id = world.create_service("db", 1, image("v1"));
+    world.control();
+    let mut task = Task::clone(world.snapshot().tasks_of_service(&id).next().unwrap());
+    task.required_volumes.push("rows".parse().unwrap());
+    world.commit(|t| _ = t.update(task.clone()));
+    world.set_status_with(&task.id, TaskState::Preparing, |status| status.err = "waiting for volume rows".into());
+    let snapshot = world.snapshot();
+    let all = problems(&snapshot, &AlertInputs::default(), 60 * SECOND, world.now);
+    let degraded = all.iter().find(|c| c.key.kind == "service-degraded").unwrap();
+    let message = degraded.message(&snapshot, world.now);
+    assert!(
+        degraded.wait == 60 * SECOND && message.contains("volume rows") && !message.contains("pulling"),
+        "{message}"
+    );
+}

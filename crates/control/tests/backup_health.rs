@@ -106,3 +106,36 @@ async fn backup_waits_for_a_lock_while_its_task_runs() {
         if minutes < 60 { assert_eq!(outcome, Succeeded) } else { assert_failed(&outcome, "locked") }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn repair_is_noticed_while_old_backups_of_a_shrunk_volume_are_kept() {
+    let swarm = database(&[("swarmlite.backup.keep", "last=1")]).await;
+    swarm.state().backup_bytes = Some(1000);
+    let damage = VolumeFailure { repository_damaged: true, ..VolumeFailure::permanent("damaged") };
+    swarm.state().failing.insert("expire", damage);
+    swarm.finish(&back_up(&swarm).await).await;
+    assert_eq!(health(&swarm)[0], "failed");
+    swarm.state().failing.clear();
+    swarm.state().backup_bytes = Some(1);
+    swarm.finish(&back_up(&swarm).await).await;
+    assert_eq!(health(&swarm)[0], "ok");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_backup_deletes_nothing_after_damage() {
+    let swarm = backed_up(&[("swarmlite.backup.keep", "last=1")]).await;
+    let damage = VolumeFailure { repository_damaged: true, ..VolumeFailure::permanent("damaged") };
+    for failure in [damage, VolumeFailure { repository_full: true, ..VolumeFailure::permanent("full") }] {
+        swarm.state().failing.insert("backup-preliminary", failure);
+        swarm.finish(&back_up(&swarm).await).await;
+    }
+    assert_eq!(swarm.state().retention, Some(model::BackupRetention::default()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_does_not_stop_a_task_on_a_full_disk() {
+    let swarm = backed_up(&[]).await;
+    swarm.state().is_full = true;
+    assert_failed(&swarm.finish(&back_up(&swarm).await).await, "the disk of node a is full");
+    assert_eq!((swarm.operations().last().unwrap().stopped_at, health(&swarm)[0]), (None, "failed"));
+}

@@ -123,6 +123,12 @@ impl Database {
         database
     }
 
+    async fn keep_history(&self) {
+        let mut cluster = Cluster::clone(self.swarm.snapshot().cluster().unwrap());
+        cluster.spec.task_history_retention_limit = 5;
+        self.swarm.update(cluster).await;
+    }
+
     fn running(&self) -> Vec<Task> {
         let snapshot = self.swarm.snapshot();
         let service = self.swarm.service("db");
@@ -276,6 +282,7 @@ async fn outcome(action: Action, place: Place) -> Outcome {
     if after.is_empty() {
         Waits
     } else if database.swarm.operations().iter().any(has_failed) && after[0].id == before[0].id && is_warned {
+        assert!(database.warnings.concat().contains("prevent the move"), "{action:?}: {:?}", database.warnings);
         Refused
     } else if before.iter().all(|old| after.iter().any(|new| database.has_data_of(old, new))) {
         assert!(action == Action::Rebalance || after.iter().any(|new| before.iter().all(|old| old.id != new.id)));
@@ -409,9 +416,7 @@ async fn task_that_stops_before_it_is_healthy_keeps_the_data() {
 #[tokio::test(start_paused = true)]
 async fn rollback_does_not_wait_for_the_volume_of_the_old_version() {
     let mut database = Database::start(Place::ImageVolume, false, PATH).await;
-    let mut cluster = Cluster::clone(database.swarm.snapshot().cluster().unwrap());
-    cluster.spec.task_history_retention_limit = 5;
-    database.swarm.update(cluster).await;
+    database.keep_history().await;
     for hostname in ["b", "c"] {
         database.change_node(hostname, |node| node.spec.availability = Availability::Drain).await;
     }
@@ -452,4 +457,23 @@ async fn node_of_an_earlier_release_is_not_promoted_while_a_task_is_parked() {
     assert_eq!(promote(&database.swarm), None);
     database.scale(0).await;
     assert_eq!(promote(&database.swarm), Some(Rejection::TooOldToManage(node("c"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_gets_its_anonymous_volume_back_after_a_failed_move() {
+    let database = Database::start(Place::MountWithoutSource, true, PATH).await;
+    database.keep_history().await;
+    let (swarm, original) = (&database.swarm, database.running().remove(0));
+    swarm.state().crashing.push(node("b"));
+    let id = move_to(swarm, "b").await;
+    swarm.reach(&id, OperationPhase::CleaningUp).await;
+    sleep(MINUTE / 30).await;
+    let snapshot = swarm.snapshot();
+    let mut failed = Task::clone(snapshot.tasks_on_node(&node("b")).find(|task| task.has_started()).unwrap());
+    let anonymous_names = [(PATH.into(), name(&"f".repeat(64)))].into();
+    failed.status.container = Some(ContainerStatus { anonymous_names, ..ContainerStatus::default() });
+    swarm.update(failed).await;
+    sleep(2 * MINUTE).await;
+    let last = database.running().remove(0);
+    assert_eq!((&last.inherited_volumes, last.failures), (original.anonymous_volumes(), 0));
 }

@@ -130,7 +130,7 @@ async fn backup_methods_send_their_requests() {
     for (label, expected) in [
         (
             ("swarmlite.backup.method", "stop"),
-            ["inspect", "backup-preliminary", "backup-stopped", "list", "expire"].as_slice(),
+            ["inspect", "inspect", "backup-preliminary", "backup-stopped", "list", "expire"].as_slice(),
         ),
         (("swarmlite.backup.method", "live"), &["inspect", "backup-live", "list", "expire"]),
         (("swarmlite.backup.command", "dump"), &["command", "inspect", "backup-live", "list", "expire"]),

@@ -47,6 +47,8 @@ pub struct State {
     pub usage: VolumeUsage,
     /// The sizes of the copies that differ from `usage`.
     pub sizes: BTreeMap<(NodeId, VolumeName), VolumeUsage>,
+    /// Whether nodes report a full disk.
+    pub is_full: bool,
     /// The reason that a node gives why tasks cannot start there.
     pub obstacles: BTreeMap<NodeId, String>,
     /// The nodes on which tasks fail after one write.
@@ -323,7 +325,7 @@ impl VolumeExecutor for Hosts {
                 volumes: (volumes.into_iter().filter(|name| state.data.contains_key(&key(name))))
                     .map(|name| (name.clone(), state.sizes.get(&key(&name)).unwrap_or(&state.usage).clone()))
                     .collect(),
-                free_bytes: 1 << 30,
+                free_bytes: if state.is_full { 0 } else { 1 << 30 },
                 free_inodes: None,
             },
             VolumeRequest::CheckTasks { .. } => {

@@ -1,6 +1,6 @@
 //! Tests that a stale copy is neither deleted while it is the only data, nor used unless the user chooses it.
 
-use crate::volume_operations::{MINUTE, assert_failed, database, move_to};
+use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
 use model::OperationOutcome::Succeeded;
 use model::*;
@@ -100,6 +100,19 @@ async fn revert_exchanges_a_renamed_copy_and_never_discards_it() {
     assert_eq!(revert().await, Succeeded);
     assert!(data(&swarm, "a", &name("rows")) > Some(1000) && data(&swarm, "a", &copy).unwrap() < 1000);
     assert_eq!(swarm.volume("rows").replaced.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn revert_uses_the_only_stale_copy_or_lists_them() {
+    let swarm = database(&[]).await;
+    swarm.finish(&back_up(&swarm).await).await;
+    swarm.finish(&restore(&swarm, None).await).await;
+    let revert = |s: &Snapshot, id, now| start_revert(s, &name("rows"), None, None, id, now);
+    assert_eq!(swarm.finish(&swarm.begin(revert).await).await, Succeeded);
+
+    swarm.finish(&move_to(&swarm, "b").await).await;
+    let error = swarm.plan(revert).err().unwrap().to_string();
+    assert!(error.contains("select one with --node a --copy rows, or --node a --copy rows."), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -213,7 +213,7 @@ fn start_empty_fails_over_and_does_not_return_to_the_old_copy() {
     world.set_image(&db, "postgres:2");
     world.settle();
     assert_eq!(hosts(&world, &db), "b");
-    assert!(explain(&world, &db).iter().any(|line| line.contains("node a has an older copy of volume rows")));
+    assert!(explain(&world, &db).iter().any(|line| line.contains("node a has a stale copy of volume rows")));
 }
 
 // Promise: volume-failover

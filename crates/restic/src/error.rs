@@ -207,7 +207,8 @@ impl Error {
                 "{at} does not exist; the first backup creates it; if it already had backups, check the location"
             ),
             Cause::Unreadable => format!(
-                "the backup is incomplete because a file could not be read ({detail}); check the file and the disk"
+                "the backup is incomplete because a file could not be read or stored ({detail}); try again, and if \
+                 that fails too, check the file and the disk"
             ),
             Cause::Damaged => format!(
                 "{at} is damaged ({detail}); run `restic check --read-data`, repair the repository or set a new one, \

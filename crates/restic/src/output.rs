@@ -72,6 +72,8 @@ impl Output {
                     Some(code) => {
                         Error::new(Cause::Unreadable, format!("{item}: {}", std::io::Error::from_raw_os_error(code)))
                     }
+                    // restic 0.14 omits the reason, for example if it had to store a file again after a repair.
+                    None if text == line => Error::new(Cause::Unreadable, item),
                     None => Error::new(Cause::Unreadable, text),
                 },
             },

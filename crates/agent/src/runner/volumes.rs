@@ -56,8 +56,8 @@ impl Runner {
                     directive.task.service_name
                 ),
                 Ok(None) => format!(
-                    "it is missing on this node; run `swarmlite volume restore {name}`, or to start with an empty \
-                     volume, run `docker volume create {name}` on the node"
+                    "it is missing on this node; if it has a backup, run `swarmlite volume restore {name}`, or to start \
+                     with an empty volume, run `docker volume create {name}` on the node"
                 ),
                 Err(error) => format!("failed to check that it exists: {}", error.message),
             };

@@ -151,6 +151,13 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
         // existing alert firing without starting a new alert.
         CRASH_LOOP_FAILURES.. if task.status.state == TaskState::Running => Duration::MAX,
         CRASH_LOOP_FAILURES.. => Duration::ZERO,
+        // An error before the start means that the task is blocked, for example by a missing volume.
+        0 if task.status.state == TaskState::Preparing
+            && !task.required_volumes.is_empty()
+            && !task.status.err.is_empty() =>
+        {
+            delay
+        }
         0 if task.is_active() && is_starting => STARTUP_GRACE.max(delay),
         _ => delay,
     };

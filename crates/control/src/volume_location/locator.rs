@@ -217,7 +217,7 @@ fn waiting_target(
     let stale = snapshot.volume(volume).and_then(|record| record.copies.iter().rfind(is_usable));
     if let Some(stale) = stale.filter(|_| matches!(obstacle, Obstacle::Down | Obstacle::Removed)) {
         data_remedy += &format!(
-            ", or continue from the older copy with `swarmlite volume revert --node {} {volume}`",
+            ", or continue from the stale copy with `swarmlite volume revert --node {} {volume}`",
             host(stale)
         );
     }

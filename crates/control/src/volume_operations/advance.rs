@@ -89,6 +89,8 @@ pub(super) struct PhaseResult {
     pub(super) secret: Option<model::PayloadId>,
     /// The number of the repository's damage after which the cleanup has verified the backup.
     pub(super) verified_after: Option<u64>,
+    /// The reason why the cleanup has kept old backups.
+    pub(super) warning: Option<String>,
 }
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
@@ -268,7 +270,11 @@ pub(super) fn complete(
 ) -> Option<Transaction> {
     let mut operation = VolumeOperation { volumes: result.volumes.clone(), ..before.clone() };
     let phase = match (&before.kind, before.phase) {
-        (_, CleaningUp) => return Some(finish_cleanup(snapshot, enter(operation, Finished, now), result, now)),
+        (_, CleaningUp) => {
+            let last_failure = result.warning.clone().map(|warning| (now, warning));
+            let finished = VolumeOperation { last_failure, ..enter(operation, Finished, now) };
+            return Some(finish_cleanup(snapshot, finished, result, now));
+        }
         // A backup does not skip `Copying`, even if no task is running. That phase uploads the data without holding the
         // volume. If it were skipped, a new task would have to wait for the whole upload.
         (_, Preparing) => Copying,

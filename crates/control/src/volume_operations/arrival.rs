@@ -219,12 +219,16 @@ fn plan_return(
 }
 
 /// Deletes the tasks that failed on the node that a return has left, if their restart policy has given up. Their
-/// services then get a new task.
+/// services then get a new task. A task that is waiting for its restart delay starts at once.
 pub(super) fn revive_services(snapshot: &Snapshot, transaction: &mut Transaction, back: &VolumeOperation) {
     let Some(undone) = back.details.undoes.as_ref().and_then(|id| snapshot.volume_operation(id)) else { return };
     let services = Group::of_operation(snapshot, back).unwrap_or_default().services;
     let mut failed = BTreeMap::new();
     for service in services.into_iter().filter(|service| !service.spec.mode.is_job()) {
+        let is_delayed = |task: &&Task| task.is_active() && task.node_id.is_none() && task.run_after.is_some();
+        for task in tasks_of(snapshot, back, &service.id).filter(is_delayed) {
+            transaction.update(Task { run_after: None, failures: 0, ..task.clone() });
+        }
         if !tasks_of(snapshot, back, &service.id).any(Task::should_run) {
             failed.extend(ended_on_target(snapshot, undone, &service.id).map(|task| (&task.id, task.meta.version)));
         }

@@ -99,6 +99,9 @@ pub(crate) fn drain_plan(
         ));
     }
     let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
+    if group.services.is_empty() {
+        return Err(format!("no service uses volume {name}"));
+    }
     if group.services.iter().all(|service| on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty) {
         return Err(format!(
             "a drain moves volume {name} only if its service's swarmlite.volume.on-node-loss policy is `wait` or \

@@ -259,6 +259,9 @@ impl Attempt<'_> {
         if let BackupMethod::Command { service, command } = method {
             self.run_command(service, command).await?;
         }
+        if *method == BackupMethod::Stop {
+            self.check_space_to_restart().await?;
+        }
         self.inspect_source(true, result).await.map(drop)
     }
 
@@ -320,12 +323,13 @@ impl Attempt<'_> {
             let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify };
             self.call(self.source()?, request).await?;
         }
-        shrunk.map_or(Ok(()), |name| {
-            Err(VolumeFailure::permanent(format!(
+        result.warning = shrunk.map(|name| {
+            format!(
                 "volume {name} is much smaller than in an earlier backup, so old backups are kept for up to \
                  {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
-            )))
-        })
+            )
+        });
+        Ok(())
     }
 
     /// Returns a volume that may have lost its data recently, for example because a task started with an empty copy.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// Starts to make a stale copy of a volume and of its linked volumes the current one. The current copies become stale.
-/// `copy` is the copy's name in its node's engine, which defaults to the volume's name.
+/// `node` and `copy`, the name in that node's engine, select among several stale copies.
 ///
 /// # Errors
 /// Fails unless exactly one stale copy matches, if the volume is busy, or if the copy's node cannot run its services.
@@ -31,8 +31,8 @@ pub fn start_revert(
             node_name(snapshot, &old.id)
         )));
     }
-    let (volume, copy) = (locate(snapshot, name), copy.unwrap_or(name));
-    let target = select_node(snapshot, &volume, node, copy)?;
+    let volume = locate(snapshot, name);
+    let (target, copy) = select_copy(snapshot, &volume, node, copy)?;
     let copies = relevant_copies(snapshot, &volume);
     let source = match current_copies(&volume).find(|current| current.node == target) {
         None if copies.is_empty() => None,
@@ -77,34 +77,41 @@ pub fn start_revert(
     create(snapshot, VolumeOperation { source: source.cloned(), target: Some(target), ..operation }, now)
 }
 
-/// Returns the nodes that have a stale copy of the volume under the name `copy`.
-pub(super) fn stale_nodes(volume: &Volume, copy: &VolumeName) -> Vec<NodeId> {
-    let own = volume.copies.iter().filter(|own| own.services.is_empty() && volume.id == *copy).map(|own| &own.node);
-    own.chain(volume.replaced.iter().filter(|old| old.name == *copy).map(|old| &old.node)).cloned().collect()
+/// Returns the node of each stale copy, and the copy's name in that node's engine.
+fn stale_copies(volume: &Volume) -> impl Iterator<Item = (&NodeId, &VolumeName)> {
+    let own = volume.copies.iter().filter(|own| own.services.is_empty()).map(|own| (&own.node, &volume.id));
+    own.chain(volume.replaced.iter().map(|old| (&old.node, &old.name)))
 }
 
-fn select_node(
+/// Returns the nodes that have a stale copy of the volume under the name `copy`.
+pub(super) fn stale_nodes(volume: &Volume, copy: &VolumeName) -> Vec<NodeId> {
+    stale_copies(volume).filter(|(_, name)| *name == copy).map(|(node, _)| node.clone()).collect()
+}
+
+/// Returns the only stale copy that matches. It never guesses, because the copies have different data.
+fn select_copy(
     snapshot: &Snapshot,
     volume: &Volume,
     node: Option<&NodeId>,
-    copy: &VolumeName,
-) -> Result<NodeId, OperationError> {
-    let (name, mut nodes) = (&volume.id, stale_nodes(volume, copy));
-    nodes.retain(|id| node.is_none_or(|node| node == id));
-    match &nodes[..] {
-        [only] => Ok(only.clone()),
+    copy: Option<&VolumeName>,
+) -> Result<(NodeId, VolumeName), OperationError> {
+    let name = &volume.id;
+    let matches = stale_copies(volume)
+        .filter(|(on, named)| node.is_none_or(|node| node == *on) && copy.is_none_or(|copy| copy == *named));
+    match &matches.collect::<Vec<_>>()[..] {
+        [(node, copy)] => Ok((NodeId::clone(node), VolumeName::clone(copy))),
         [] => {
+            let named = copy.map(|copy| format!(" named {copy}")).unwrap_or_default();
             let place = node.map(|id| format!(" on node {}", node_name(snapshot, id))).unwrap_or_default();
             Err(NotFound(format!(
-                "volume {name} has no stale copy named {copy}{place}; `swarmlite volume inspect {name}` lists the \
-                 copies, and --copy selects one by its name"
+                "volume {name} has no stale copy{named}{place}; `swarmlite volume inspect {name}` lists the copies"
             )))
         }
-        _ => {
-            let hosts: Vec<_> = nodes.iter().map(|id| node_name(snapshot, id)).collect();
+        several => {
+            let options = several.iter().map(|(id, copy)| format!("--node {} --copy {copy}", node_name(snapshot, id)));
             Err(Invalid(format!(
-                "volume {name} has stale copies on several nodes ({}); select one with --node",
-                hosts.join(", ")
+                "volume {name} has several stale copies; select one with {}",
+                options.collect::<Vec<_>>().join(", or ")
             )))
         }
     }

@@ -74,7 +74,8 @@ pub(crate) fn relocation_warnings<'a>(
             wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect();
         for task in base.tasks_of_service(&service.id).filter(|task| has_data(task) && ties_to_node(service, task)) {
             if nodes.get(&task.slot_key()).is_some_and(|node| Some(*node) != task.node_id.as_ref()) {
-                lines.extend(left_behind(base, task));
+                let moves = task.spec.has_local_volumes().then(|| refusal(task)).flatten().unwrap_or_default();
+                lines.extend(left_behind(base, task).map(|line| line + &moves));
             }
         }
     }
@@ -91,17 +92,19 @@ fn left_behind(snapshot: &Snapshot, task: &Task) -> Option<String> {
     ))
 }
 
+/// Returns the end of a warning about a task whose image declares volumes. Their files keep its named volumes from moving.
+fn refusal(task: &Task) -> Option<String> {
+    let paths = list(anonymous_paths(task).into_iter().filter(|path| task.spec.mount_at(path).is_none()))?;
+    Some(format!("; unless that node is down, files in {paths} prevent the move, and the task stays there"))
+}
+
 /// Returns the warnings for a move or restore that takes tasks to another node.
 pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> Vec<String> {
     if !operation.is_in_progress() || operation.target.is_none() || operation.target == operation.source {
         return Vec::new();
     }
-    let lines = tasks_with_data(snapshot, operation).into_iter().filter_map(|task| {
-        let declared = list(anonymous_paths(task).into_iter().filter(|path| task.spec.mount_at(path).is_none()));
-        let refusal =
-            declared.map(|paths| format!("; unless that node is down, files in {paths} prevent the operation"));
-        Some(left_behind(snapshot, task)? + &refusal.unwrap_or_default())
-    });
+    let tasks = tasks_with_data(snapshot, operation).into_iter();
+    let lines = tasks.filter_map(|task| Some(left_behind(snapshot, task)? + &refusal(task).unwrap_or_default()));
     bounded(lines.collect(), "task would leave its data behind", "tasks would leave their data behind")
 }
 

@@ -85,7 +85,8 @@ pub(crate) fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
         let new = &slot.items[index].task;
         // A start-first replacement runs alongside the old task, and the two must not write to the same files.
         let can_inherit = |old: &&Task| old.node_id == new.node_id && (!old.should_run() || new.is_held_back());
-        let Some(old) = holders(slot, &new.spec).next().filter(can_inherit) else { continue };
+        let counts = |old: &&Task| old.node_id == new.node_id || !failed_to_arrive(context.snapshot, old);
+        let Some(old) = holders(slot, &new.spec).find(counts).filter(can_inherit) else { continue };
         // Nothing protects the volumes of a version that an update has replaced, so a rollback cannot wait for them.
         let is_latest = started(slot).next().is_some_and(|last| is_same_container(&last.spec, &old.spec));
         let is_required = is_latest && is_protected(old) && !is_disposable(context.service);
@@ -94,6 +95,18 @@ pub(crate) fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
         new.required_volumes.extend(volumes.values().filter(|_| is_required).cloned());
         new.inherited_volumes = volumes;
     }
+}
+
+/// Returns true if the task belongs to a move or a restore that has given up on its target. The slot then continues with
+/// the anonymous volumes that it had before.
+fn failed_to_arrive(snapshot: &Snapshot, task: &Task) -> bool {
+    task.local_mounts().any(|mount| {
+        snapshot.operations_of(&mount.name).any(|operation| {
+            operation.details.start_failure.is_some()
+                && operation.target == task.node_id
+                && (operation.meta.created_at..=operation.meta.updated_at).contains(&task.meta.created_at)
+        })
+    })
 }
 
 /// Returns true if the node protects the volumes of this task until the next one runs. A volume that is missing then

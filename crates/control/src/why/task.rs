@@ -189,6 +189,9 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     match task.status.state {
         TaskState::Assigned => format!("has been waiting for node {node} to accept it for {since}"),
         TaskState::Accepted => format!("was accepted by node {node} {since} ago and is not being prepared yet"),
+        TaskState::Preparing if !task.required_volumes.is_empty() && !task.status.err.is_empty() => {
+            format!("has been preparing on node {node} for {since}")
+        }
         TaskState::Preparing => {
             let activity = match &task.spec.runtime {
                 Runtime::Container(container) => format!("pulling {} or creating the container", container.image),

@@ -177,7 +177,7 @@ fn other_copies(snapshot: &Snapshot, volume: &Volume, own: &VolumeCopy) -> Vec<S
     let copies = volume.copies.iter().filter(|copy| copy.node != own.node).map(|copy| match copy.services.first() {
         None => {
             let remedy = remedy(format!("--node {}", host(copy)));
-            format!("node {} has an older copy of volume {id}, which is no longer used; {remedy}", host(copy))
+            format!("node {} has a stale copy of volume {id}, which is no longer used; {remedy}", host(copy))
         }
         Some(other) => format!("node {} has a separate copy of volume {id}, used by service {other}", host(copy)),
     });

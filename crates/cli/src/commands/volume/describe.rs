@@ -68,7 +68,10 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     let mut lines = match operation.kind.as_str() {
         "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
         "restore" if operation.method == "stale-copy" => {
-            vec![format!("Reverted {subject} to the older copy on node {target}.")]
+            vec![
+                format!("Reverted {subject} to the stale copy on node {target}."),
+                "The copy that was current before is now stale, and may have later writes. Check it before you delete it.".into(),
+            ]
         }
         "restore" => {
             let backup = operation.backup_time.map(|time| {

@@ -3,7 +3,7 @@
 use super::{Attempt, Outcome, unexpected_response};
 use crate::volume_location::node_name;
 use crate::volume_operations::arrival::arriving_tasks;
-use crate::volume_operations::group::{current_copies, locate};
+use crate::volume_operations::group::{current_copies, locate, unfinished_tasks};
 use crate::volume_operations::target::require_reachable;
 use model::{
     NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse,
@@ -12,6 +12,9 @@ use model::{
 
 /// The ways around a target that cannot run a service, apart from correcting the cause.
 pub(super) const REMEDIES: &str = "choose another node, or scale the service to 0 to transfer only its data";
+/// The free disk space and inodes that are enough to create a container.
+const RESTART_BYTES: u64 = 8 << 20;
+const RESTART_INODES: u64 = 100;
 
 impl Attempt<'_> {
     /// Fails if the target knows that a task could not start there. A return is not checked, because its tasks ran on
@@ -31,6 +34,25 @@ impl Attempt<'_> {
             ))),
             _ => Err(unexpected_response()),
         }
+    }
+
+    /// Fails if the source's disk is so full that the engine could not replace a task that the operation stops.
+    pub(super) async fn check_space_to_restart(&self) -> Outcome {
+        if unfinished_tasks(self.snapshot, self.operation).next().is_none() {
+            return Ok(());
+        }
+        let request = VolumeRequest::Inspect { volumes: Vec::new(), allow_cached: true, allow_partial: false };
+        let VolumeResponse::Usage { free_bytes, free_inodes, .. } = self.call(self.source()?, request).await? else {
+            return Err(unexpected_response());
+        };
+        if free_bytes >= RESTART_BYTES && free_inodes.is_none_or(|inodes| inodes >= RESTART_INODES) {
+            return Ok(());
+        }
+        Err(VolumeFailure::permanent(format!(
+            "the disk of node {} is full, so the tasks could not start again after the backup; free some space, or \
+             scale their services to 0",
+            node_name(self.snapshot, self.source()?)
+        )))
     }
 
     /// Returns the data that earlier operations have yet to copy to this operation's target. Omits an operation whose
