@@ -495,6 +495,19 @@ fn second_update_restarts_the_analysis() {
 }
 
 #[test]
+fn analysis_starts_again_if_the_clock_is_set_back() {
+    let (mut web, mut load) = analyzed();
+    web.serve(&mut load, 0);
+    web.world.now = Timestamp(web.world.now.0 / 2);
+    web.apply(&web.decision(&load).unwrap());
+    web.serve(&mut load, 0);
+    assert_eq!(web.decision(&load), None);
+    web.world.pass(60 * SECOND);
+    web.apply(&web.decision(&load).unwrap());
+    assert_eq!(web.images(), "v2 v2 v2");
+}
+
+#[test]
 fn time_without_replicas_is_not_analyzed() {
     let (mut web, mut load) = analyzed();
     web.serve(&mut load, 0);

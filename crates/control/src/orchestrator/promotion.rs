@@ -6,7 +6,11 @@ use crate::canary::{AnalysisResult, CanaryError, CanaryPhase, CanaryPolicy, Cana
 use crate::load::Load;
 use crate::orchestrator::{canary, data_versions};
 use model::{Service, Timestamp, UpdateState};
+use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
+
+/// An analysis whose start is further in the future starts again. Otherwise, it would wait until the clock catches up.
+const SKEW_MAX: Duration = Duration::from_secs(5);
 
 /// Promotes the canaries. The updater then stops the old tasks in the canaries' slots, and updates the other slots.
 ///
@@ -46,7 +50,9 @@ pub fn evaluate(service: &Service, load: &Load, now: Timestamp) -> Option<Analys
     let auto = policy.auto_promotion.filter(|_| policy.count > 0)?;
     // After a restart, this manager has no statistics for earlier requests. The analysis period therefore starts no
     // earlier than the first report that this manager received.
-    let since = running_since.max(load.started_at().unwrap_or(now));
+    // A later start than `now` means that the clock was set back since.
+    let started_at = load.started_at().unwrap_or(now);
+    let since = if started_at > now { running_since } else { running_since.max(started_at) };
     let (traffic, elapsed) = (load.canaries.of(service), now.since(since));
     check_served(&auto, &traffic, policy.traffic_percent, elapsed).or_else(|| Some(analyze(&auto, &traffic, elapsed)))
 }
@@ -56,7 +62,14 @@ pub fn next_decision(snapshot: &Snapshot, load: &Load, now: Timestamp) -> Option
     snapshot.services().find_map(|service| {
         let name = &service.spec.name;
         match evaluate(service, load, now)? {
-            AnalysisResult::Continue(_) => None,
+            AnalysisResult::Continue(_) => {
+                let mut restarted = Service::clone(service);
+                *restarted.progress.canary.as_mut()?.running_since.as_mut().filter(|at| at.since(now) > SKEW_MAX)? =
+                    now;
+                let mut tx = Transaction::new(now);
+                tx.update(restarted);
+                Some((tx, format!("service {name} is analyzed again, because the leader's clock is behind its start")))
+            }
             AnalysisResult::Promote(reason) => {
                 let tx = promote_because(snapshot, service, &reason, now).ok()?;
                 Some((tx, format!("service {name} passed: {reason}")))
