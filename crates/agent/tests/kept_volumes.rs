@@ -69,7 +69,10 @@ async fn volume_survives_a_prune_until_the_next_task_runs() {
             };
             fixture.until("the task has stopped", prune).await;
             fixture.stop().await;
+            fixture.engine.stop_keepers();
             fixture.start().await;
+            sleep(SECOND).await;
+            fixture.engine.prune_volumes();
             sleep(600 * SECOND).await;
             fixture.engine.prune_volumes();
 

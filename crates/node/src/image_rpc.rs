@@ -212,7 +212,12 @@ impl ImageClient {
         let reason = match tokio::time::timeout(timeout, response).await {
             Ok(Ok(value)) => return Ok(value),
             // These are the service's own responses. Any other status may come from a manager that is restarting.
-            Ok(Err(status)) if matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument) => {
+            Ok(Err(status))
+                if matches!(
+                    status.code(),
+                    Code::FailedPrecondition | Code::InvalidArgument | Code::PermissionDenied
+                ) =>
+            {
                 return Err(ImageError::Peer(format!("{addr}: {}", rpc::describe(&status))));
             }
             Ok(Err(status)) => rpc::describe(&status),

@@ -43,8 +43,8 @@ pub(crate) struct VolumeTable {
 struct VolumeRecord {
     state: VolumeState,
     directory: Directory,
-    /// The owners of its keepers.
-    keepers: BTreeSet<String>,
+    /// The owners of its keepers, and whether each keeper is running.
+    keepers: BTreeMap<String, bool>,
 }
 
 #[derive(Clone)]
@@ -69,7 +69,7 @@ impl VolumeTable {
         self.by_name.entry(name.to_owned()).or_insert_with(|| {
             self.last_directory_id += 1;
             let directory = Directory { id: self.last_directory_id, writes: Vec::new() };
-            VolumeRecord { state, directory, keepers: BTreeSet::new() }
+            VolumeRecord { state, directory, keepers: BTreeMap::new() }
         })
     }
 
@@ -157,7 +157,17 @@ impl EmbeddedEngine {
             stopped.iter().for_each(|container| s.containers.remove(&container.id, now));
             let mounts = running.iter().filter_map(|c| s.containers.created(&c.id)).flat_map(|c| &c.spec.mounts);
             let used: BTreeSet<&String> = mounts.map(|mount| &mount.source).collect();
-            s.volumes.by_name.retain(|name, record| used.contains(name) || !record.keepers.is_empty());
+            s.volumes
+                .by_name
+                .retain(|name, record| used.contains(name) || record.keepers.values().any(|is_running| *is_running));
+        });
+    }
+
+    /// Stops all keepers, as a reboot does.
+    pub fn stop_keepers(&self) {
+        self.inner.with(|s, _| {
+            let keepers = s.volumes.by_name.values_mut().flat_map(|record| record.keepers.values_mut());
+            keepers.for_each(|is_running| *is_running = false);
         });
     }
 
@@ -211,7 +221,7 @@ impl Volumes for EmbeddedEngine {
     }
 
     async fn volume_keep(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure> {
-        self.inner.with(|s, _| s.volumes.by_name.get_mut(name.as_str()).map(|v| v.keepers.insert(owner.into())));
+        self.inner.with(|s, _| s.volumes.by_name.get_mut(name.as_str()).map(|v| v.keepers.insert(owner.into(), true)));
         Ok(())
     }
 
@@ -222,7 +232,7 @@ impl Volumes for EmbeddedEngine {
 
     async fn kept_volumes(&self, owner: &str) -> Result<Vec<VolumeName>, VolumeFailure> {
         Ok(self.inner.with(|s, _| {
-            let kept = s.volumes.by_name.iter().filter(|(_, record)| record.keepers.contains(owner));
+            let kept = s.volumes.by_name.iter().filter(|(_, record)| record.keepers.contains_key(owner));
             kept.filter_map(|(name, _)| name.parse().ok()).collect()
         }))
     }
