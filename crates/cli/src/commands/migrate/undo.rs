@@ -4,7 +4,7 @@ use super::host::Host;
 use super::import::{START_TIMEOUT, is_running, moved_tasks};
 use super::migration::{DIRECTORY, MAX_NODES, Migration, Phase, new_node_id};
 use super::{MigrateArgs, prepare, report};
-use crate::commands::node::machine::{POLL_INTERVAL, run_all, with_advice};
+use crate::commands::node::machine::{POLL_INTERVAL, SSH_LABEL, run_all, with_advice};
 use crate::commands::plan::EXIT_CHANGES;
 use crate::context::Context;
 use crate::error::CliError;
@@ -89,6 +89,8 @@ async fn discarded_changes(ctx: &Context, migration: &Migration) -> Result<Vec<S
         ..DockerSwarm::default()
     };
     current.networks.retain(|network| network.scope == "swarm");
+    // The migration itself added this label.
+    current.nodes.iter_mut().for_each(|node| drop(node.spec.labels.remove(SSH_LABEL)));
     Ok(migrate::discarded_changes(swarm, &report::imported_specs(ctx, swarm, &ids)?, &current, &ids))
 }
 
