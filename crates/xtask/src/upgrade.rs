@@ -25,6 +25,8 @@ fn upgrade_from(revision: &str) -> Result<(), String> {
     docker::ensure_installed()?;
     let mut upgrade = Command::new(artifacts::binary("swarmlite-upgrade"));
     upgrade.arg(old_binary).args((!revision.starts_with(FIRST_RELEASE)).then_some("--networks"));
+    // Volume records came with the third release.
+    upgrade.args((!RELEASES[..2].iter().any(|release| revision.starts_with(release))).then_some("--volumes"));
     run::show(end_to_end::set_test_env(&mut upgrade, None, false))
 }
 

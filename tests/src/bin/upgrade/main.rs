@@ -33,8 +33,8 @@ async fn main() -> ExitCode {
         eprintln!("the path of the earlier release's binary is missing: run `cargo xtask upgrade`");
         return ExitCode::FAILURE;
     };
-    let has_networks = std::env::args().any(|arg| arg == "--networks");
-    match upgrade(earlier, has_networks).await {
+    let has = |flag: &str| std::env::args().any(|arg| arg == flag);
+    match upgrade(earlier, has("--networks"), has("--volumes")).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -44,7 +44,7 @@ async fn main() -> ExitCode {
 }
 
 // Promise: upgrade-first, upgrade-traffic
-async fn upgrade(earlier: PathBuf, has_networks: bool) -> Outcome<()> {
+async fn upgrade(earlier: PathBuf, has_networks: bool, has_volumes: bool) -> Outcome<()> {
     let options = ClusterOptions { private_engines: true, binary: Some(earlier.clone()), ..ClusterOptions::default() };
     let (earlier, scratch) = (Cli::at(earlier), tempfile::tempdir().map_err(|error| error.to_string())?);
     let scenario = async |cluster: &mut Cluster| {
@@ -52,7 +52,7 @@ async fn upgrade(earlier: PathBuf, has_networks: bool) -> Outcome<()> {
         let traffic = if has_networks { Some(Traffic::start(cluster, &earlier).await?) } else { None };
         upgrade_nodes(cluster, &earlier).await?;
         if let Some(traffic) = traffic {
-            traffic.finish(cluster).await?;
+            traffic.finish(cluster, has_volumes).await?;
         }
         check_new_features(cluster).await?;
         restore(cluster, &backup).await

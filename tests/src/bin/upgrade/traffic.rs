@@ -54,7 +54,7 @@ impl Traffic {
     }
 
     /// Checks that no request failed and no task restarted, then runs [`check_volume`].
-    pub(crate) async fn finish(self, cluster: &Cluster) -> Outcome<()> {
+    pub(crate) async fn finish(self, cluster: &Cluster, had_volumes: bool) -> Outcome<()> {
         for (name, client) in [("published port", self.mesh), ("route", self.route)] {
             let stats = client.stop().await?;
             log_step(&format!("{name}: {} requests, {} failed", stats.succeeded() + stats.failed, stats.failed));
@@ -72,7 +72,7 @@ impl Traffic {
             return Err(format!("tasks were restarted:\nbefore {:#?}\nafter {after:#?}", self.tasks));
         }
         let [_, _, db] = after;
-        check_volume(cluster, db).await
+        check_volume(cluster, db, had_volumes).await
     }
 }
 
@@ -87,13 +87,16 @@ async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
 
 /// Drains the node of the `db` task, and checks that `db` starts on another node. The test first sets the policy
 /// `volume-on-node-loss=wait`, so that `db` moves only together with its volume. To move the volume, the upgraded
-/// leader must have learned its location from the running task.
-async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
+/// leader must have learned its location from the running task. `had_volumes` is whether the earlier release
+/// tracked volumes, in which case that policy was already the default.
+async fn check_volume(cluster: &Cluster, db: RunningTasks, had_volumes: bool) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;
     let info = cli.run(node, &["info"]).await?;
-    if !info.stdout.contains("volume-on-node-loss") && !info.stderr.contains("volume-on-node-loss") {
-        return Err(info.report("expected a warning that tasks fail over without their volumes"));
+    let warns = info.stdout.contains("volume-on-node-loss") || info.stderr.contains("volume-on-node-loss");
+    if warns == had_volumes {
+        let expected = if had_volumes { "no" } else { "a" };
+        return Err(info.report(&format!("expected {expected} warning that tasks fail over without their volumes")));
     }
     cli.ok(node, &["swarm", "update", "--policy", "volume-on-node-loss=wait"]).await?;
     cli.ok(node, &["node", "update", "--availability", "drain", &home]).await?;
