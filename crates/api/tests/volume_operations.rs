@@ -255,8 +255,9 @@ async fn move_has_no_outcome_until_its_tasks_run() {
 async fn revert_selects_a_stale_copy_on_a_node_that_is_up() {
     let world = swarm().await;
     let revert = async |body: Value| world.post("/swarmlite/volumes/rows/revert", &body).await;
-    fails(&revert(json!({})).await, 409, "was removed");
-    fails(&revert(json!({"Node": "host2"})).await, 404, "no stale copy named rows on node host2");
+    fails(&revert(json!({})).await, 400, "or --node host3 --copy rows.old");
+    fails(&revert(json!({"Copy": "rows"})).await, 409, "was removed");
+    fails(&revert(json!({"Node": "host2"})).await, 404, "no stale copy on node host2");
     let started = revert(json!({"Copy": "rows.old"})).await.ok(202).json();
     assert_eq!((&started["Method"], &started["Target"]["Hostname"]), (&json!("stale-copy"), &json!("host3")));
 }
