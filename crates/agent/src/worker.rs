@@ -363,10 +363,7 @@ impl Worker {
             let (context, handle) = (Arc::clone(&self.context), self.handle.clone());
             self.group.spawn("agent orphan", async move {
                 let removed = async {
-                    // The task is gone, but the container still records its grace period.
-                    let state = context.engine.inspect(&container.id).await?;
-                    let grace = state.and_then(|s| s.stop_grace).unwrap_or(model::limits::STOP_GRACE_PERIOD_DEFAULT);
-                    context.engine.stop(&container.id, grace).await?;
+                    crate::shutdown::stop_gracefully(&*context.engine, &container.id).await?;
                     context.engine.remove(&container.id).await
                 };
                 if let Err(error) = removed.await {

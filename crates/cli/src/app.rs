@@ -54,6 +54,9 @@ enum Command {
     /// Run the HTTP reverse proxy for services with routes (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
     Proxy(Box<daemon::ProxyArgs>),
+    /// Stop this host's tasks, each within its stop grace period (started by swarmlite-shutdown.service)
+    #[command(hide = true)]
+    StopTasks(Box<daemon::DaemonArgs>),
     /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
     #[command(hide = true)]
     DialStdio(dial_stdio::DialStdioArgs),
@@ -181,6 +184,7 @@ fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), C
         Command::Daemon(_) => flags.require_local("daemon"),
         Command::DataPath(_) => flags.require_local("data-path"),
         Command::Proxy(_) => flags.require_local("proxy"),
+        Command::StopTasks(_) => flags.require_local("stop-tasks"),
         Command::Dev(_) => flags.require_local("dev"),
         Command::Restore(_) => flags.clone().or_env(env).require_local("restore"),
         Command::Migrate(args) if args.is_export() => flags.clone().or_env(env).require_local("migrate export"),
@@ -228,6 +232,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     match command {
         Command::Daemon(args) => return Ok(daemon::run(*args, global.debug).await),
         Command::DataPath(args) => return Ok(daemon::run_data_path(*args, global.debug).await),
+        Command::StopTasks(args) => return Ok(daemon::stop_tasks(*args, global.debug).await),
         Command::Dev(args) => return dev::command(args).await,
         Command::Completion(args) => return completion::complete(&args).map(|()| ExitCode::SUCCESS),
         Command::Man(args) => return completion::man(&args).map(|()| ExitCode::SUCCESS),
@@ -295,6 +300,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::System(system::SystemCommand::Events(args)) => events::run(ctx, args).await,
         Command::Daemon(_)
         | Command::DataPath(_)
+        | Command::StopTasks(_)
         | Command::Proxy(_)
         | Command::Dev(_)
         | Command::Completion(_)

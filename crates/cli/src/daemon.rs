@@ -402,6 +402,12 @@ pub(crate) async fn run_data_path(args: DataPathArgs, debug: bool) -> ExitCode {
     }
 }
 
+/// Stops the host's tasks before it shuts down.
+pub(crate) async fn stop_tasks(args: DaemonArgs, debug: bool) -> ExitCode {
+    let stopped = async { Ok(node::daemon::stop_tasks(&set_up(args, debug).await?.node).await?) };
+    exit_code("stop-tasks", stopped.await)
+}
+
 /// Runs the host's HTTP proxy until it is signaled or no node needs it.
 pub(crate) fn run_proxy(args: ProxyArgs, debug: bool) -> ExitCode {
     exit_code("proxy", serve_proxy(args, debug))

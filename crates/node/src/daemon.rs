@@ -197,6 +197,13 @@ pub async fn run_with_socket(
     broken.map_or(Ok(()), |reason| Err(DaemonError::Raft(reason)))
 }
 
+/// Stops the containers of all tasks on this host, and waits until each has exited or used its stop grace period. The
+/// daemon must not be running.
+pub async fn stop_tasks(config: &DaemonConfig) -> Result<(), DaemonError> {
+    let (engine, _) = open_engine(config, &seams::real::env()).await?;
+    agent::stop_tasks(&*engine).await.map_err(|source| DaemonError::Engine { source })
+}
+
 /// Returns the API socket's path if the engine can mount it in containers.
 fn mountable_socket(inherited: Option<&UnixListener>, config: &DaemonConfig) -> Option<PathBuf> {
     let EngineChoice::Docker { host, .. } = &config.engine else { return None };

@@ -7,10 +7,11 @@ use sha2::{Digest as _, Sha256};
 use std::path::{Path, PathBuf};
 
 /// The names and contents of the systemd units, which are the same as in the Debian package.
-const UNITS: [[&str; 2]; 3] = [
+const UNITS: [[&str; 2]; 4] = [
     ["swarmlite.service", include_str!("../../../contrib/swarmlite.service")],
     ["swarmlite.socket", include_str!("../../../contrib/swarmlite.socket")],
     ["swarmlite-network.service", include_str!("../../../contrib/swarmlite-network.service")],
+    ["swarmlite-shutdown.service", include_str!("../../../contrib/swarmlite-shutdown.service")],
 ];
 /// The size limit of a file to install. It leaves room for a development build.
 const MAX_BYTES: u64 = 1 << 30;
