@@ -94,7 +94,7 @@ pub(crate) fn source_path(name: &str) -> PathBuf {
 }
 
 /// Returns the FNV-1a hash of a text.
-pub(crate) fn hash(text: &str) -> String {
+pub fn hash(text: &str) -> String {
     let hash = text
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));

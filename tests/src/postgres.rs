@@ -150,6 +150,11 @@ impl Database {
 
     /// Starts a writer. Use only one writer per database, because every writer numbers its rows from 1.
     pub fn start_writer(&self) -> RowWriter {
+        self.start_writer_with_interval(COMMIT_INTERVAL)
+    }
+
+    /// Like [`Database::start_writer`], with this pause between two commits.
+    pub fn start_writer_with_interval(&self, interval: Duration) -> RowWriter {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let (database, log) = (self.clone(), Arc::downgrade(&acknowledged));
         std::thread::spawn(move || {
@@ -163,7 +168,7 @@ impl Database {
                     Some(Ok(_)) => log.lock().unwrap_or_else(PoisonError::into_inner).push((number, Instant::now())),
                     _ => session = None,
                 }
-                std::thread::sleep(COMMIT_INTERVAL);
+                std::thread::sleep(interval);
             }
         });
         RowWriter { acknowledged }

@@ -48,7 +48,7 @@ pub fn from_conda_forge(package: &str, version: &str) -> Outcome<PathBuf> {
 }
 
 /// Returns the cached directory for `name`. On a cache miss, calls `download` to fill the directory.
-pub(crate) fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
+pub fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
     // The executable's path looks like `target/debug/deps/conformance-…` or `target/debug/swarmlite-ansible`.
     let build = test.ancestors().find(|dir| dir.ends_with("debug") || dir.ends_with("release"));

@@ -35,6 +35,7 @@ mod tidy;
 mod tools;
 mod unit;
 mod upgrade;
+mod vm;
 
 use std::process::ExitCode;
 

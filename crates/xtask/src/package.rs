@@ -12,7 +12,8 @@ const VERSION: &str = "3.8.0";
 /// The time limit for compiling cargo-deb, which happens once per target directory.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Files of the Debian package that the archive also contains.
-const CONTRIB: [&str; 4] = ["swarmlite.service", "swarmlite.socket", "swarmlite-network.service", "daemon.toml"];
+const CONTRIB: [&str; 5] =
+    ["swarmlite.service", "swarmlite.socket", "swarmlite-network.service", "swarmlite-shutdown.service", "daemon.toml"];
 
 /// The environment variable that tells the package test where to find two revisions of the Debian package.
 pub(crate) const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";
@@ -22,19 +23,31 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     if !args.is_empty() {
         return Err("usage: cargo xtask package".into());
     }
-    println!("building the release binary (the first build takes several minutes) …");
-    run::show(&mut run::cargo(&["build", "--release", "--package", "swarmlite", "--bin", "swarmlite"]))?;
-    println!("{}", build_deb(&run::target().join("release/swarmlite"), "1")?.display());
+    println!("{}", build_deb(&build_release(&run::root(), &run::target())?, "1")?.display());
     println!("{}", archive()?.display());
     Ok(())
 }
 
+/// Builds the release binary of the checkout `sources` in the directory `target`, and returns its path.
+pub(crate) fn build_release(sources: &Path, target: &Path) -> Result<PathBuf, String> {
+    println!("building the release binary of {} (the first build takes several minutes) …", sources.display());
+    let mut cargo = run::cargo(&["build", "--release", "--package", "swarmlite", "--bin", "swarmlite"]);
+    run::show(cargo.current_dir(sources).env("CARGO_TARGET_DIR", target))?;
+    Ok(target.join("release/swarmlite"))
+}
+
 /// Builds a Debian package from `binary`. For the same version, dpkg treats a higher `revision` as newer.
 pub(crate) fn build_deb(binary: &Path, revision: &str) -> Result<PathBuf, String> {
+    build_deb_from(&run::root(), binary, revision)
+}
+
+/// Like [`build_deb`], with the units and scripts of the checkout `sources`.
+pub(crate) fn build_deb_from(sources: &Path, binary: &Path, revision: &str) -> Result<PathBuf, String> {
     let tool = install()?;
     stage(binary)?;
     let deb = run::output(
         run::cargo(&["deb", "--no-build", "--quiet", "--fast", "--package", "swarmlite", "--deb-revision", revision])
+            .current_dir(sources)
             .arg("--output")
             .arg(packages())
             // cargo-deb packages the files in the `release` subdirectory of its target directory.

@@ -2,7 +2,9 @@
 
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
-use crate::{artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, tools, unit};
+use crate::{
+    artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, tools, unit, vm,
+};
 use Lane::{Background, Foreground};
 use std::process::Command;
 
@@ -92,6 +94,10 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("sim-injected-bugs", "the simulator detects every injected bug", Background, 30, simulation::injected_bugs),
     step("sim-random", "simulation with random seeds", Background, 30, simulation::random_seeds),
 ];
+
+/// The steps that run only when they are named. They take hours, and need the CPUs for themselves.
+pub(crate) const ON_REQUEST: &[Step] =
+    &[step("vm", "reboots, firewalls and upgrades on virtual machines", Foreground, 180, vm::run)];
 
 /// Former step names that are still accepted, each paired with the step's current name.
 pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bugs")];
@@ -245,5 +251,5 @@ fn migrate(context: Context) -> StepResult {
 
 /// Returns whether a step has this name.
 pub(crate) fn is_step(name: &str) -> bool {
-    DEFAULT.iter().chain(EXTENDED).any(|step| step.name == name)
+    DEFAULT.iter().chain(EXTENDED).chain(ON_REQUEST).any(|step| step.name == name)
 }

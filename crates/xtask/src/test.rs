@@ -4,7 +4,7 @@
 use crate::context::{Context, Resources};
 use crate::outcome::Outcome;
 use crate::run;
-use crate::steps::{ALIASES, DEFAULT, EXTENDED, Lane, Step};
+use crate::steps::{ALIASES, DEFAULT, EXTENDED, Lane, ON_REQUEST, Step};
 use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -20,6 +20,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if args.iter().any(|arg| arg == "--list") {
         DEFAULT.iter().for_each(|step| println!("{:<18} {}", step.name, step.about));
         EXTENDED.iter().for_each(|step| println!("{:<18} {} (with --all)", step.name, step.about));
+        ON_REQUEST.iter().for_each(|step| println!("{:<18} {} (only by name)", step.name, step.about));
         return Ok(());
     }
     let options = Options::parse(args)?;
@@ -113,7 +114,7 @@ impl Options {
 
 fn find_step(name: &str) -> Result<&'static Step, String> {
     let current = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, current)| current);
-    let step = DEFAULT.iter().chain(EXTENDED).find(|step| step.name == current);
+    let step = DEFAULT.iter().chain(EXTENDED).chain(ON_REQUEST).find(|step| step.name == current);
     step.ok_or_else(|| format!("unknown step `{name}`; run `cargo xtask test --list` to see the steps"))
 }
 

@@ -7,9 +7,11 @@ use std::process::{Command, Stdio};
 
 /// The commit of the first release, which has no swarm networks, routing mesh or HTTP routes.
 const FIRST_RELEASE: &str = "a7a6904";
+/// The commit of release 0.2.0.
+pub(crate) const LATEST_RELEASE: &str = "2686d0be";
 /// The commits of all releases. Every later commit must stay compatible with the data of these releases and with users'
 /// scripts for them.
-const RELEASES: [&str; 3] = [FIRST_RELEASE, "377fb0c", "2686d0be"];
+const RELEASES: [&str; 3] = [FIRST_RELEASE, "377fb0c", LATEST_RELEASE];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
@@ -32,13 +34,20 @@ fn upgrade_from(revision: &str) -> Result<(), String> {
 
 /// Builds `swarmlite` at a revision and returns the binary's path. The sources and the build are cached.
 fn build(revision: &str) -> Result<PathBuf, String> {
+    let directory = sources(revision)?;
+    let binary = directory.join("target/debug/swarmlite");
+    if !binary.exists() {
+        println!("building {revision} (this takes minutes) …");
+        let mut cargo = run::cargo(&["build", "--locked", "--package", "swarmlite", "--bins"]);
+        run::show(cargo.current_dir(&directory).env("CARGO_TARGET_DIR", directory.join("target")))?;
+    }
+    Ok(binary)
+}
+
+/// Extracts the sources of a revision into the target directory, and returns their path.
+pub(crate) fn sources(revision: &str) -> Result<PathBuf, String> {
     let commit = run::output(git().args(["rev-parse", "--verify", "--short=12", &format!("{revision}^{{commit}}")]))?;
     let directory = run::target().join("earlier").join(commit.trim());
-    let binary = directory.join("target/debug/swarmlite");
-    if binary.exists() {
-        return Ok(binary);
-    }
-    println!("building {revision} (this takes minutes) …");
     std::fs::create_dir_all(&directory)
         .map_err(|error| format!("failed to create {}: {error}", directory.display()))?;
     let mut archive = git().args(["archive", commit.trim()]).stdout(Stdio::piped()).spawn();
@@ -48,9 +57,7 @@ fn build(revision: &str) -> Result<PathBuf, String> {
     if !archived.success() {
         return Err(format!("`git archive {revision}` failed: {archived}"));
     }
-    let mut cargo = run::cargo(&["build", "--locked", "--package", "swarmlite", "--bins"]);
-    run::show(cargo.current_dir(&directory).env("CARGO_TARGET_DIR", directory.join("target")))?;
-    Ok(binary)
+    Ok(directory)
 }
 
 fn git() -> Command {

@@ -1,0 +1,227 @@
+//! Two virtual machines and a laptop, on a network without a route to the outside.
+//!
+//! QEMU emulates the machines in software, so the test runs on hosts without KVM. The laptop is a network namespace, in
+//! which the CLI, the DHCP server and QEMU run.
+
+use crate::shell::{Shell, until};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::{Outcome, image, postgres, programs};
+
+const NAMESPACE: &str = "swarmlite-vm";
+const SUBNET: &str = "192.168.77";
+/// The difference between a machine's two addresses.
+const SECOND_LEASE: u8 = 10;
+const IMAGE_SCRIPT: &str = include_str!("image.sh");
+/// The host name of the stack's route. It resolves to the manager.
+pub(crate) const SITE: &str = "shop.test";
+
+/// A virtual machine. The value is the last byte of its MAC address and of its usual IP address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Machine {
+    Manager = 1,
+    Worker = 2,
+}
+
+/// Both machines.
+pub(crate) const ALL: [Machine; 2] = [Machine::Manager, Machine::Worker];
+
+/// The machines, their network and the laptop.
+pub(crate) struct Lab {
+    /// The laptop's home directory, which also has the machines' disks and consoles.
+    pub(crate) dir: PathBuf,
+    /// The directory of the kernel, the SSH key and the disk that the machines start from.
+    image: PathBuf,
+}
+
+// === impl Machine ===
+
+impl Machine {
+    /// Returns the host name.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Machine::Manager => "one",
+            Machine::Worker => "two",
+        }
+    }
+
+    /// Returns the usual IP address, and the one of the second DHCP lease.
+    pub(crate) fn addresses(self) -> [String; 2] {
+        [0, SECOND_LEASE].map(|offset| format!("{SUBNET}.{}", self as u8 + offset))
+    }
+
+    fn mac(self) -> String {
+        format!("52:54:00:00:00:0{}", self as u8)
+    }
+}
+
+// === impl Lab ===
+
+impl Lab {
+    /// Returns the lab in `dir`. The first call builds the machines' disk in the target directory.
+    pub(crate) fn open(dir: PathBuf) -> Outcome<Lab> {
+        let layer = postgres::layer()?;
+        let name = format!("vm-image-{}", image::hash(&format!("{IMAGE_SCRIPT}{}", layer.display())));
+        let image = programs::fetch(&name, |into| {
+            programs::run(Command::new("sh").args(["-c", IMAGE_SCRIPT, "sh"]).arg(&layer).current_dir(into))
+        })?;
+        Ok(Lab { dir, image })
+    }
+
+    /// Returns the path of the laptop's network namespace.
+    pub(crate) fn namespace() -> PathBuf {
+        Path::new("/run/netns").join(NAMESPACE)
+    }
+
+    /// Returns a shell on the laptop.
+    pub(crate) fn laptop(&self) -> Shell {
+        Shell::on_laptop(&self.dir, &Lab::namespace())
+    }
+
+    /// Returns a root shell on a machine.
+    pub(crate) fn on(&self, machine: Machine) -> Shell {
+        self.laptop().over_ssh(machine.name())
+    }
+
+    /// Creates the network, and boots two machines that have only Docker Engine and the PostgreSQL image.
+    pub(crate) async fn start(&self) -> Outcome<()> {
+        self.stop()?;
+        self.host(&format!("rm -rf ./*; ip netns add {NAMESPACE}; mkdir bin; cp \"$1\"/key ."))?;
+        self.write_ssh_settings()?;
+        self.lease(&[])?;
+        let taps =
+            ALL.map(|machine| format!("ip tuntap add {0} mode tap; ip link set {0} master lan up", machine.name()));
+        let network = format!(
+            "ip link set lo up; ip link add lan address 52:54:00:00:00:fe type bridge
+             ip address add {SUBNET}.254/24 dev lan; ip link set lan up; {}
+             dnsmasq --conf-file=/dev/null --user=root --pid-file=$PWD/dnsmasq.pid --interface=lan --no-resolv --no-hosts \
+                 --local=/#/ --dhcp-range={SUBNET}.0,static --dhcp-hostsfile=$PWD/leases --dhcp-authoritative --leasefile-ro",
+            taps.join("; ")
+        );
+        self.laptop().run(&network).await?;
+        if !self.image.join("installed.img").exists() {
+            self.snapshot().await?;
+        }
+        for machine in ALL {
+            self.host(&format!("cp --sparse=always \"$1\"/installed.img {}.img", machine.name()))?;
+            self.power_on(machine, "utc").await?;
+        }
+        for machine in ALL {
+            self.wait_for_boot(machine, "").await?;
+        }
+        Ok(())
+    }
+
+    /// Boots the new disk once to import the PostgreSQL image, and saves the result for later runs.
+    async fn snapshot(&self) -> Outcome<()> {
+        log_step("preparing the disk of the machines");
+        let (machine, name) = (Machine::Manager, Machine::Manager.name());
+        self.host(&format!("cp --sparse=always \"$1\"/disk.img {name}.img"))?;
+        self.power_on(machine, "utc").await?;
+        self.wait_for_boot(machine, "").await?;
+        let prepare = format!(
+            "docker import --change 'ENTRYPOINT [\"/entrypoint\"]' /srv/postgres.tar {}
+             rm /srv/postgres.tar /var/lib/docker/engine-id /etc/machine-id; touch /etc/machine-id",
+            postgres::IMAGE
+        );
+        self.on(machine).run(&prepare).await?;
+        self.power_off(machine).await?;
+        self.host(&format!("mv {name}.img \"$1\"/installed.img"))
+    }
+
+    fn write_ssh_settings(&self) -> Outcome<()> {
+        let dir = self.dir.display();
+        self.write(
+            "ssh-config",
+            &format!(
+                "IdentityFile {dir}/key\nUserKnownHostsFile {dir}/known-hosts\nKexAlgorithms curve25519-sha256\n\
+                 ConnectTimeout 20\nServerAliveInterval 20\nLogLevel ERROR\nUser root\n"
+            ),
+        )?;
+        // ssh ignores HOME.
+        self.host(
+            r#"printf '#!/bin/sh\nexec %s -F %s/ssh-config "$@"\n' "$(command -v ssh)" "$PWD" >bin/ssh; chmod +x bin/ssh
+               echo "* $(cat "$1"/host-key.pub)" >known-hosts"#,
+        )
+    }
+
+    /// Gives the `moved` machines their second address at their next DHCP request, and the others their usual one. The
+    /// laptop's names follow at once.
+    pub(crate) fn lease(&self, moved: &[Machine]) -> Outcome<()> {
+        let address = |machine: Machine| machine.addresses()[usize::from(moved.contains(&machine))].clone();
+        self.write("leases", &ALL.map(|machine| format!("{},{}\n", machine.mac(), address(machine))).concat())?;
+        let names = ALL.map(|machine| format!("{} {}\n", address(machine), machine.name())).concat();
+        self.write("hosts", &format!("127.0.0.1 localhost\n{names}{} {SITE}\n", address(Machine::Manager)))?;
+        self.host("[ ! -e dnsmasq.pid ] || kill -HUP $(cat dnsmasq.pid)")
+    }
+
+    /// Writes a file on the laptop.
+    pub(crate) fn write(&self, name: &str, text: &str) -> Outcome<()> {
+        fs::write(self.dir.join(name), text).map_err(|error| format!("failed to write {name}: {error}"))
+    }
+
+    /// Switches a machine on. `clock` is the time of its hardware clock, or `utc` for the correct one.
+    pub(crate) async fn power_on(&self, machine: Machine, clock: &str) -> Outcome<()> {
+        let (name, mac, image) = (machine.name(), machine.mac(), self.image.display());
+        // The host never loses power, so the disk keeps what the machine has written without flushes on the host.
+        let qemu = format!(
+            "[ -p {name}.monitor.in ] || mkfifo {name}.monitor.in {name}.monitor.out
+             qemu-system-x86_64 -accel tcg -cpu Westmere -m 1G -nodefaults -display none -daemonize -rtc base={clock} \
+                 -pidfile $PWD/{name}.pid -serial file:$PWD/{name}.console -monitor pipe:$PWD/{name}.monitor \
+                 -kernel {image}/kernel -initrd {image}/initrd -device virtio-rng-pci \
+                 -append 'root=/dev/vda console=ttyS0 mitigations=off systemd.hostname={name}' \
+                 -drive file=$PWD/{name}.img,format=raw,if=virtio,cache=unsafe \
+                 -netdev tap,id=lan,ifname={name},script=no,downscript=no \
+                 -device virtio-net-pci,netdev=lan,romfile=,mac={mac}"
+        );
+        self.laptop().run(&qemu).await.map(drop)
+    }
+
+    /// Shuts a machine down, and waits until it is off.
+    pub(crate) async fn power_off(&self, machine: Machine) -> Outcome<()> {
+        self.on(machine).detach("systemctl poweroff").await?;
+        self.laptop().until("the machine is off", &format!("[ ! -e {}.pid ]", machine.name())).await.map(drop)
+    }
+
+    /// Presses the reset button. The machine loses its page cache.
+    pub(crate) fn reset(&self, machine: Machine) -> Outcome<()> {
+        self.host(&format!("echo system_reset >{}.monitor.in", machine.name()))
+    }
+
+    /// Sends a signal to a machine's emulator.
+    pub(crate) fn signal(&self, machine: Machine, signal: &str) -> Outcome<()> {
+        self.host(&format!("kill -{signal} $(cat {}.pid)", machine.name()))
+    }
+
+    /// Returns the ID of a machine's current boot.
+    pub(crate) async fn boot_id(&self, machine: Machine) -> Outcome<String> {
+        self.on(machine).run("cat /proc/sys/kernel/random/boot_id").await
+    }
+
+    /// Waits until systemd has finished a boot other than `previous`.
+    pub(crate) async fn wait_for_boot(&self, machine: Machine, previous: &str) -> Outcome<()> {
+        until(&format!("{} boots", machine.name()), async || match self.boot_id(machine).await? == previous {
+            true => Err("it has not restarted".into()),
+            false => self.on(machine).run("systemctl is-system-running --wait | grep -E 'running|degraded'").await,
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Pulls the plugs, and removes the network. The disks and consoles remain.
+    pub(crate) fn stop(&self) -> Outcome<()> {
+        fs::create_dir_all(&self.dir).map_err(|error| format!("failed to create {}: {error}", self.dir.display()))?;
+        self.host(&format!(
+            "[ -e /run/netns/{NAMESPACE} ] || exit 0
+             ip netns pids {NAMESPACE} | xargs --no-run-if-empty kill -KILL || true
+             ip netns delete {NAMESPACE}; rm -f ./*.pid"
+        ))
+    }
+
+    /// Runs a script on the host, in the lab's directory. `$1` is the directory of the image.
+    fn host(&self, script: &str) -> Outcome<()> {
+        programs::run(Command::new("sh").args(["-ec", script, "sh"]).arg(&self.image).current_dir(&self.dir))
+    }
+}

@@ -1,0 +1,116 @@
+//! `cargo xtask test vm`: installs the release package on two Debian 13 virtual machines, and checks that the swarm
+//! survives what happens to real servers. It uses only the CLI and SSH.
+//!
+//! The arguments are a working directory, the package of release 0.2.0, and the package under test.
+
+#![forbid(unsafe_code)]
+#![allow(clippy::disallowed_methods)] // uses real processes and time
+
+mod firewalls;
+mod host;
+mod lab;
+mod power;
+mod shell;
+mod software;
+mod swarm;
+
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
+use lab::Lab;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Instant;
+use swarm::Swarm;
+use swarmlite_tests::Outcome;
+use swarmlite_tests::cluster::log_step;
+
+/// The variable that selects events, separated by commas.
+const ENV_EVENTS: &str = "SWARMLITE_TEST_VM_EVENTS";
+/// The variable that leaves the machines running at the end, and reuses them if they are running.
+const ENV_KEEP: &str = "SWARMLITE_TEST_VM_KEEP";
+
+/// A name, and a function that causes the event and checks the recovery.
+type Event = (&'static str, fn(&mut Swarm) -> LocalBoxFuture<'_, Outcome<()>>);
+
+/// The events, in order. Each starts with a working swarm, and all but the last leave one.
+const EVENTS: &[Event] = &[
+    ("upgrade", |swarm| software::upgrade(swarm).boxed_local()),
+    ("restart-swarmlite", |swarm| software::restart_swarmlite(swarm).boxed_local()),
+    ("pause", |swarm| power::pause(swarm).boxed_local()),
+    ("restart-docker", |swarm| software::restart_docker(swarm).boxed_local()),
+    ("live-restore", |swarm| software::restart_docker_with_live_restore(swarm).boxed_local()),
+    ("restart-networkd", |swarm| host::restart_networkd(swarm).boxed_local()),
+    ("restart-nftables", |swarm| firewalls::restart_nftables(swarm).boxed_local()),
+    ("full-disk", |swarm| host::full_disk(swarm).boxed_local()),
+    ("out-of-memory", |swarm| host::out_of_memory(swarm).boxed_local()),
+    ("clock-jump", |swarm| host::clock_jump(swarm).boxed_local()),
+    ("new-address", |swarm| host::new_address(swarm).boxed_local()),
+    ("reboot-worker", |swarm| power::reboot_worker(swarm).boxed_local()),
+    ("reboot-manager", |swarm| power::reboot_manager(swarm).boxed_local()),
+    ("reboot-all", |swarm| power::reboot_all(swarm).boxed_local()),
+    ("boot-in-the-past", |swarm| power::boot_in_the_past(swarm).boxed_local()),
+    ("reset-worker", |swarm| power::reset_worker(swarm).boxed_local()),
+    ("reset-all-after-move", |swarm| power::reset_all_after_move(swarm).boxed_local()),
+    ("reset-manager-after-restore", |swarm| power::reset_manager_after_restore(swarm).boxed_local()),
+    ("ufw", |swarm| firewalls::ufw(swarm).boxed_local()),
+    ("firewalld", |swarm| firewalls::firewalld(swarm).boxed_local()),
+    ("uninstall", |swarm| software::uninstall(swarm).boxed_local()),
+];
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let mut passed = 0;
+    let outcome = run(&mut passed).await.inspect_err(|error| eprintln!("{error}"));
+    println!("{passed} passed, {} failed", u8::from(outcome.is_err()));
+    if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+async fn run(passed: &mut usize) -> Outcome<()> {
+    let Ok([dir, old, new]) =
+        <[PathBuf; 3]>::try_from(std::env::args_os().skip(1).map(PathBuf::from).collect::<Vec<_>>())
+    else {
+        return Err("the paths of the packages are missing: run `cargo xtask test vm`".into());
+    };
+    let (events, keep) = (selected_events()?, std::env::var_os(ENV_KEEP).is_some());
+    let mut swarm = Swarm::new(Lab::open(dir)?);
+    let scenario = async {
+        let is_reused = keep && Lab::namespace().exists();
+        if !is_reused {
+            log_step("booting the machines");
+            swarm.lab.start().await?;
+        }
+        let copy = format!("rm -rf old new; mkdir old new; cp '{}' old; cp '{}' new", old.display(), new.display());
+        swarm.laptop.run(&copy).await?;
+        if !is_reused {
+            log_step("creating the swarm");
+            swarm.create(if events.iter().any(|(name, _)| *name == "upgrade") { "old" } else { "new" }).await?;
+        }
+        for (name, event) in events {
+            let started = Instant::now();
+            log_step(name);
+            swarm.restart_writer().await.map_err(|error| format!("before {name}: {error}"))?;
+            event(&mut swarm).await.map_err(|error| format!("{name}: {error}"))?;
+            log_step(&format!("{name}: passed in {} s", started.elapsed().as_secs()));
+            *passed += 1;
+        }
+        Ok(())
+    };
+    let outcome: Outcome<()> = scenario.await;
+    if outcome.is_err() {
+        for name in lab::ALL.map(lab::Machine::name) {
+            // A machine that does not respond has only its console.
+            let _saved = swarm.laptop.run(&format!("ssh {name} journalctl --lines=5000 >{name}.journal")).await;
+        }
+        log_step(&format!("the journals and consoles of the machines are in {}", swarm.lab.dir.display()));
+    }
+    outcome.and(if keep { Ok(()) } else { swarm.lab.stop() })
+}
+
+fn selected_events() -> Outcome<Vec<&'static Event>> {
+    let Ok(names) = std::env::var(ENV_EVENTS) else { return Ok(EVENTS.iter().collect()) };
+    let find = |name: &str| {
+        let known = || EVENTS.iter().map(|event| event.0).collect::<Vec<_>>().join(", ");
+        EVENTS.iter().find(|event| event.0 == name).ok_or_else(|| format!("unknown event `{name}`; use {}", known()))
+    };
+    names.split(',').map(find).collect()
+}
