@@ -12,6 +12,7 @@ use crate::ingress::{
 use crate::{Mac, VethName};
 use ipnet::{IpNet, Ipv4Net};
 use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RuleUidRange};
@@ -28,6 +29,9 @@ const UNREACHABLE_PRIORITY: u32 = 898;
 const END_PRIORITY: u32 = 899;
 /// The priority of the fallback rule, which comes after the host's default rules.
 const FALLBACK_PRIORITY: u32 = 32_768;
+/// The MAC address of the host's end of each veth pair. If the kernel chose one, udev would replace it a moment later
+/// (`MACAddressPolicy=persistent`), and a container that had already resolved its gateway would be cut off.
+const GATEWAY_MAC: Mac = Mac([0x02, 0x53, 169, 254, 83, 83]);
 
 /// The relevant fields of a kernel route.
 struct KernelRoute {
@@ -186,11 +190,12 @@ async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer)
     let (outer, inner) = (name.host_end(), name.container_end());
     host.remove_link(&outer).await?;
     let mut pair = LinkVeth::new(&inner, &outer).address(container.mac.0.to_vec());
+    let mut peer = LinkUnspec::new_with_name(&outer).address(GATEWAY_MAC.0.to_vec());
     // Both ends get this MTU.
     if let Some(tunnel) = host.link(MESH_LINK).await? {
-        pair = pair.mtu(tunnel.mtu);
+        (pair, peer) = (pair.mtu(tunnel.mtu), peer.mtu(tunnel.mtu));
     }
-    host.add_link(pair.build()).await?;
+    host.add_link(pair.set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build()))).build()).await?;
     configure_container(host, name, container).await
 }
 
