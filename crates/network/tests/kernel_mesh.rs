@@ -4,6 +4,7 @@
 
 mod addresses;
 mod isolation;
+mod repair;
 
 use crate::common::lab::{NetnsLab, check_echo, ip, udp_responder};
 use crate::common::node::{TestNode, endpoint_id};

@@ -114,9 +114,14 @@ impl<R: Rules> RuleManager<R> {
     }
 
     /// Returns true if another process has removed a table that the applied rules contain.
-    pub async fn is_table_missing(&self, table: &'static str, is_expected: impl Fn(&R) -> bool) -> bool {
+    pub async fn is_table_missing(
+        &self,
+        family: Family,
+        table: &'static str,
+        is_expected: impl Fn(&R) -> bool,
+    ) -> bool {
         self.applied().is_some_and(is_expected)
-            && self.namespace.has_table(Family::Ip, table).await.is_ok_and(|is_there| !is_there)
+            && self.namespace.has_table(family, table).await.is_ok_and(|is_there| !is_there)
     }
 
     /// Applies the rules, deletes the flows to containers that are gone, and returns the number of deleted flows.

@@ -8,6 +8,7 @@ mod apply;
 mod container_dns;
 mod firewall;
 mod host_ports;
+mod host_rules;
 mod ingress;
 mod ingress_net;
 mod ipv6_relay;
@@ -21,16 +22,14 @@ mod sysctl;
 pub use ingress_net::IngressNet;
 pub(crate) use shared_sockets::ProcessSockets;
 
-use crate::balance::{
-    AntiSpoofRules, ChangeListener, HostRules, MESH_LINK, MESH_TABLE, Namespace, NamespaceError, RuleManager, Rules,
-    VipRules,
-};
+use crate::balance::{AntiSpoofRules, HostRules, MESH_LINK, Namespace, NamespaceError, RuleManager, Rules, VipRules};
 use crate::fabric::{DNS_PORT, DnsSockets, Fabric, FabricError, PortBinding, Uplink};
 use crate::ingress::{Ingress, IngressChange};
 use crate::namespace::{inside, on_thread, open};
 use crate::overlay::{OverlayStep, Overlays};
 use crate::tunnel::EncryptedTunnels;
 use async_trait::async_trait;
+use host_rules::HostRuleManager;
 use ipnet::IpNet;
 use ipv6_relay::Ipv6Relay;
 use model::Vni;
@@ -43,10 +42,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// The name of the bridge in a network's namespace.
 const BRIDGE: &str = "slwbridge";
@@ -65,7 +63,7 @@ const HOST_NAMESPACE: &str = "/proc/thread-self/ns/net";
 
 /// The minimum interval between checks of the host's rules, however often they change.
 const MIN_WATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// How often the host's rules are checked for external changes. A check costs one netlink request, plus one run of
+/// How often the host's rules are checked for external changes. A check costs three netlink requests, plus one run of
 /// `iptables` on hosts that use `iptables-legacy`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -76,7 +74,10 @@ pub struct LinuxFabric {
     tasks: Tasks,
     /// The manager of each container's VIP rules, by sandbox path.
     vip_rules: Mutex<BTreeMap<String, SharedRuleManager<VipRules>>>,
-    published: SharedRuleManager<HostRules>,
+    published: Arc<HostRuleManager>,
+    /// The task that restores the host's tables. It starts with the first wait for an external change, and also runs
+    /// between the waits.
+    table_keeper: OnceLock<JoinHandle<()>>,
     ipv6_relay: tokio::sync::Mutex<Ipv6Relay>,
     anti_spoof: Mutex<BTreeMap<Vni, SharedRuleManager<AntiSpoofRules>>>,
 }
@@ -125,7 +126,8 @@ impl LinuxFabric {
             namespaces: Namespaces::new(name),
             tunnels: EncryptedTunnels::new(seams::real::env().rand),
             vip_rules: Mutex::default(),
-            published: rule_manager(HOST_NAMESPACE),
+            published: Arc::new(HostRuleManager::new()),
+            table_keeper: OnceLock::new(),
             ipv6_relay: tokio::sync::Mutex::new(Ipv6Relay::new(tasks.clone())),
             tasks,
             anti_spoof: Mutex::default(),
@@ -208,6 +210,7 @@ impl Fabric for LinuxFabric {
         // The returned state does not include the sysctls. Their desired values never change, so set them on every read
         // instead.
         sysctl::set_all().await;
+        self.published.forget_firewall_changes();
         ingress::read_state(&self.host_netlink().await?).await.map_err(failed)
     }
 
@@ -219,7 +222,7 @@ impl Fabric for LinuxFabric {
         let is_used = rules.0.is_used();
         let failed = |reason: String| FabricError::new("update published ports", reason);
         self.ipv6_relay.lock().await.update(rules.0.ipv6_ports().collect()).await;
-        self.published.lock().await.apply(rules).await.map_err(|error| failed(error.to_string()))?;
+        self.published.apply(rules).await.map_err(|error| failed(error.to_string()))?;
         if is_used && !sysctl::is_forwarding_enabled().await {
             return Err(failed("IP forwarding is disabled on this host: run `sysctl -w net.ipv4.ip_forward=1`".into()));
         }
@@ -243,38 +246,12 @@ impl Fabric for LinuxFabric {
 
     async fn wait_for_external_change(&self) {
         let _settings = AbortOnDrop(self.tasks.spawn("interface sysctl watcher", sysctl::maintain()));
-        let published = Arc::clone(&self.published);
+        self.table_keeper
+            .get_or_init(|| self.tasks.spawn("nftables table keeper", self.published.clone().keep_tables()));
         // Run the watcher in a separate task, because the caller stops polling this future while it updates the rules.
         // If this future held the lock on the rules at that point, or were queued for it, the update would deadlock.
-        let mut watch = AbortOnDrop(self.tasks.spawn("host rule watcher", async move {
-            let changes = ChangeListener::nftables();
-            let mut check_at = Instant::now() + WATCH_INTERVAL;
-            loop {
-                match &changes {
-                    Ok(changes) => drop(timeout_at(check_at, changes.next()).await),
-                    Err(_) => sleep_until(check_at).await,
-                }
-                let published = published.lock().await;
-                // A firewall reload removes all nftables tables. Published ports stay closed until Swarmlite restores
-                // its tables.
-                if published.is_table_missing(MESH_TABLE, |rules| rules.0.is_used()).await {
-                    return;
-                }
-                let is_due = Instant::now() >= check_at;
-                if is_due && published.is_modified_externally().await {
-                    return;
-                }
-                let is_used = published.applied().is_some_and(|rules| rules.0.is_used());
-                drop(published);
-                if is_due {
-                    if is_used && firewall::is_closed_by_legacy_rules().await {
-                        return;
-                    }
-                    check_at = Instant::now() + WATCH_INTERVAL;
-                }
-                sleep(MIN_WATCH_INTERVAL).await;
-            }
-        }));
+        let mut watch =
+            AbortOnDrop(self.tasks.spawn("host rule watcher", self.published.clone().wait_for_firewall_change()));
         // An error means that the watcher panicked or the node is stopping. There is then no change to report.
         if (&mut watch.0).await.is_err() {
             std::future::pending().await
