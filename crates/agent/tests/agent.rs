@@ -42,6 +42,7 @@ async fn task_runs_with_docker_swarm_name_and_labels() {
         published_port: 8080,
         mode: PublishMode::Host,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     }];
     fixture.manager().assign(1, vec![new]);
     fixture.until_state(1, TaskState::Running).await;

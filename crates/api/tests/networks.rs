@@ -282,6 +282,43 @@ async fn network_is_removable_only_when_unused() {
     world.get("/networks/mine?scope=swarm").await.is(404, "network mine not found");
 }
 
+// Promise: network-allow-from
+#[tokio::test]
+async fn allow_from_label_restricts_ports_once_all_nodes_support_it() {
+    const LABEL: &str = "swarmlite.publish.allow-from";
+    let world = with_networks().await;
+    let set_format = async |format: u32| {
+        let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
+        node.description.as_mut().expect("a description").reads_format = format;
+        change(&world, |tx| _ = tx.update(node)).await;
+    };
+    let sources = || {
+        let state = world.store.local();
+        let ports = state.services().flat_map(|service| service.spec.restricted_ports());
+        ports.flat_map(|port| &port.allow_from).map(IpNet::to_string).collect::<Vec<_>>()
+    };
+    let mut spec = publishing("db", json!([{"TargetPort": 80, "PublishedPort": 8080}]));
+    spec["Labels"] = json!({ LABEL: "8080=203.0.113.0/24" });
+    set_format(3).await;
+    let message = world.post("/services/create", &spec).await.message();
+    assert!(message.contains("cannot restrict a published port to source addresses: node"), "{message}");
+    set_format(4).await;
+    world.post("/services/create", &spec).await.ok(201);
+    assert_eq!(sources(), ["203.0.113.0/24"]);
+    assert!(world.store.local().needs_format_4());
+
+    // An older node that joins later does not prevent a change of the sources.
+    set_format(3).await;
+    let mut service = world.get("/services/db").await.ok(200).json();
+    let path = format!("/services/db/update?version={}", service["Version"]["Index"]);
+    service["Spec"]["Labels"][LABEL] = json!("8080=203.0.113.7");
+    let mut moved = service["Spec"].clone();
+    moved["EndpointSpec"]["Ports"][0]["PublishedPort"] = json!(9090);
+    assert!(world.post(&path, &moved).await.ok(400).message().contains("does not publish port 8080"));
+    world.post(&path, &service["Spec"]).await.ok(200);
+    assert_eq!(sources(), ["203.0.113.7/32"]);
+}
+
 // Promise: network-host-ip
 #[tokio::test]
 async fn host_ip_label_binds_ports_once_all_nodes_support_it() {

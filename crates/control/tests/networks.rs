@@ -31,7 +31,15 @@ fn request(id: &NetworkId, aliases: &[&str]) -> NetworkRequest {
 
 fn mesh_port(target_port: u16, published_port: u16) -> PortConfig {
     let (protocol, mode) = (Protocol::Tcp, PublishMode::Ingress);
-    PortConfig { name: String::new(), protocol, target_port, published_port, mode, host_ips: Vec::new() }
+    PortConfig {
+        name: String::new(),
+        protocol,
+        target_port,
+        published_port,
+        mode,
+        host_ips: Vec::new(),
+        allow_from: Vec::new(),
+    }
 }
 
 fn publish(ports: &[(u16, u16)]) -> Option<EndpointSpec> {
@@ -243,6 +251,25 @@ proptest! {
                 prop_assert_eq!(addresses(&task).len(), usize::from(task.node_id.is_some()));
             }
         }
+    }
+}
+
+// Promise: network-allow-from
+#[test]
+fn changing_the_sources_of_a_port_keeps_its_tasks() {
+    let mut world = World::with_nodes(1);
+    network(&mut world, "ingress", "10.0.0.0/24");
+    let web = world.create_service_with("web", 1, on(&[]), |s| s.endpoint = publish(&[(80, 8080)]));
+    world.run();
+    let before = world.running(&web);
+    for source in ["203.0.113.0/24", "2001:db8::/32"] {
+        let sources: Vec<ipnet::IpNet> = vec![source.parse().unwrap()];
+        world.change_service(&web, |s| {
+            s.endpoint.iter_mut().flat_map(|e| &mut e.ports).for_each(|port| port.allow_from.clone_from(&sources));
+        });
+        world.run_for(SECOND * 60);
+        assert_eq!(world.service(&web).endpoint.ports[0].allow_from, sources);
+        assert_eq!(world.running(&web), before);
     }
 }
 

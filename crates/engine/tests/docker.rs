@@ -36,6 +36,7 @@ async fn container_lifecycle() {
             published_port: 0,
             mode: PublishMode::Host,
             host_ips: Vec::new(),
+            allow_from: Vec::new(),
         }];
         let id = b.engine.create(&new).await.unwrap();
         let state = b.engine.inspect(&id).await.unwrap().unwrap();

@@ -86,6 +86,7 @@ fn process_cases() -> Vec<FieldCase> {
                     published_port: 45353,
                     mode: PublishMode::Host,
                     host_ips: Vec::new(),
+                    allow_from: Vec::new(),
                 }];
             },
             vec![("/HostConfig/PortBindings", json!({"53/udp": [{"HostIp": "", "HostPort": "45353"}]}))],

@@ -143,6 +143,7 @@ async fn start_obstacles_are_found_without_creating_a_container() {
             published_port,
             mode: model::PublishMode::Host,
             host_ips: Vec::new(),
+            allow_from: Vec::new(),
         }];
         let obstacle = async |container| fixture.engine.start_obstacle(&container).await.unwrap().unwrap();
         assert_eq!(obstacle(container.clone()).await, format!("host port {published_port}/tcp is already in use"));

@@ -88,6 +88,7 @@ async fn names_and_ports_conflict_as_with_docker() {
         published_port,
         mode: PublishMode::Host,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     };
     let mut first = container("a", "web");
     first.ports = vec![port(8080), port(0)];

@@ -227,6 +227,7 @@ fn ports() -> Vec<PortConfig> {
         published_port: 80,
         mode: PublishMode::Host,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     }]
 }
 

@@ -4,6 +4,11 @@ use crate::{PortConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl ServiceSpec {
+    /// Returns the ports that only some source addresses may use.
+    pub fn restricted_ports(&self) -> impl Iterator<Item = &PortConfig> {
+        self.mesh_ports().filter(|port| !port.allow_from.is_empty())
+    }
+
     /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A fixed port requests a
     /// specific published number, and a dynamic port lets the swarm choose. Fixed ports take priority: if one requests
     /// 8080, the entry for 8080 is never paired with a dynamic port.
@@ -56,6 +61,27 @@ mod tests {
             assert_eq!(decode::<PortConfig>(&bytes).unwrap(), port);
             let old: ReleasedPort = decode(&bytes).unwrap();
             assert_eq!((old.published_port, old.target_port), numbers);
+        }
+    }
+
+    // Promise: network-allow-from
+    #[test]
+    fn older_release_reads_a_restricted_port_as_closed() {
+        /// The fields from which release 0.2.0 takes a port's numbers.
+        #[derive(serde::Deserialize)]
+        struct ReleasedPort {
+            target_port: u16,
+            published_port: u16,
+            bound: Option<serde::de::IgnoredAny>,
+        }
+        let allow_from = vec!["203.0.113.0/24".parse().unwrap(), "2001:db8::/32".parse().unwrap()];
+        let restricted = PortConfig { allow_from, ..testing::port(8080) };
+        let also_bound = PortConfig { host_ips: vec![[10, 0, 0, 5].into()], ..restricted.clone() };
+        for port in [restricted, also_bound] {
+            let bytes = rmp_serde::to_vec_named(&port).unwrap();
+            assert_eq!(decode::<PortConfig>(&bytes).unwrap(), port);
+            let old: ReleasedPort = decode(&bytes).unwrap();
+            assert_eq!((old.published_port, old.target_port, old.bound.is_some()), (0, 0, false));
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NetworkRequest, Placement, Runtime,
     ServiceId, ServiceProgress, Timestamp, limits,
 };
+use ipnet::IpNet;
 use routes::NativeRoute;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -291,13 +292,17 @@ pub struct PortConfig {
     /// The node addresses that the port is bound to, sorted. Empty means all addresses. `0.0.0.0` and `::` match every
     /// address of their family. Parsed from labels.
     pub host_ips: Vec<IpAddr>,
+    /// The source addresses that may use the port, sorted. Empty means all sources. Only an ingress port with a fixed
+    /// number can have them. Parsed from labels.
+    pub allow_from: Vec<IpNet>,
 }
 
 /// The persisted form of a [`PortConfig`].
 ///
 /// Older releases drop unknown fields, so they would ignore `host_ips` and open the port on every address. To prevent
 /// this, a port with `host_ips` stores its target and published port numbers in `bound`. The top-level `target_port`
-/// and `published_port` are 0, so an older node does not publish the port.
+/// and `published_port` are 0, so an older node does not publish the port. For the same reason, a port with
+/// `allow_from` stores its numbers only in `restricted`, which the releases that know `bound` also drop.
 #[derive(Serialize, Deserialize)]
 struct StoredPort {
     name: String,
@@ -307,6 +312,14 @@ struct StoredPort {
     mode: PublishMode,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bound: Option<BoundPort>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restricted: Option<RestrictedPort>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RestrictedPort {
+    port: BoundPort,
+    allow_from: Vec<IpNet>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -370,21 +383,30 @@ impl std::str::FromStr for ServiceName {
 
 impl From<PortConfig> for StoredPort {
     fn from(port: PortConfig) -> StoredPort {
-        let PortConfig { name, protocol, target_port, published_port, mode, host_ips } = port;
-        if host_ips.is_empty() {
-            return StoredPort { name, protocol, target_port, published_port, mode, bound: None };
+        let PortConfig { name, protocol, target_port, published_port, mode, host_ips, allow_from } = port;
+        let closed =
+            StoredPort { name, protocol, target_port: 0, published_port: 0, mode, bound: None, restricted: None };
+        let port = BoundPort { target_port, published_port, host_ips };
+        if !allow_from.is_empty() {
+            StoredPort { restricted: Some(RestrictedPort { port, allow_from }), ..closed }
+        } else if !port.host_ips.is_empty() {
+            StoredPort { bound: Some(port), ..closed }
+        } else {
+            StoredPort { target_port, published_port, ..closed }
         }
-        let bound = Some(BoundPort { target_port, published_port, host_ips });
-        StoredPort { name, protocol, target_port: 0, published_port: 0, mode, bound }
     }
 }
 
 impl From<StoredPort> for PortConfig {
     fn from(port: StoredPort) -> PortConfig {
-        let StoredPort { name, protocol, target_port, published_port, mode, bound } = port;
+        let StoredPort { name, protocol, target_port, published_port, mode, bound, restricted } = port;
+        let (bound, allow_from) = match restricted {
+            Some(RestrictedPort { port, allow_from }) => (Some(port), allow_from),
+            None => (bound, Vec::new()),
+        };
         let BoundPort { target_port, published_port, host_ips } =
             bound.unwrap_or(BoundPort { target_port, published_port, host_ips: Vec::new() });
-        PortConfig { name, protocol, target_port, published_port, mode, host_ips }
+        PortConfig { name, protocol, target_port, published_port, mode, host_ips, allow_from }
     }
 }
 

@@ -66,7 +66,15 @@ pub fn node(hostname: &str) -> Node {
 /// Returns container TCP port 80, published on every node. Pass 0 to let the swarm choose the published port.
 pub fn port(published_port: u16) -> PortConfig {
     let (protocol, mode) = (Protocol::Tcp, PublishMode::Ingress);
-    PortConfig { name: String::new(), protocol, target_port: 80, published_port, mode, host_ips: Vec::new() }
+    PortConfig {
+        name: String::new(),
+        protocol,
+        target_port: 80,
+        published_port,
+        mode,
+        host_ips: Vec::new(),
+        allow_from: Vec::new(),
+    }
 }
 
 /// Returns a service with one replica.

@@ -94,6 +94,7 @@ pub fn publish(desired: &mut DesiredNetworks, ingress: &NetworkId, service: usiz
         published_port,
         mode: PublishMode::Ingress,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     };
     let record = desired.services.get_mut(&(ingress.clone(), id(service))).expect("the service was added");
     Arc::make_mut(record).ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];

@@ -93,8 +93,8 @@ impl Snapshot {
     }
 
     /// Returns true if the state has fields of format 4 that must not be dropped: without them, a manager would delete
-    /// data, restore other data than the user chose, or call damaged backups healthy. The cost is linear in the number
-    /// of tasks.
+    /// data, restore other data than the user chose, call damaged backups healthy, or close a restricted port. The cost
+    /// is linear in the number of tasks.
     pub fn needs_format_4(&self) -> bool {
         let depends_on_details = |operation: &Arc<model::VolumeOperation>| {
             let details = &operation.details;
@@ -104,6 +104,7 @@ impl Snapshot {
                     || details.undoes.is_some())
         };
         self.cluster().is_some_and(|cluster| cluster.backup_damage.is_some())
+            || self.services().any(|service| service.spec.restricted_ports().next().is_some())
             || self.volume_operations().any(depends_on_details)
             || self.tasks().any(|task| task.parked.is_some())
     }

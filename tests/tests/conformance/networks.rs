@@ -76,6 +76,8 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         }
     }
 
+    check_allowed_sources(cli, cluster).await?;
+
     log_step("a network in use cannot be removed; an unused one is removed from all nodes");
     cli.fails(manager, &["network", "rm", "front"], 1, "is in use by service").await?;
     cli.ok(manager, &["service", "rm", "web", "client"]).await?;
@@ -89,6 +91,29 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         .await?;
     }
     Ok(())
+}
+
+/// Restricts the port of `web` to other sources than the external client, and then to that client.
+async fn check_allowed_sources(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
+    log_step("a restricted port serves only its sources, and changing them restarts no task");
+    let manager = &cluster.nodes[0];
+    let list_tasks = ["service", "ps", "--quiet", "web"];
+    let before = cli.ok(manager, &list_tasks).await?;
+    for (source, is_open) in [("192.0.2.0/24".to_owned(), false), (cluster.external_address(), true)] {
+        let label = format!("swarmlite.publish.allow-from={PORT}={source}");
+        cli.ok(manager, &["service", "update", "--detach", "--label-add", label.as_str(), "web"]).await?;
+        // The manager runs no task of the service, and the last node is a worker.
+        for node in [manager, &cluster.nodes[cluster.nodes.len() - 1]] {
+            let address: SocketAddr = format!("{}:{PORT}", node.address).parse().expect("valid address");
+            wait::until(&format!("{} allows only {source}", node.name()), TIMEOUT, || async {
+                let response = cluster.fetch(address, "/").await;
+                if response.is_ok() == is_open { Ok(()) } else { Err(format!("{response:?}")) }
+            })
+            .await?;
+        }
+    }
+    let after = cli.ok(manager, &list_tasks).await?;
+    if after == before { Ok(()) } else { Err(format!("the tasks changed from {before} to {after}")) }
 }
 
 /// Checks name resolution in a container that is on both an internal swarm network and a local network. Like Compose,

@@ -38,7 +38,7 @@ pub(super) const DOCKER_SOCKET_VALUES: [(&str, DockerSocket); 2] =
 
 /// The labels that require a schedule.
 const SCHEDULE_OPTION_LABELS: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
-const OTHER_LABELS: [&str; 17] = [
+const OTHER_LABELS: [&str; 18] = [
     SCHEDULE,
     BACKOFF,
     BACKOFF_MAX,
@@ -46,6 +46,7 @@ const OTHER_LABELS: [&str; 17] = [
     DEPENDS_ON,
     PREFER_LOCAL,
     docker_api::HOST_IP_LABEL,
+    super::allow_from::LABEL,
     ROUTE_LABEL,
     TIMEOUT_LABEL,
     BODY_LABEL,

@@ -2,6 +2,7 @@
 
 mod acme_settings;
 mod alert_settings;
+mod allow_from;
 mod backup_settings;
 mod cluster;
 mod container_in;

@@ -35,7 +35,15 @@ pub(crate) fn port(p: PortConfig) -> Result<model::PortConfig, Failure> {
         return Err(Failure::invalid("EndpointSpec: a port needs a target port"));
     }
     let published_port = number(p.published_port, "published")?;
-    Ok(model::PortConfig { name: p.name, protocol, target_port, published_port, mode, host_ips: p.host_ips })
+    Ok(model::PortConfig {
+        name: p.name,
+        protocol,
+        target_port,
+        published_port,
+        mode,
+        host_ips: p.host_ips,
+        allow_from: Vec::new(),
+    })
 }
 
 fn key(port: &model::PortConfig) -> PortKey {
@@ -86,6 +94,7 @@ pub(crate) fn reconcile_update(sent: &mut ServiceSpec, service: &Service, is_rol
     if is_rollback {
         // A rollback does not apply the spec in the request.
         sent.labels.remove(HOST_IP_LABEL);
+        sent.labels.remove(super::allow_from::LABEL);
         take_host_ips(sent);
         return;
     }

@@ -7,7 +7,7 @@ use super::labels::{check_update_label, extensions};
 use super::network::{check_requests, requests_in};
 use super::placement::{placement_in, resources_in};
 use super::ports::{apply_host_ip_label, port};
-use super::{plugin, templates};
+use super::{allow_from, plugin, templates};
 use crate::state::rejection::ChangeError;
 use docker_api::{Failure, unsupported_in_service_spec};
 use model::{
@@ -50,7 +50,8 @@ pub(crate) fn service_spec(
         return Err(Failure::invalid("Jobs may not have an update config").into());
     }
     let rollback = spec.rollback_config.map(|config| update_config(config, "rollback")).transpose()?;
-    let endpoint = spec.endpoint_spec.map(endpoint_spec).transpose()?;
+    let mut endpoint = spec.endpoint_spec.map(endpoint_spec).transpose()?;
+    allow_from::apply(&spec.labels, endpoint.as_mut().map_or(&mut [][..], |endpoint| &mut endpoint.ports))?;
     match &mut task.runtime {
         Runtime::Container(container) => {
             container.host_access = extensions.host_access;

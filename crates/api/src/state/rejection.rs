@@ -106,6 +106,12 @@ fn to_docker_error(reason: Rejection) -> Failure {
                 "cannot bind a published port to a host IP: node {node} runs an older release; upgrade or remove that node first"
             ),
         ),
+        Rejection::AllowFromUnsupported(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot restrict a published port to source addresses: node {node} runs an older release; upgrade or remove that node first"
+            ),
+        ),
         Rejection::TooOldToManage(node) => Failure::rpc(
             Code::FailedPrecondition,
             format_args!(

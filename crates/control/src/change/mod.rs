@@ -20,6 +20,7 @@ pub mod secret;
 pub mod service;
 pub mod token;
 
+mod allow_from;
 mod host_ip;
 mod names;
 mod rejection;

@@ -106,6 +106,8 @@ pub enum Rejection {
     OldManager(NodeId),
     /// A node of an older release cannot bind a published port to a host address.
     HostIpUnsupported(NodeId),
+    /// A node of an older release cannot restrict a published port to source addresses.
+    AllowFromUnsupported(NodeId),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
     /// The swarm has the maximum number of join tokens. The permanent worker and manager tokens do not count.

@@ -1,6 +1,6 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
-use super::{PortTaken, Rejection, host_ip, names, network};
+use super::{PortTaken, Rejection, allow_from, host_ip, names, network};
 use crate::autoscale;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
@@ -74,6 +74,7 @@ pub(super) fn build(
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
     check_ports(state, &id, &spec)?;
     host_ip::check_supported(state, &spec, None)?;
+    allow_from::check_supported(state, &spec, None)?;
     validate_spec(state, &spec, &mut tx)?;
     if state.service_named(&spec.name).is_some() {
         return Err(Rejection::NameTaken { kind: Kind::Service, name });
@@ -220,6 +221,7 @@ fn build_update(
     if new.spec.endpoint != service.spec.endpoint {
         check_ports(state, &new.id, &new.spec)?;
         host_ip::check_supported(state, &new.spec, Some(&service.spec))?;
+        allow_from::check_supported(state, &new.spec, Some(&service.spec))?;
     }
     validate_spec(state, &new.spec, &mut tx)?;
     let is_forced = new.spec.task.force_update > service.spec.task.force_update;

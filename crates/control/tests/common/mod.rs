@@ -561,6 +561,7 @@ pub fn host_port(port: u16) -> EndpointSpec {
         published_port: port,
         mode: PublishMode::Host,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     };
     EndpointSpec { mode: EndpointMode::Vip, ports: vec![port] }
 }

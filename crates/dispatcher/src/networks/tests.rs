@@ -344,6 +344,7 @@ fn ingress_lists_published_ports_and_all_nodes() {
         published_port: 8080,
         mode,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     };
     let mut web = testing::service("web");
     web.endpoint.ports = vec![port(model::PublishMode::Ingress), port(model::PublishMode::Host)];

@@ -365,9 +365,9 @@ impl Rules for Mesh {
 
     /// Returns true if a container has disappeared or is no longer ready, or if a UDP port has changed. A UDP flow
     /// keeps its destination until its conntrack entry is deleted. The entry therefore becomes stale when the port
-    /// opens or gets different backends.
+    /// opens or gets different backends. Also returns true if a port is restricted to different sources.
     fn forbids_more_than(&self, previous: &Mesh) -> bool {
-        if self.ports.invalidates_udp_flows(&previous.ports) {
+        if self.ports.invalidates_udp_flows(&previous.ports) || self.ports.has_new_restrictions(&previous.ports) {
             return true;
         }
         previous
@@ -376,8 +376,8 @@ impl Rules for Mesh {
             .any(|(address, was_ready)| self.containers.get(address).is_none_or(|now| now < was_ready))
     }
 
-    /// An established connection may continue while its container exists. Other flows must match the port's current
-    /// backends.
+    /// An established connection may continue while its container exists and the port allows its client. Other flows
+    /// must also match the port's current backends.
     fn allows(&self, before: Option<&Mesh>, flow: &Flow) -> bool {
         let (SocketAddr::V4(to), SocketAddr::V4(at)) = (flow.destination, flow.backend) else { return true };
         let protocol =
@@ -389,7 +389,9 @@ impl Rules for Mesh {
             let is_relayed = self.containers.contains_key(to.ip());
             return flow.has_reply || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
         }
+        let is_excluded = |protocol: Protocol| self.ports.excludes((protocol, to.port()), flow.source.ip());
         match (self.containers.contains_key(at.ip()), before) {
+            (true, _) if is_published && protocol.is_some_and(is_excluded) => false,
             (true, _) if flow.is_established() => true,
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),

@@ -5,6 +5,7 @@
 //! without such maps. It gets maps only if it has more than [`MAX_PLAIN_RULES`] ports or backends.
 
 use super::script::{elements, write_random_choice};
+use ipnet::IpNet;
 use model::{PortConfig, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -34,7 +35,13 @@ pub(crate) struct Upstream {
     pub addresses: Arc<[Ipv4Addr]>,
     /// Their port.
     pub port: u16,
+    /// The clients that may reach them.
+    pub sources: Sources,
 }
+
+/// The source addresses that may use a port. Empty means all.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Sources(Arc<[IpNet]>);
 
 /// The published ports that have at least one backend.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,10 +59,11 @@ struct Entry {
     host_ips: Vec<IpAddr>,
 }
 
-/// Ports of one protocol that share their backends.
+/// Ports of one protocol that share their backends and sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Chain {
     backends: Arc<Backends>,
+    sources: Sources,
     /// Target ports by published port.
     targets: BTreeMap<u16, u16>,
 }
@@ -63,6 +71,24 @@ struct Chain {
 /// An element of an nftables verdict map, which sends a port's packets to its chain. It holds the bound IPv4 address
 /// (`None` for all addresses), the port, and the port that the chain is named after.
 type Element = (Option<Ipv4Addr>, Port, Port);
+
+// === impl Sources ===
+
+impl Sources {
+    /// Whether this client may use the port.
+    pub(crate) fn allows(&self, client: IpAddr) -> bool {
+        !self.is_restricted() || self.0.iter().any(|source| source.contains(&client))
+    }
+
+    /// Whether any IPv6 client may use the port.
+    pub(crate) fn allows_ipv6(&self) -> bool {
+        !self.is_restricted() || self.0.iter().any(|source| source.addr().is_ipv6())
+    }
+
+    fn is_restricted(&self) -> bool {
+        !self.0.is_empty()
+    }
+}
 
 // === impl Entry ===
 
@@ -96,8 +122,13 @@ impl PortTable {
         let shares_chains = ports.len().max(backends.active.len()) > MAX_PLAIN_RULES;
         let (backends, mut lowest) = (Arc::new(backends), BTreeMap::new());
         for (key, port) in ports {
-            let chain = if shares_chains { *lowest.entry(port.protocol).or_insert(key) } else { key };
-            let new = || Chain { backends: Arc::clone(&backends), targets: BTreeMap::new() };
+            let sources = port.allow_from.as_slice();
+            let chain = if shares_chains { *lowest.entry((port.protocol, sources)).or_insert(key) } else { key };
+            let new = || Chain {
+                backends: Arc::clone(&backends),
+                sources: Sources(sources.into()),
+                targets: BTreeMap::new(),
+            };
             self.chains.entry(chain).or_insert_with(new).targets.insert(port.published_port, port.target_port);
             self.ports.insert(key, Entry { chain, target: port.target_port, host_ips: port.host_ips.clone() });
         }
@@ -110,7 +141,8 @@ impl PortTable {
     /// Returns the containers that receive a port's new connections.
     pub(super) fn upstream(&self, port: Port) -> Option<Upstream> {
         let entry = self.ports.get(&port)?;
-        Some(Upstream { addresses: Arc::clone(&self.backends(entry).active), port: entry.target })
+        let sources = self.sources(port)?.clone();
+        Some(Upstream { addresses: Arc::clone(&self.backends(entry).active), port: entry.target, sources })
     }
 
     /// Returns the IPv6 addresses that a port is open on.
@@ -120,6 +152,22 @@ impl PortTable {
 
     fn backends(&self, entry: &Entry) -> &Backends {
         &self.chains[&entry.chain].backends
+    }
+
+    fn sources(&self, port: Port) -> Option<&Sources> {
+        self.ports.get(&port).map(|entry| &self.chains[&entry.chain].sources)
+    }
+
+    /// Whether the port is restricted to sources other than this client.
+    pub(super) fn excludes(&self, port: Port, client: IpAddr) -> bool {
+        self.sources(port).is_some_and(|sources| !sources.allows(client))
+    }
+
+    /// Whether a port may exclude a client that it did not exclude before.
+    pub(super) fn has_new_restrictions(&self, previous: &PortTable) -> bool {
+        self.ports().any(|port| {
+            self.sources(port).is_some_and(|sources| sources.is_restricted() && previous.sources(port) != Some(sources))
+        })
     }
 
     /// Whether the rules translate connections to this address and port.
@@ -156,16 +204,22 @@ impl PortTable {
     pub(super) fn write_changes(&self, previous: &PortTable, marking: &str, text: &mut String) {
         let (before, now) = (previous.elements(), self.elements());
         write_elements(text, "delete", before.difference(&now));
-        for name in previous.chains.keys().filter(|name| !self.chains.contains_key(name)).map(chain_name) {
-            let _ = writeln!(text, "flush chain ip swarmlite_mesh {name}\ndelete chain ip swarmlite_mesh {name}");
+        for (name, old) in previous.chains.iter().filter(|(name, _)| !self.chains.contains_key(name)) {
+            write_chain_removal(&chain_name(name), text);
+            old.write_filter_removal(name, text);
         }
         for (name, chain) in &self.chains {
-            let verb = match previous.chains.get(name) {
+            let old = previous.chains.get(name);
+            let verb = match old {
                 None => "add",
-                Some(old) if old.backends.active != chain.backends.active || old.targets != chain.targets => "flush",
-                Some(_) => continue,
+                Some(old) if old.has_same_rules(chain) => continue,
+                Some(_) => "flush",
             };
             let _ = writeln!(text, "{verb} chain ip swarmlite_mesh {}", chain_name(name));
+            if let Some(old) = old {
+                old.write_filter_removal(name, text);
+            }
+            chain.write_filter(name, text);
             chain.write_rules(name, marking, text);
         }
         write_elements(text, "add", now.difference(&before));
@@ -185,6 +239,32 @@ impl Backends {
 }
 
 impl Chain {
+    fn has_same_rules(&self, other: &Chain) -> bool {
+        self.backends.active == other.backends.active && self.targets == other.targets && self.sources == other.sources
+    }
+
+    /// Writes the first rule of a restricted chain: a jump to a chain that drops all other sources. The filter is on
+    /// the only path to the `dnat` rules, so removing the table closes the port instead of opening it.
+    fn write_filter(&self, name: &Port, text: &mut String) {
+        if !self.sources.is_restricted() {
+            return;
+        }
+        let filter = filter_name(name);
+        let _ = writeln!(text, "add chain ip swarmlite_mesh {filter}");
+        for source in self.sources.0.iter().filter(|source| source.addr().is_ipv4()) {
+            let _ = writeln!(text, "add rule ip swarmlite_mesh {filter} ip saddr {source} return");
+        }
+        let _ = writeln!(text, "add rule ip swarmlite_mesh {filter} drop");
+        let _ = writeln!(text, "add rule ip swarmlite_mesh {} jump {filter}", chain_name(name));
+    }
+
+    /// Removes the chain that [`Chain::write_filter`] added. The jump to it must be gone.
+    fn write_filter_removal(&self, name: &Port, text: &mut String) {
+        if self.sources.is_restricted() {
+            write_chain_removal(&filter_name(name), text);
+        }
+    }
+
     fn write_rules(&self, name: &Port, marking: &str, text: &mut String) {
         let (protocol, backends) = (keyword(name.0), &self.backends.active);
         let rule = format!("add rule ip swarmlite_mesh {} meta l4proto {protocol}", chain_name(name));
@@ -225,6 +305,14 @@ fn write_elements<'a>(text: &mut String, verb: &str, all: impl Iterator<Item = &
         elements(text, verb, map, changed.iter().copied().map(with_verdict));
         elements(text, verb, set, changed.iter().copied().map(key));
     }
+}
+
+fn write_chain_removal(name: &str, text: &mut String) {
+    let _ = writeln!(text, "flush chain ip swarmlite_mesh {name}\ndelete chain ip swarmlite_mesh {name}");
+}
+
+fn filter_name(chain: &Port) -> String {
+    format!("{}_sources", chain_name(chain))
 }
 
 fn chain_name((protocol, port): &Port) -> String {

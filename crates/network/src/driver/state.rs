@@ -98,6 +98,7 @@ impl Endpoint {
                 published_port: published,
                 mode: PublishMode::Host,
                 host_ips: Vec::new(),
+                allow_from: Vec::new(),
             };
             ports.entry((protocol, published)).or_insert_with(new).host_ips.extend(host_ip);
         }

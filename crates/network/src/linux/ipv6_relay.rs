@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 use sources::ConnectionLimiter;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddrV4, SocketAddrV6};
+use std::net::{IpAddr, SocketAddrV4, SocketAddrV6};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -54,8 +54,16 @@ impl Ipv6Relay {
     }
 
     /// Opens and closes listeners to match `desired`. A listener stays open while its backends change, and established
-    /// TCP connections continue.
-    pub(super) async fn update(&mut self, desired: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
+    /// TCP connections continue unless the port no longer allows their client.
+    pub(super) async fn update(&mut self, mut desired: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
+        for (key, listener) in &self.listeners {
+            // Each change wakes all connections of the listener.
+            if let Some(new) = desired.get(key).filter(|new| **new != *listener.upstream.borrow()) {
+                listener.upstream.send_replace(new.clone());
+            }
+        }
+        // Without a listener, a client with both address families is refused and falls back to IPv4.
+        desired.retain(|_, upstream| upstream.sources.allows_ipv6());
         let closed: Vec<_> = self.listeners.extract_if(.., |key, _| !desired.contains_key(key)).collect();
         closed.iter().for_each(|(_, listener)| listener.task.abort());
         for (_, listener) in closed {
@@ -63,8 +71,7 @@ impl Ipv6Relay {
             let _ = listener.task.await;
         }
         for ((protocol, at), upstream) in desired {
-            if let Some(listener) = self.listeners.get(&(protocol, at)) {
-                listener.upstream.send_replace(upstream);
+            if self.listeners.contains_key(&(protocol, at)) {
                 continue;
             }
             let (kind, slots) = match protocol {
@@ -127,6 +134,22 @@ fn bind(kind: Type, at: SocketAddrV6) -> io::Result<Socket> {
 // === impl BackendSelector ===
 
 impl BackendSelector {
+    fn allows(&self, client: IpAddr) -> bool {
+        self.upstream.borrow().sources.allows(client)
+    }
+
+    /// Returns a future that completes when the port no longer allows the client.
+    fn exclusion(&self, client: IpAddr) -> impl Future<Output = ()> + Send + use<> {
+        let mut upstream = self.upstream.clone();
+        async move {
+            let is_closed = upstream.wait_for(|upstream| !upstream.sources.allows(client)).await.is_err();
+            // A connection outlives its listener.
+            if is_closed {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     fn select(&mut self) -> Option<SocketAddrV4> {
         let upstream = self.upstream.borrow();
         self.turn = (self.turn + 1).checked_rem(upstream.addresses.len())?;

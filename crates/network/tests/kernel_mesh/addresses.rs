@@ -1,4 +1,4 @@
-//! Tests of the addresses and ports that a service is published on: IPv6, host IPs and large ranges.
+//! Tests of the addresses and ports that a service is published on: IPv6, host IPs, allowed sources and large ranges.
 
 use super::*;
 use model::PortConfig;
@@ -14,6 +14,20 @@ impl MeshFixture {
 
     fn bind(&mut self, host_ips: &str) {
         self.edit_ports(|ports| ports.iter_mut().for_each(|port| port.host_ips = addresses(host_ips)));
+    }
+
+    fn allow_from(&mut self, sources: &str) {
+        let sources: Vec<ipnet::IpNet> = sources.split_whitespace().map(|source| source.parse().unwrap()).collect();
+        self.edit_ports(|ports| ports.iter_mut().for_each(|port| port.allow_from.clone_from(&sources)));
+    }
+
+    /// Asserts that no container answers over TCP or UDP. Both attempts wait for their timeouts at the same time.
+    #[track_caller]
+    fn assert_excluded(&self, from: &str, to: &str) {
+        let socket = self.lab.udp_socket(from, to);
+        let udp = std::thread::spawn(move || udp_responder(&socket));
+        assert!(self.lab.connect(from, to).is_err(), "TCP from {from} to {to}");
+        assert!(udp.join().unwrap().is_err(), "UDP from {from} to {to}");
     }
 
     /// Gives each host the address `fd00::N`, where N is the last part of its IPv4 address.
@@ -144,6 +158,63 @@ fn kernel_host_mode_port_is_bound_to_its_address() {
     for to in ["10.1.0.21:8443", "[fd00::21]:8443"] {
         fixture.assert_closed(CLIENT, to);
     }
+}
+
+// Promise: network-allow-from
+#[test]
+#[ignore = "requires root"]
+fn kernel_restricted_port_serves_only_its_sources() {
+    let mut fixture = MeshFixture::new("af");
+    fixture.enable_ipv6();
+    let (v4, v6) = ("10.1.0.23:8080", "[fd00::23]:8080");
+    let mut allowed = [v4, v6].map(|to| fixture.lab.connect(CLIENT, to).unwrap().0);
+    let mut excluded = [v4, v6].map(|to| fixture.lab.connect(NODES[0], to).unwrap().0);
+    let flow = fixture.lab.udp_socket(NODES[0], v4);
+    udp_responder(&flow).unwrap();
+
+    fixture.allow_from("10.1.0.28/30 10.1.0.29/32 fd00::29/128");
+    for to in [v4, v6] {
+        fixture.assert_open(CLIENT, to);
+        fixture.assert_excluded(NODES[0], to);
+    }
+    fixture.assert_excluded(NODES[0], "127.0.0.1:8080");
+    allowed.iter_mut().for_each(|stream| check_echo(stream).unwrap());
+    assert!(excluded.iter_mut().all(|stream| check_echo(stream).is_err()), "established connections end");
+    assert!(udp_responder(&flow).is_err(), "an existing UDP flow ends");
+
+    // A list without an IPv6 source closes the port over IPv6.
+    fixture.allow_from("10.1.0.29/32 127.0.0.1/32");
+    fixture.assert_open(NODES[0], "127.0.0.1:8080");
+    fixture.assert_closed(CLIENT, v6);
+    assert!(check_echo(&mut allowed[1]).is_err(), "the relayed connection ends");
+
+    fixture.allow_from("");
+    fixture.assert_open(NODES[0], v4);
+    fixture.assert_open(NODES[0], v6);
+}
+
+// Promise: network-allow-from
+#[test]
+#[ignore = "requires root"]
+fn kernel_ports_of_a_range_keep_their_own_sources() {
+    let mut fixture = MeshFixture::new("ar");
+    // A service with this many ports shares nftables chains between them.
+    fixture.edit_ports(|ports| {
+        let sources = ["10.1.0.29/32", "192.0.2.0/24"].into_iter().cycle();
+        let port = |(published_port, source): (u16, &str)| PortConfig {
+            published_port,
+            allow_from: vec![source.parse().unwrap()],
+            ..ports[0].clone()
+        };
+        let range: Vec<PortConfig> = (9000..9020).zip(sources).map(port).collect();
+        ports.extend(range);
+    });
+    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:9018"), all_seeing(CLIENT));
+    assert_eq!(fixture.lab.connect(CLIENT, "10.1.0.23:9019").unwrap_err().kind(), ErrorKind::TimedOut);
+    fixture.assert_open(NODES[0], "10.1.0.23:8080");
+    fixture.edit_ports(|ports| ports.retain(|port| port.allow_from.is_empty()));
+    fixture.assert_closed(CLIENT, "10.1.0.23:9019");
+    assert!(!fixture.shell(NODES[2], "nft list ruleset").contains("tcp_900"));
 }
 
 // Promise: network-many-ports

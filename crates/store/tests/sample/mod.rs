@@ -244,6 +244,7 @@ fn port(mode: PublishMode) -> PortConfig {
         published_port: 8080,
         mode,
         host_ips: Vec::new(),
+        allow_from: Vec::new(),
     }
 }
 

@@ -107,6 +107,7 @@ fn every_field_maps_to_the_create_body() {
                 published_port: 5353,
                 mode: PublishMode::Host,
                 host_ips: Vec::new(),
+                allow_from: Vec::new(),
             },
             PortConfig {
                 name: text(""),
@@ -115,6 +116,7 @@ fn every_field_maps_to_the_create_body() {
                 published_port: 0,
                 mode: PublishMode::Host,
                 host_ips: Vec::new(),
+                allow_from: Vec::new(),
             },
         ],
         networks: vec![
@@ -349,6 +351,7 @@ fn bound_port_has_one_binding_per_address() {
         published_port: 8080,
         mode: PublishMode::Host,
         host_ips: vec![[127, 0, 0, 1].into(), "::1".parse().unwrap()],
+        allow_from: Vec::new(),
     };
     let bindings = json!([{"HostIp": "127.0.0.1", "HostPort": "8080"}, {"HostIp": "::1", "HostPort": "8080"}]);
     assert_eq!(serde_json::to_value(ports(&[port]).1).unwrap(), json!({ "80/tcp": bindings }));

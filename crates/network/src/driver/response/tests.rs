@@ -86,6 +86,7 @@ fn ingress_join_sets_gateway_and_host_ports() {
         published_port: 8081,
         mode: model::PublishMode::Host,
         host_ips,
+        allow_from: Vec::new(),
     };
     assert_eq!((response, open.host_ports().collect()), (Ok(json!({})), vec![(container, vec![port(Vec::new())])]));
     let bound: Vec<_> = with(8081, "127.0.0.1").0.host_ports().collect();

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts connections until the future is dropped. Connections beyond the limit are closed.
+/// Accepts connections until the future is dropped. Connections beyond the limit, and those from sources that the
+/// port does not allow, are closed.
 pub(super) async fn serve(
     socket: Socket,
     mut backends: BackendSelector,
@@ -23,9 +24,18 @@ pub(super) async fn serve(
     let listener = TcpListener::from_std(socket.into())?;
     loop {
         let (client, from) = accept_with_retry("a connection to a published port", || listener.accept()).await;
+        if !backends.allows(from.ip()) {
+            continue;
+        }
         let Some((slot, backend)) = slots.try_acquire(from.ip()).zip(backends.select()) else { continue };
+        let exclusion = backends.exclusion(from.ip());
         tasks.spawn("connection over IPv6", async move {
-            if let Err(error) = relay(client, backend.into()).await {
+            let relayed = tokio::select! {
+                biased;
+                () = exclusion => Ok(()),
+                relayed = relay(client, backend.into()) => relayed,
+            };
+            if let Err(error) = relayed {
                 tracing::debug!(%error, "failed to relay an IPv6 client's connection to container {backend}");
             }
             drop(slot);

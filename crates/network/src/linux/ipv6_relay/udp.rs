@@ -49,6 +49,9 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
         let forward_one = || {
             BUFFER.with_borrow_mut(|buffer| {
                 let (length, key) = receive(&listener, buffer)?;
+                if !backends.allows((*key.0.ip()).into()) {
+                    return Ok(None);
+                }
                 let mut started = None;
                 if !flows.get(&key).is_some_and(|flow| backends.contains(flow.backend)) {
                     let Some((slot, backend)) = slots.try_acquire((*key.0.ip()).into()).zip(backends.select()) else {
@@ -76,7 +79,8 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
             }
             forwarded = listener.async_io(Interest::READABLE, forward_one) => match forwarded {
                 Ok(Some((key, socket, activity, slot))) => {
-                    replies.push(relay_replies(&listener, key, socket, activity, slot));
+                    let exclusion = backends.exclusion((*key.0.ip()).into());
+                    replies.push(relay_replies(&listener, key, socket, activity, slot, exclusion));
                 }
                 Ok(None) => {}
                 Err(error) => tracing::debug!(%error, "failed to relay an IPv6 UDP datagram to a container"),
@@ -85,14 +89,17 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
     }
 }
 
-/// Sends a backend's datagrams to the client until the flow is idle, replaced, or evicted to make room for a new flow.
+/// Sends a backend's datagrams to the client until the flow is idle, replaced, or evicted to make room for a new flow,
+/// or until `exclusion` completes.
 async fn relay_replies(
     listener: &UdpSocket,
     key: FlowKey,
     socket: Arc<UdpSocket>,
     mut activity: watch::Receiver<()>,
     slot: ConnectionSlot,
+    exclusion: impl Future<Output = ()>,
 ) -> FlowKey {
+    let mut exclusion = std::pin::pin!(exclusion);
     let mut evicted = std::pin::pin!(slot.wait_for_eviction());
     loop {
         let reply_one = || {
@@ -105,6 +112,7 @@ async fn relay_replies(
         tokio::select! {
             biased;
             () = &mut evicted => return key,
+            () = &mut exclusion => return key,
             changed = activity.changed() => if changed.is_err() { return key },
             relayed = socket.async_io(Interest::READABLE, reply_one) => if relayed.is_err() { return key },
             () = sleep(IDLE_TIMEOUT) => return key,
