@@ -9,6 +9,8 @@ pub struct InjectedBugs {
     pub ignore_parallelism: BugSwitch,
     /// The restart supervisor leaves tasks on drained nodes.
     pub keep_drained: BugSwitch,
+    /// A task is stopped for good as soon as its node is down.
+    pub drop_lost_tasks: BugSwitch,
     /// A freed address is reallocated immediately.
     pub reuse_addresses: BugSwitch,
     /// The scheduler ignores which node holds the volume of a task.

@@ -18,6 +18,7 @@ mod driver;
 mod dry_run;
 mod enforce;
 mod failing_nodes;
+mod failover;
 mod filters;
 mod grants;
 mod ingress;

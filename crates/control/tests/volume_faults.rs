@@ -58,6 +58,7 @@ fn tasks_stay_with_their_volumes_under_random_faults() {
     for seed in 1..=100_u64 {
         println!("seed {seed}");
         let (mut world, mut rng) = (World::with_nodes(3), Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+        world.withholds_provisional_stops = seed % 3 != 0;
         let nodes = world.node_ids();
         // Even seeds simulate the current release, where a task with a volume keeps running on a drained node. Odd
         // seeds simulate an earlier release, where the task stops and its replacement stays pending.

@@ -338,6 +338,7 @@ proptest! {
     #[test]
     fn invariants_hold_and_cluster_converges(nodes in 1..5_usize, ops in prop::collection::vec(op(), 1..80)) {
         let mut world = World::with_nodes(nodes);
+        world.withholds_provisional_stops = true;
         world.set_history_limit(5);
         let mut run = Run::default();
         for op in ops {

@@ -238,6 +238,7 @@ impl LeaderReports {
             let unresponsive_now = unresponsive.borrow_and_update().clone();
             // Discard the queued store events. The liveness check below covers all of them.
             while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}
+            let checked_at = Instant::now();
             let wake_at = self.check_liveness(leader_state, &suspected, &unresponsive_now, &mut leader_since).await;
             let nodes = leader_state.store.local().nodes().len();
             pace::throttle(nodes).await;
@@ -259,6 +260,13 @@ impl LeaderReports {
                 );
                 leader_since += overslept;
                 leader_state.sessions.lock().extend_deadlines(&leader_state.store.local(), overslept);
+            }
+            // After a long stall, the agents have given up their connections and gossip suspects every node, so the
+            // nodes look as if they had crashed. Give them the time to reconnect that a new leader gives them. This
+            // also covers a stall during a commit, which `overslept` does not include.
+            let grace = heartbeat_period(&leader_state.store.local()) * GRACE_PERIODS;
+            if checked_at.elapsed() > MAX_CHECK_INTERVAL + grace {
+                leader_since = Instant::now();
             }
         }
     }

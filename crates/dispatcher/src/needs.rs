@@ -47,15 +47,16 @@ pub(crate) type NodeAssignments = BTreeMap<AssignmentId, Assignment>;
 /// Returns the node's tasks, and the payloads of the tasks that are running or may still run. A node that serves HTTP
 /// routes also gets the TLS certificates and the users files (password lists for basic authentication).
 pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAssignments {
-    let tasks = || snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
+    let assigned = snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
+    let tasks: Vec<Arc<Task>> = assigned.map(Task::for_agent).collect();
     // A task that is stopping no longer needs its payloads.
-    let payloads = tasks().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
+    let payloads = tasks.iter().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
     let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
     let secrets = serves_routes(snapshot, node).then(|| snapshot.objects_of(Kind::Secret));
     let users_files = secrets.into_iter().flatten().filter(is_users_file).filter_map(|object| object.dependency());
     let payloads = payloads.chain(users_files.map(|secret| secret.payload_id()));
     let payloads = payloads.filter_map(|id| snapshot.payload(&id)).cloned().map(Assignment::Payload);
-    payloads.chain(tasks().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
+    payloads.chain(tasks.iter().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
 }
 
 /// Returns the secrets that hold TLS certificates for routes, if the node serves routes.
@@ -316,6 +317,18 @@ mod tests {
             }
         }
         assert_eq!(sizes, [0, 0, 0, 2, 2, 2, 2, 2, 2, 2, 1, 1, 0, 0], "tasks, and the payloads of active tasks");
+    }
+
+    #[test]
+    fn stop_reaches_the_node_only_when_it_is_final() {
+        for (lost_at, expected) in [(Some(Timestamp(1)), TaskState::Running), (None, TaskState::Shutdown)] {
+            let failover = model::Failover { lost_at, kept_at_index: 0 };
+            let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+            tx.create(Task { node_id: Some(id(1)), desired: TaskState::Shutdown, failover, ..testing::task() });
+            store.apply(1, &tx).unwrap();
+            let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
+            assert!(matches!(&sent[..], [Assignment::Task(task)] if task.desired == expected), "{sent:?}");
+        }
     }
 
     #[test]

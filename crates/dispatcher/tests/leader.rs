@@ -1,9 +1,9 @@
-//! Tests that `LeaderReports` commits nothing after its manager has lost the leadership.
+//! Tests that `LeaderReports` copes with a stall of its manager, and commits nothing after a loss of leadership.
 
 use crate::common::*;
 use async_trait::async_trait;
 use model::{NodeState, TaskState, TaskStatus, Timestamp};
-use rpc::proto::cluster::{ReportRequest, TaskStatusReport};
+use rpc::proto::cluster::{ReportRequest, SessionReport, TaskStatusReport};
 use seams::Clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,4 +85,43 @@ async fn deposed_leader_writes_no_states_or_statuses() {
     };
     assert_eq!(outcome.expect("a current leader accepts the report").refused, 0);
     assert_eq!(store.local().task(&id(9)).expect("the task exists").status.state, TaskState::Running);
+}
+
+/// While the leader's host is paused, an agent gives up its connection and gossip hears nothing from it.
+#[tokio::test(start_paused = true)]
+async fn stalled_leader_lets_nodes_reconnect() {
+    let store = Arc::new(LocalStore::default());
+    let mut tx = Transaction::new(Timestamp(1));
+    tx.create(cluster());
+    for n in 1..=3 {
+        tx.create(node(n, NodeState::Ready));
+    }
+    store.propose(tx).await.expect("the initial state commits");
+    let reports = LeaderReports::new(Arc::new(TestClock), DispatcherBugs::default());
+    let (gossip, suspected) = watch::channel(std::collections::BTreeSet::new());
+    let report = |n: u64, aborted: bool| {
+        let session = SessionReport { node_id: id::<model::NodeId>(n).to_string(), aborted, ..Default::default() };
+        reports.report(ReportRequest { statuses: Vec::new(), sessions: vec![session] })
+    };
+    let states = async {
+        let mut states = Vec::new();
+        for step in 0..18 {
+            if step == 10 {
+                tokio::time::advance(Duration::from_secs(7)).await;
+                gossip.send_replace([id(1)].into());
+            }
+            for n in (1..=3).filter(|n| *n != 1 || step <= 10) {
+                report(n, n == 1 && step == 10).await.expect("the leader accepts the report");
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            states.push(store.local().node(&id(1)).expect("the node exists").status.state);
+        }
+        states
+    };
+    let states = tokio::select! {
+        biased;
+        () = reports.lead(store.clone(), suspected.clone(), suspected) => panic!("`lead` returned"),
+        states = states => states,
+    };
+    assert_eq!((states[14], states[17]), (NodeState::Ready, NodeState::Down), "2.5 s and 4 s after the stall");
 }

@@ -55,6 +55,8 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
 // Promise: S17
 pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let starting = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
+        // A task that is kept after a failover does not start: it has never stopped.
+        (Some(Object::Task(b)), _) if b.is_stop_provisional() => None,
         (Some(Object::Task(b)), Some(Object::Task(a))) if may_run(a) && !may_run(b) => Some(a),
         (None, Some(Object::Task(a))) if may_run(a) => Some(a),
         _ => None,

@@ -47,7 +47,8 @@ fn check_changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
     } else if !is_valid_transition(from, to) {
         out.push(Violation::new("S13", format!("task {id} went from {from} to {to} in one commit")));
     }
-    if after.desired < before.desired {
+    // S47 checks the cancellation of a provisional stop.
+    if after.desired < before.desired && !(before.is_stop_provisional() && after.desired == after.running_goal()) {
         let (from, to) = (before.desired, after.desired);
         out.push(Violation::new("S14", format!("the desired state of task {id} went from {from} back to {to}")));
     }

@@ -93,6 +93,23 @@ fn with(mut task: Task, f: impl FnOnce(&mut Task)) -> Task {
 }
 
 #[test]
+fn provisional_stop_is_canceled_unless_a_replacement_has_run() {
+    use TaskState::{Assigned, Remove, Running, Shutdown};
+    for (replacement, desired, expected) in
+        [(Assigned, Running, vec![]), (Running, Running, vec!["S47"]), (Running, Shutdown, vec![])]
+    {
+        let mut fixture = Fixture::new();
+        let old = with(task('a', Running), |t| t.desired = desired);
+        fixture.put(with(old.clone(), |t| (t.desired, t.failover.lost_at) = (Shutdown, Some(Timestamp(1)))));
+        let new = with(task('b', replacement), |t| t.node_id = Some(id('m')));
+        fixture.put(new.clone());
+        let new = with(new, |t| t.desired = if desired == Running { Remove } else { Running });
+        let violated = fixture.change(vec![Change::Put(old.into()), Change::Put(new.into())]);
+        assert_eq!(violated, expected, "{replacement}, {desired}");
+    }
+}
+
+#[test]
 fn normal_task_lifecycle_has_no_violations() {
     use TaskState::{Assigned, Complete, Failed, Orphaned, Pending, Preparing, Running};
     for lifecycle in [

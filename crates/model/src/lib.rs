@@ -125,7 +125,7 @@ pub use service::{
     PublishMode, ResourceRequirements, RestartCondition, RestartPolicy, Service, ServiceName, ServiceSpec, TaskSpec,
     UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
 };
-pub use task::{ContainerStatus, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
+pub use task::{ContainerStatus, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use template_context::TemplateContext;
 pub use usage::{HostPort, NodeUsage, SlotUsage};

@@ -1,8 +1,8 @@
 //! Tasks, their states, and the component that may make each transition.
 //!
 //! A task has a desired state ([`Task::desired`]) and an observed state ([`TaskStatus::state`]). Both only move
-//! forward, in the order of [`TaskState`]. Only the leader's control loops write the desired state. The observed state
-//! is written as follows:
+//! forward, in the order of [`TaskState`], except that a provisional stop can be canceled ([`Failover`]). Only the
+//! leader's control loops write the desired state. The observed state is written as follows:
 //!
 //! | State | Writer |
 //! |---|---|
@@ -61,7 +61,11 @@ pub struct Task {
     /// Why the task is kept although its slot was removed. Set together with the desired state `Remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parked: Option<crate::Parked>,
-    /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It only ever increases.
+    /// The task's part in failovers.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub failover: Failover,
+    /// The desired state: `Ready`, `Running` (`Complete` for a job), `Shutdown` or `Remove`. It increases, unless a
+    /// provisional stop is canceled.
     pub desired: TaskState,
     /// The end of the restart delay, if this task replaces another and must wait. At that time, the desired state
     /// becomes `Running`.
@@ -71,6 +75,19 @@ pub struct Task {
     pub failures: u32,
     /// The observed state.
     pub status: TaskStatus,
+}
+
+/// Records that a task was stopped because its node went down. Such a stop is *provisional*: the node is not told, and
+/// the stop is canceled if the node returns before a replacement runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Failover {
+    /// When the task was stopped, for as long as the stop is provisional.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_at: Option<Timestamp>,
+    /// The log index at which a stop was last canceled, or 0. It keeps later replacements from getting the IDs of the
+    /// discarded ones.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub kept_at_index: u64,
 }
 
 /// The service and cluster settings that a task inherits at creation, in addition to its spec.
@@ -305,6 +322,26 @@ impl Task {
     /// Returns true if the task is meant to run. This includes job tasks, and tasks that are waiting to be started.
     pub fn should_run(&self) -> bool {
         self.desired <= TaskState::Complete
+    }
+
+    /// Returns the desired state that lets the task run.
+    pub fn running_goal(&self) -> TaskState {
+        if self.job_iteration.is_some() { TaskState::Complete } else { TaskState::Running }
+    }
+
+    /// Returns true if the task was shut down because its node went down, and may still be kept.
+    pub fn is_stop_provisional(&self) -> bool {
+        self.failover.lost_at.is_some() && self.desired == TaskState::Shutdown
+    }
+
+    /// Returns the task as its node is to see it: without a provisional stop, because a node cannot undo a stop.
+    pub fn for_agent(self: &Arc<Self>) -> Arc<Task> {
+        let mut task = Arc::clone(self);
+        if self.is_stop_provisional() && !self.status.state.is_terminal() {
+            let running = Arc::make_mut(&mut task);
+            (running.desired, running.failover.lost_at) = (self.running_goal(), None);
+        }
+        task
     }
 
     /// Returns true if the task should run and its container has started, but has not passed a health check yet.

@@ -129,6 +129,7 @@ pub fn task() -> Task {
         required_volumes: Vec::new(),
         inherited_volumes: crate::AnonymousVolumes::new(),
         parked: None,
+        failover: crate::Failover::default(),
         run_after: None,
         failures: 0,
         status: TaskStatus { state: TaskState::Running, ..TaskStatus::default() },

@@ -349,7 +349,7 @@ impl ManagerProcess {
         let snapshot = self.store.snapshot();
         let position = agent::Position { term: self.leader_term.load(Ordering::Relaxed), index: snapshot.index() };
         let assigned = snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
-        (position, assigned.cloned().collect())
+        (position, assigned.map(model::Task::for_agent).collect())
     }
 
     /// Forwards task statuses to the leader and waits until they are committed.

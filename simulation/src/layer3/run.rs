@@ -99,6 +99,8 @@ pub enum Bug {
     ScaleAsUpdate,
     /// A canary deployment stops the old task in a canary's slot before the new version is promoted.
     StopStableTasks,
+    /// A task is stopped for good as soon as its node is down.
+    DropLostTasks,
 }
 
 /// The options for a run.
@@ -172,7 +174,7 @@ struct Scenario {
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 17] = [
+    pub const ALL: [Bug; 18] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -190,6 +192,7 @@ impl Bug {
         Bug::SkipFinalPass,
         Bug::ScaleAsUpdate,
         Bug::StopStableTasks,
+        Bug::DropLostTasks,
     ];
 
     /// Returns the bug's name on the command line.
@@ -212,6 +215,7 @@ impl Bug {
             Bug::SkipFinalPass => "skip-final-pass",
             Bug::ScaleAsUpdate => "scale-as-update",
             Bug::StopStableTasks => "stop-stable-tasks",
+            Bug::DropLostTasks => "drop-lost-tasks",
         }
     }
 
@@ -245,6 +249,7 @@ impl Bug {
             | Bug::SkipFinalPass
             | Bug::ScaleAsUpdate
             | Bug::StopStableTasks
+            | Bug::DropLostTasks
             | Bug::OfferEarly => &[],
         }
     }
@@ -272,6 +277,7 @@ impl Bug {
             Bug::SkipFinalPass => bugs.control.skip_final_pass = BugSwitch::ON,
             Bug::ScaleAsUpdate => bugs.control.scale_as_update = BugSwitch::ON,
             Bug::StopStableTasks => bugs.control.stop_stable_tasks = BugSwitch::ON,
+            Bug::DropLostTasks => bugs.control.drop_lost_tasks = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }
         bugs

@@ -104,6 +104,7 @@ fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> 
         required_volumes: Vec::new(),
         inherited_volumes: model::AnonymousVolumes::new(),
         parked: None,
+        failover: model::Failover::default(),
         desired: if is_done { TaskState::Complete } else { TaskState::Shutdown },
         run_after: None,
         failures: 0,

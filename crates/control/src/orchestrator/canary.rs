@@ -9,7 +9,7 @@
 
 use crate::canary::CanaryPolicy;
 use crate::canary::lifecycle::{self, FAILED};
-use crate::orchestrator::{data_versions, placement, reaper, rebalance, replicated, restart, update};
+use crate::orchestrator::{data_versions, failover, placement, reaper, rebalance, replicated, restart, update};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
@@ -140,6 +140,7 @@ fn stable_view(snapshot: &Snapshot, service: &Service, canary: &CanaryDeployment
 
 /// Keeps one stable task in each slot. Returns true if work remains for another pass.
 fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool {
+    failover::resolve(context, slots);
     data_versions::update_in_place(context, slots);
     let more = replicated::scale(context, slots);
     restart::replace(context, slots);
@@ -164,6 +165,7 @@ fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<Strin
 
 /// Selects up to `count` slots from `stable`, and keeps an up-to-date canary in each. Stops all other canaries.
 fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, stable: &Slots, count: usize) {
+    failover::resolve(context, canaries);
     data_versions::update_in_place(context, canaries);
     let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();
     keys.sort_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));

@@ -1,7 +1,7 @@
 //! The global orchestrator: runs one task on each eligible node (SwarmKit orchestrator/global).
 
 use crate::orchestrator::eligibility::{Eligibility, eligibility};
-use crate::orchestrator::enforce;
+use crate::orchestrator::{enforce, failover};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
 use model::{NodeId, SlotId, SlotKey, StopReason, TaskState};
@@ -35,9 +35,14 @@ fn stop_if_ineligible(context: &ServiceContext<'_>, slot: &mut Slot) {
     let done = |state| slot.key.run.is_some() && state == TaskState::Complete && stop == StopMode::Shutdown;
     let items = slot.items.iter_mut().filter(|i| i.is_present() && (stop == StopMode::Remove || i.task.should_run()));
     for item in items.filter(|i| !done(i.task.status.state)) {
-        let is_unsuited =
-            stop == StopMode::Shutdown && enforce::must_leave(context.snapshot, context.service, &item.task);
-        item.stop(if is_unsuited { StopMode::Because(StopReason::NodeUnsuitable) } else { stop });
+        let mode = if stop == StopMode::Remove {
+            stop
+        } else if enforce::must_leave(context.snapshot, context.service, &item.task) {
+            StopMode::Because(StopReason::NodeUnsuitable)
+        } else {
+            failover::stop_mode(context, &item.task)
+        };
+        item.stop(mode);
     }
 }
 

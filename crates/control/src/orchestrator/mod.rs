@@ -7,6 +7,7 @@ pub(crate) mod depends_on;
 pub(crate) mod dirty;
 pub(crate) mod eligibility;
 pub(crate) mod enforce;
+pub(crate) mod failover;
 pub(crate) mod global;
 pub(crate) mod inherit;
 pub(crate) mod job;

@@ -4,7 +4,7 @@
 //! become part of a plan: the changes that one reconcile pass commits in a single transaction.
 
 use crate::orchestrator::restart::{self, ShutdownState};
-use crate::orchestrator::standby;
+use crate::orchestrator::{failover, standby};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
@@ -44,6 +44,7 @@ pub(crate) fn place_tasks(
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref()).chain(others);
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
+    slots.values().filter_map(|slot| failover::returned_node(snapshot, slot)).for_each(|node| spread.add(node));
     // A slot may stop one task and start another in the same plan. If the plan is too large, it is truncated and may
     // lose both changes. The old task then keeps running. If another slot had taken its place, the node could exceed
     // `max_replicas`. The place is therefore reserved for the slot's own new task. `kept_by` returns the nodes on which
@@ -62,6 +63,9 @@ pub(crate) fn place_tasks(
     let has_volumes = context.service.spec.task.has_local_volumes();
     let mut fresh: Vec<&mut SlotTask> = Vec::new();
     for slot in slots.values_mut().filter(|slot| slot.present().any(SlotTask::is_unplaced)) {
+        if failover::returned_node(snapshot, slot).is_some() {
+            continue;
+        }
         // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
         let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
         // Do not assign a task yet if it would start immediately and its predecessor may still be running. This happens

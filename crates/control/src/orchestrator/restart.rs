@@ -1,7 +1,7 @@
 //! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
 
 use crate::orchestrator::eligibility::{down_since, is_down};
-use crate::orchestrator::{enforce, paused_update};
+use crate::orchestrator::{enforce, failover, paused_update};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::volume_location::hold_on;
@@ -59,7 +59,7 @@ pub(crate) fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
         let ended = item.task.status.state.is_terminal() && !is_in_restart_delay(context, item);
         let is_on_lost_node = item.task.node_id.as_ref().is_some_and(|id| is_down(context.snapshot.node(id)));
         if ended || is_on_lost_node {
-            item.stop(StopMode::Shutdown);
+            item.stop(failover::stop_mode(context, &item.task));
         } else if must_release_volumes(context.snapshot, &item.task) {
             item.stop(StopMode::Because(StopReason::VolumeOperation));
         } else if must_leave_drained_node(context, &item.task) {
@@ -209,7 +209,7 @@ pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
         let is_held = waiting.node_id.is_some() && hold_on(context.snapshot, &waiting).is_some();
         if delay_elapsed && is_free && !is_held {
             let task = slot.items[i].edit();
-            task.desired = if task.job_iteration.is_some() { TaskState::Complete } else { TaskState::Running };
+            task.desired = task.running_goal();
             task.run_after = None;
         }
     }
@@ -240,7 +240,8 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     }
     // The node cannot have received a stop request that was stored after the node went down. Compare with `down_since`,
     // not the node's `updated_at`, because users can edit a node while it is down.
-    let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
+    let was_notified =
+        |t: &&Arc<Task>| !t.should_run() && !t.is_stop_provisional() && t.meta.updated_at < down_since(node);
     match snapshot.task(&task.id).filter(was_notified) {
         Some(stored) => {
             let time = stored.spec.stop_grace_period().saturating_add(limits::KILL_MARGIN);

@@ -302,13 +302,14 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds a check that the task's node is unchanged. This applies if the plan assigns the task to the node, or evicts
-    /// the task because the node is unsuitable.
+    /// Adds a check that the task's node is unchanged. This applies if the plan assigns the task to the node, decides
+    /// on its provisional stop, or evicts the task because the node is unsuitable.
     fn check_placement(&mut self, task: &Task) {
         let placed_before = self.snapshot.task(&task.id).is_some_and(|t| t.node_id.is_some());
         let node = task.node_id.as_ref().and_then(|n| self.snapshot.node(n));
         let is_evicted = !task.should_run() && task.status.stop_reason() == Some(StopReason::NodeUnsuitable);
-        if let (true, Some(node)) = (!placed_before || is_evicted, node) {
+        let was_lost = self.snapshot.task(&task.id).is_some_and(|t| t.is_stop_provisional());
+        if let (true, Some(node)) = (!placed_before || was_lost || is_evicted, node) {
             self.check(Check::Unchanged { id: (&node.id).into(), version: node.meta.version });
         }
         if !placed_before {

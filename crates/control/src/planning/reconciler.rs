@@ -14,9 +14,9 @@ use crate::planning::plan::{ChangeGroup, Planner};
 use crate::planning::slot::{self, Slots, StopMode};
 use crate::volume_location::operation_in_progress;
 use crate::{
-    orchestrator::cron, orchestrator::data_versions, orchestrator::global, orchestrator::job, orchestrator::placement,
-    orchestrator::reaper, orchestrator::rebalance, orchestrator::replicated, orchestrator::restart,
-    orchestrator::update, volumes,
+    orchestrator::cron, orchestrator::data_versions, orchestrator::failover, orchestrator::global, orchestrator::job,
+    orchestrator::placement, orchestrator::reaper, orchestrator::rebalance, orchestrator::replicated,
+    orchestrator::restart, orchestrator::update, volumes,
 };
 use model::{Mode, Service, ServiceId, VolumeOperation};
 use std::cell::OnceCell;
@@ -116,6 +116,7 @@ fn converge(
         spec_cache: SpecMatchCache::default(),
         blocked_reason: if let DependencyStatus::Blocked(reason) = dependencies { Some(reason) } else { None },
         inherited: OnceCell::new(),
+        has_format_4: OnceCell::new(),
     };
     let (more, updated) = run_loops(&mut context, slots, planner);
     context.wakes.iter().for_each(|at| planner.wake(&effective.id, *at));
@@ -132,6 +133,7 @@ fn run_loops(
     if let Some(deployment) = &service.progress.canary {
         return canary::reconcile(context, deployment, slots, planner);
     }
+    failover::resolve(context, slots);
     data_versions::update_in_place(context, slots);
     let more = match context.service.spec.mode {
         Mode::Replicated { .. } => replicated::scale(context, slots),

@@ -64,7 +64,9 @@ pub(crate) enum StopMode {
     Shutdown,
     /// Shuts the task down and records the reason.
     Because(StopReason),
-    /// Shuts the task down and deletes it, because its slot is removed.
+    /// Shuts the task down at this time, but does not tell its node yet (see `failover`).
+    Provisional(Timestamp),
+    /// Shuts the task down and deletes it, because its slot is removed or its failover is canceled.
     Remove,
 }
 
@@ -131,6 +133,7 @@ impl SlotTask {
         } else if self.task.desired < desired {
             let task = self.edit();
             task.desired = desired;
+            task.failover.lost_at = if let StopMode::Provisional(at) = mode { Some(at) } else { None };
             if let StopMode::Because(reason) = mode {
                 task.status.set_stop_reason(reason);
             }
@@ -166,10 +169,12 @@ impl SlotTask {
 
 impl Slot {
     /// Sorts the tasks from oldest to newest. Timestamps are unreliable because clocks can jump, so a task that has not
-    /// been told to stop always sorts last.
+    /// been told to stop always sorts last. Tasks that are being deleted, such as discarded replacements, sort first.
     pub(crate) fn sort(&mut self) {
         self.items.sort_by(|a, b| {
-            let age = |i: &SlotTask| (i.task.should_run(), i.task.spec_version, i.task.meta.created_at);
+            let age = |i: &SlotTask| {
+                (i.task.should_run(), i.task.desired < TaskState::Remove, i.task.spec_version, i.task.meta.created_at)
+            };
             age(a).cmp(&age(b)).then_with(|| a.task.id.cmp(&b.task.id))
         });
     }
@@ -233,6 +238,7 @@ impl Slot {
             required_volumes: Vec::new(),
             inherited_volumes: model::AnonymousVolumes::new(),
             parked: None,
+            failover: model::Failover::default(),
             run_after: next.run_after,
             status: TaskStatus {
                 state: TaskState::Pending,
@@ -252,6 +258,8 @@ impl Slot {
         // the first task of each kind has no predecessor, so both would get the same ID. To keep the IDs distinct, a
         // canary's seed uses the bitwise complement of the service version.
         let (version, is_canary) = (context.service.meta.version, context.service.progress.canary.is_some());
+        // A canceled failover deletes the successors of the kept task. The next successor needs another seed.
+        let version = self.items.iter().map(|i| i.task.failover.kept_at_index).fold(version, u64::max);
         let seed = TaskIdSeed {
             service: &context.service.id,
             service_version: if is_canary { !version } else { version },

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 pub struct TaskIdSeed<'a> {
     /// The service.
     pub service: &'a ServiceId,
-    /// The version of the service object.
+    /// The version of the service object, or the log index of the slot's last canceled failover if that is later.
     pub service_version: u64,
     /// The slot that the task fills.
     pub slot: &'a SlotKey,

@@ -130,7 +130,8 @@ pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
     let is_removed_now = |task: &Task| {
         task.desired == TaskState::Remove && snapshot.task(&task.id).is_some_and(|t| t.desired != TaskState::Remove)
     };
-    if !slot.present().any(|item| is_removed_now(&item.task)) {
+    // A slot that is still in use has only discarded the replacements of a canceled failover.
+    if slot.is_wanted() || !slot.present().any(|item| is_removed_now(&item.task)) {
         return;
     }
     let reason = match replicas {

@@ -29,6 +29,9 @@ pub struct World {
     pub budget: Budget,
     /// If true, every task runs successfully, even if its image name selects a failure (see `image`).
     pub all_images_succeed: bool,
+    /// If true, agents do not see provisional stops, as with the real dispatcher. Otherwise, a node that returns ends
+    /// the tasks that failed over, as after a reboot.
+    pub withholds_provisional_stops: bool,
     /// The number of control loop transactions that were applied.
     pub commits: usize,
     /// The input for a dry run. While this is `Some`, `commit` appends transactions here instead of applying them.
@@ -54,6 +57,7 @@ impl World {
             timers: BTreeMap::new(),
             budget: Budget::default(),
             all_images_succeed: false,
+            withholds_provisional_stops: false,
             commits: 0,
             planned: None,
             next_id: 0,
@@ -305,7 +309,7 @@ impl World {
         let mut transaction = Transaction::new(self.now);
         for node in snapshot.nodes().filter(|n| n.status.state == NodeState::Ready && !self.offline.contains(&n.id)) {
             for task in snapshot.tasks_on_node(&node.id) {
-                if let Some(state) = next_state(task, self.now, self.all_images_succeed) {
+                if let Some(state) = next_state(&self.for_agent(task), self.now, self.all_images_succeed) {
                     let mut task = task.as_ref().clone();
                     move_to(&mut task, state, self.now);
                     transaction.update(task);
@@ -317,6 +321,10 @@ impl World {
             self.apply(&transaction).expect("no concurrent writer");
         }
         any
+    }
+
+    fn for_agent(&self, task: &Arc<Task>) -> Arc<Task> {
+        if self.withholds_provisional_stops { task.for_agent() } else { Arc::clone(task) }
     }
 
     // --- control loops ---
@@ -429,8 +437,12 @@ impl World {
             let node = t.node_id.as_ref().and_then(|n| snapshot.node(n));
             node.is_some_and(|n| n.status.state == NodeState::Ready && !self.offline.contains(&n.id))
         };
-        let agents =
-            snapshot.tasks().filter(on_good_nodes).filter_map(|t| next_event(t)).filter(|at| *at > self.now).min();
+        let agents = snapshot
+            .tasks()
+            .filter(on_good_nodes)
+            .filter_map(|t| next_event(&self.for_agent(t)))
+            .filter(|at| *at > self.now)
+            .min();
         self.timers.values().copied().min().into_iter().chain(agents).min()
     }
 
