@@ -5,6 +5,7 @@ use crate::standalone::RETRY_DELAY;
 use crate::{AgentContext, attach};
 use engine::EngineError;
 use model::{Network, NetworkId};
+use seams::RetryLog;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
     let mut desired = context.networks.node.desired.subscribe();
     let mut unavailable = context.networks.node.unavailable.subscribe();
     let (mut created, mut is_first) = (None, true);
+    let mut log = RetryLog::default();
     loop {
         desired.mark_unchanged();
         let attachable = context.networks.node.attachable();
@@ -23,8 +25,12 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
             let is_synced = !std::mem::take(&mut is_first);
             let result = sync_networks(&context, &worker, &attachable, is_synced).await;
             if let Err(error) = &result {
-                tracing::warn!("failed to sync attachable networks to the engine, will retry: {error}");
+                if let Some(error) = log.failed(error) {
+                    tracing::warn!("failed to sync attachable networks to the engine, will retry: {error}");
+                }
                 delay = RETRY_DELAY;
+            } else if let Some(outage) = log.succeeded() {
+                tracing::info!("synced attachable networks to the engine {outage}");
             }
             created = result.is_ok().then_some(ids);
         }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
 use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
 use rpc::proto::dispatcher::session_request::Body;
-use seams::{Backoff, Tasks};
+use seams::{Backoff, RetryLog, Tasks};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,6 +77,8 @@ struct Session {
     info: watch::Sender<SessionInfo>,
     /// The node description that was last sent to a manager.
     description: Mutex<NodeDescription>,
+    /// The failures since a session last delivered assignments.
+    retry_log: Mutex<RetryLog>,
 }
 
 /// Reopens an optional stream whenever it ends. A failure does not end the session, because a manager that does not
@@ -105,7 +107,7 @@ pub(crate) async fn run(
     group: Tasks,
 ) {
     let mut failures = 0;
-    let session = Session { context, worker, info, description: Mutex::default() };
+    let session = Session { context, worker, info, description: Mutex::default(), retry_log: Mutex::default() };
     while !group.is_stopped() {
         tokio::select! {
             biased;
@@ -125,10 +127,14 @@ pub(crate) async fn run(
             tracing::warn!("{ended}");
             continue;
         }
-        match ended {
+        let cause = session.retry_log.lock().failed(&ended);
+        match (cause, &ended) {
+            (None, _) => {}
             // Reconnecting may not help, for example if the assignments exceed a limit.
-            SessionEnd::InvalidUpdate(_) => tracing::warn!("no session with a manager, reconnecting: {ended}"),
-            _ => tracing::info!("no session with a manager, reconnecting: {ended}"),
+            (Some(cause), SessionEnd::InvalidUpdate(_)) => {
+                tracing::warn!("no session with a manager, reconnecting: {cause}");
+            }
+            (Some(cause), _) => tracing::info!("no session with a manager, reconnecting: {cause}"),
         }
         session.context.connector.failed(&ended.to_string());
         if open_since.is_some_and(|since| since.elapsed() > STABLE_SESSION_AGE) {
@@ -385,7 +391,13 @@ impl Session {
                 let Some(update) = parts.add(AssignmentUpdate::parse(message)?)? else { continue };
                 match self.worker.update(update).await {
                     None => return Ok(()),
-                    Some(ApplyOutcome::Applied { .. }) => behind_until = None,
+                    Some(ApplyOutcome::Applied { .. }) => {
+                        behind_until = None;
+                        let outage = self.retry_log.lock().succeeded();
+                        if let Some(outage) = outage {
+                            tracing::info!("reconnected to a manager {outage}");
+                        }
+                    }
                     Some(ApplyOutcome::Stale) => {
                         behind_until.get_or_insert_with(|| Instant::now() + MAX_TIME_BEHIND);
                     }

@@ -5,7 +5,7 @@
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::{AgentContext, names};
 use futures::StreamExt as _;
-use seams::{Backoff, RandExt as _};
+use seams::{Backoff, RandExt as _, RetryLog};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,11 +22,12 @@ const UNAVAILABLE_AFTER: Duration = Duration::from_secs(60);
 /// Watches the engine. Never returns.
 pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
     let (mut failures, mut last_response) = (0, Instant::now());
+    let mut log = RetryLog::default();
     loop {
         // A hung engine may still accept connections, so require a response before following its events again.
         let is_unavailable = *context.engine_unavailable.borrow();
         let is_unresponsive = is_unavailable && !is_responsive(&context).await;
-        let followed = if is_unresponsive { None } else { Some(follow(&context, &worker).await) };
+        let followed = if is_unresponsive { None } else { Some(follow(&context, &worker, &mut log).await) };
         context.engine_losses.fetch_add(1, Ordering::Relaxed);
         set_flag(&context.networks.node.engine_lost, true);
         let responds = match followed {
@@ -37,7 +38,9 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
                 true
             }
             Some(Err(error)) => {
-                tracing::info!("failed to follow the engine's events: {error}");
+                if let Some(error) = log.failed(&error) {
+                    tracing::info!("failed to follow the engine's events: {error}");
+                }
                 failures += 1;
                 // Listing containers can time out on an engine that is only busy. Probe the engine with a different
                 // call before marking it unavailable.
@@ -62,10 +65,13 @@ fn set_flag(flag: &watch::Sender<bool>, value: bool) {
 }
 
 /// Forwards events until the engine disconnects or hangs. Listing runs concurrently, because it may be slow or fail.
-async fn follow(context: &AgentContext, worker: &WorkerHandle) -> Result<(), engine::EngineError> {
+async fn follow(context: &AgentContext, worker: &WorkerHandle, log: &mut RetryLog) -> Result<(), engine::EngineError> {
     let label = names::node_label_filter(&context.config.node_id);
     // Subscribe before listing, so that no change falls between the two.
     let mut events = context.engine.events(&label).await?;
+    if let Some(outage) = log.succeeded() {
+        tracing::info!("reconnected to the container engine {outage}");
+    }
     set_flag(&context.engine_unavailable, false);
     set_flag(&context.networks.node.engine_lost, false);
     worker.send(WorkerMessage::EngineReconnected).await;
@@ -87,17 +93,22 @@ async fn follow(context: &AgentContext, worker: &WorkerHandle) -> Result<(), eng
 /// Lists the containers periodically, and returns once the engine has not responded for `UNAVAILABLE_AFTER`. The event
 /// stream cannot reveal a hung engine, because the stream stays open.
 async fn list_periodically(context: &AgentContext, worker: &WorkerHandle, label: &str) -> engine::EngineError {
-    let mut last_response = Instant::now();
+    let (mut last_response, mut log) = (Instant::now(), RetryLog::default());
     loop {
         let delay = match context.engine.list(label).await {
             Ok(containers) => {
+                if let Some(outage) = log.succeeded() {
+                    tracing::info!("listed the engine's containers {outage}");
+                }
                 worker.send(WorkerMessage::ContainersListed(containers)).await;
                 last_response = Instant::now();
                 context.config.resync_period
             }
             Err(error) if error.is_unavailable() && last_response.elapsed() >= UNAVAILABLE_AFTER => return error,
             Err(error) => {
-                tracing::info!("failed to list the engine's containers: {error}");
+                if let Some(error) = log.failed(error) {
+                    tracing::info!("failed to list the engine's containers: {error}");
+                }
                 RETRY.max
             }
         };

@@ -10,7 +10,7 @@ use crate::probe::Probes;
 use crate::transport::EncryptedTransport;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
 use model::NodeId;
-use seams::{Env, Tasks};
+use seams::{Env, RetryLog, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -300,6 +300,7 @@ impl Runner {
             let _ = handle.shutdown().await;
             tracing::error!(why = reason, "gossip (node failure detection) failed on this node; restarting gossip");
             self.shared.counters.add(|c| c.restarts += 1);
+            let mut log = RetryLog::default();
             handle = loop {
                 tokio::select! {
                     biased;
@@ -308,9 +309,16 @@ impl Runner {
                 }
                 match self.spawn().await {
                     Ok(handle) => break handle,
-                    Err(error) => tracing::error!(%error, "cannot restart gossip (node failure detection); retrying"),
+                    Err(error) => {
+                        if let Some(error) = log.failed(error) {
+                            tracing::error!(%error, "cannot restart gossip (node failure detection); retrying");
+                        }
+                    }
                 }
             };
+            if let Some(outage) = log.succeeded() {
+                tracing::info!("restarted gossip {outage}");
+            }
         }
     }
 

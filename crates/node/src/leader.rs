@@ -13,7 +13,7 @@ use control::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
 use model::{NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
-use seams::{DedicatedRuntime, Env};
+use seams::{DedicatedRuntime, Env, RetryLog};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,6 +130,8 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     let mut views = leader.views.clone();
     // Learners whose promotion failed. They are skipped until no other step is left, and then retried.
     let mut deferred = BTreeSet::new();
+    // The steps that have failed since a step last succeeded.
+    let (mut failed_steps, mut log) = (BTreeSet::new(), RetryLog::default());
     loop {
         let group = members(&views.borrow_and_update());
         let Some(step) = next_step(&store.local(), &group, &deferred) else {
@@ -144,13 +146,21 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
             continue;
         };
         let text = describe_step(&step, &leader.raft.view());
-        tracing::info!(step = text, "changing the managers' Raft membership");
+        if !failed_steps.contains(&text) {
+            tracing::info!(step = text, "changing the managers' Raft membership");
+        }
         if let Err(reason) = apply_step(leader, store, term, &step).await {
-            tracing::warn!(step = text, reason, "failed to change the managers' Raft membership; retrying");
+            if let Some(reason) = log.failed(reason) {
+                tracing::warn!(step = text, reason, "failed to change the managers' Raft membership; retrying");
+            }
+            failed_steps.insert(text);
             if let MembershipChange::Promote { raft_id } = step {
                 deferred.insert(raft_id);
             }
             tokio::time::sleep(STEP_RETRY_DELAY).await;
+        } else if let Some(outage) = log.succeeded() {
+            failed_steps.clear();
+            tracing::info!(step = text, "changed the managers' Raft membership {outage}");
         }
     }
 }

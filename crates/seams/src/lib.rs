@@ -1,7 +1,8 @@
 //! I/O traits: the interfaces between Swarmlite and the outside world.
 //!
 //! **Owns** the traits for the clock, randomness, sockets and the disk, their production implementations ([`real`]) and
-//! an in-memory disk ([`MemoryDisk`]). It also provides task groups, thread pools and retry backoff ([`Backoff`]).
+//! an in-memory disk ([`MemoryDisk`]). It also provides task groups, thread pools, retry backoff ([`Backoff`]) and the
+//! logging of retries ([`RetryLog`]).
 //!
 //! **Must never** contain application logic or interpret the data that passes through it. Code that needs I/O receives
 //! an [`Env`], or one of its parts, at startup. Simulation tests can therefore run production code with a simulated
@@ -16,6 +17,7 @@ mod disk;
 mod memory;
 mod net;
 mod rand;
+mod retry_log;
 mod tasks;
 mod threads;
 
@@ -26,6 +28,7 @@ pub use disk::Disk;
 pub use memory::MemoryDisk;
 pub use net::{BoxStream, DatagramSocket, DetachedStream, Listener, Net, Stream, accept_with_retry};
 pub use rand::{Rand, RandExt};
+pub use retry_log::RetryLog;
 pub use tasks::Tasks;
 pub use threads::ThreadPerCore;
 

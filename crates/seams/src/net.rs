@@ -59,10 +59,20 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Returns the next connection from `accept`. Errors, such as running out of file descriptors, are logged and retried
 /// after a short delay.
 pub async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(what: &str, accept: impl Fn() -> F) -> T {
+    let mut log = crate::retry_log::RetryLog::default();
     loop {
         match accept().await {
-            Ok(connection) => return connection,
-            Err(error) => tracing::warn!(%error, "cannot accept {what}"),
+            Ok(connection) => {
+                if let Some(outage) = log.succeeded() {
+                    tracing::info!("can accept {what} again {outage}");
+                }
+                return connection;
+            }
+            Err(error) => {
+                if let Some(error) = log.failed(error) {
+                    tracing::warn!(%error, "cannot accept {what}");
+                }
+            }
         }
         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
     }

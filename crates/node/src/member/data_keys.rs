@@ -4,6 +4,7 @@
 use super::Member;
 use crate::manager::Manager;
 use model::{Role, UnlockKey};
+use seams::RetryLog;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Event, Snapshot, StoreClient as _};
@@ -28,13 +29,21 @@ impl Member {
     /// key file.
     pub(super) async fn maintain_data_keys(self: Arc<Self>) {
         let (mut changes, mut identity) = (self.keys.store().changes(), self.identity.subscribe());
+        let mut log = RetryLog::default();
         loop {
             changes.borrow_and_update();
             identity.borrow_and_update();
             let wait = match self.check_data_keys().await {
-                Ok(next) => next,
+                Ok(next) => {
+                    if let Some(outage) = log.succeeded() {
+                        tracing::info!("updated this node's data encryption keys {outage}");
+                    }
+                    next
+                }
                 Err(reason) => {
-                    tracing::warn!(reason, "failed to update this node's data encryption keys; retrying");
+                    if let Some(reason) = log.failed(reason) {
+                        tracing::warn!(reason, "failed to update this node's data encryption keys; retrying");
+                    }
                     RETRY_DELAY
                 }
             };
