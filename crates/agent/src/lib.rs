@@ -20,6 +20,7 @@
 //! - `volumes` serves the managers' requests to move, back up, restore and remove volumes.
 //! - `keepers` protects volumes from pruning while their task is not running.
 //! - `images` removes unused images that the swarm pulled, and `disk` watches the free disk space.
+//! - `start_faults` reports when containers fail to start because of the node.
 //! - `usage` reports the resource usage of the node and its tasks, and the HTTP proxy's traffic samples.
 //! - `session` communicates with the managers while the engine is available.
 
@@ -46,6 +47,7 @@ mod runner;
 mod session;
 mod shutdown;
 mod standalone;
+mod start_faults;
 mod state_file;
 pub mod step;
 #[cfg(test)]
@@ -132,6 +134,7 @@ pub(crate) struct AgentContext {
     pub(crate) disk_full: watch::Sender<bool>,
     /// The size and free space of whichever engine disk had the least free space when last measured.
     pub(crate) fullest_disk: Mutex<Option<engine::DiskSpace>>,
+    pub(crate) start_faults: start_faults::StartFaults,
     pub(crate) images: images::PulledImages,
     pub(crate) connector: Arc<dyn ManagerConnector>,
     pub(crate) exec_limiter: requests::RequestLimiter,
@@ -219,6 +222,7 @@ impl Agent {
             engine_losses,
             disk_full: watch::Sender::new(false),
             fullest_disk: Mutex::default(),
+            start_faults: start_faults::StartFaults::default(),
             images,
             connector,
             exec_limiter,
@@ -244,6 +248,7 @@ impl Agent {
         group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
         group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
         group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
+        group.spawn("agent start faults", start_faults::maintain(Arc::clone(&context)));
         group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
         group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
         Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })

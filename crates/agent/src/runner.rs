@@ -350,9 +350,11 @@ impl Runner {
             }
             crate::images::pull(&context, image, auth).await
         };
+        self.attempts.is_pulling = true;
         if self.await_slow_call(directive, "pulling the image", None, pull).await?.is_none() {
             return Ok(());
         }
+        self.attempts.is_pulling = false;
         let Some(endpoints) = self.prepare_networks(directive).await? else { return Ok(()) };
         names::set_networks(&mut container, endpoints);
         let Some(files) = self.write_files(directive).await? else {
@@ -403,7 +405,10 @@ impl Runner {
         let attempts = self.failures.add(&error);
         tracing::info!(task = %directive.task.id, ?action, attempts, "engine call failed: {error}");
         match step::on_error(self.step_input(directive), action, &error, attempts, self.now()) {
-            ErrorOutcome::SetStatus(status) => {
+            ErrorOutcome::SetStatus(mut status) => {
+                if let Some(fault) = self.record_failure(&directive.task, &error) {
+                    status.err = step::truncate_status_text(format!("{} ({fault})", status.err));
+                }
                 self.failures = FailureCounts::default();
                 self.set_status(directive, status).await;
             }

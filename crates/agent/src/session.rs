@@ -253,7 +253,9 @@ impl Session {
         let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
         let is_disk_full = *self.context.disk_full.borrow();
         let no_networks = self.context.networks.node.unavailable.borrow().clone();
-        NodeDescription { routes, no_networks, proxy_error, is_disk_full, ..self.context.config.describe(engine, tls) }
+        let start_failures = self.context.start_faults.report.borrow().clone();
+        let described = self.context.config.describe(engine, tls);
+        NodeDescription { routes, no_networks, proxy_error, is_disk_full, start_failures, ..described }
     }
 
     fn apply_session_message(&self, message: proto::SessionMessage) {
@@ -328,6 +330,7 @@ impl Session {
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         let mut no_networks = self.context.networks.node.unavailable.subscribe();
         let mut disk_full = self.context.disk_full.subscribe();
+        let mut start_failures = self.context.start_faults.report.subscribe();
         loop {
             let sent = self.description.lock().clone();
             // The TLS information may have changed before this function subscribed to it. In that case, skip the wait
@@ -342,6 +345,7 @@ impl Session {
                     _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
                     _ = no_networks.wait_for(|reason| *reason != sent.no_networks) => {}
                     _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
+                    _ = start_failures.wait_for(|report| *report != sent.start_failures) => {}
                     () = wait => {}
                 }
             }

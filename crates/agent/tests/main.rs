@@ -16,5 +16,6 @@ mod kept_volumes;
 mod plugins;
 mod prune;
 mod secrets;
+mod start_faults;
 mod volume_calls;
 mod volumes;

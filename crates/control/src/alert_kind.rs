@@ -22,6 +22,8 @@ pub enum AlertKind {
     ManagerUnreachable,
     /// A node's disk is nearly full.
     DiskFull,
+    /// Tasks fail to start on a node for a reason of its own.
+    NodeFailing,
     /// The swarm's state is close to its size limit.
     StateFull,
     /// A node cannot use swarm networks.
@@ -69,13 +71,14 @@ pub fn format_4_setting(labels: &BTreeMap<String, String>) -> Option<String> {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 22] = [
+    pub const ALL: [AlertKind; 23] = [
         AlertKind::WebhookFailing,
         AlertKind::QuorumLost,
         AlertKind::NodeDown,
         AlertKind::QuorumAtRisk,
         AlertKind::ManagerUnreachable,
         AlertKind::DiskFull,
+        AlertKind::NodeFailing,
         AlertKind::StateFull,
         AlertKind::NetworkUnavailable,
         AlertKind::NodeCertificateExpiring,
@@ -103,6 +106,7 @@ impl AlertKind {
             AlertKind::QuorumAtRisk => "quorum-at-risk",
             AlertKind::ManagerUnreachable => "manager-unreachable",
             AlertKind::DiskFull => "disk-full",
+            AlertKind::NodeFailing => "node-failing",
             AlertKind::StateFull => "state-full",
             AlertKind::NetworkUnavailable => "network-unavailable",
             AlertKind::NodeCertificateExpiring => "node-certificate-expiring",

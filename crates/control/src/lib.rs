@@ -46,6 +46,7 @@ mod alert_kind;
 mod image_access;
 mod images;
 mod injected_bugs;
+mod node_fault;
 mod plural;
 
 pub use change::quota::check_state_quota;
@@ -61,6 +62,7 @@ pub use keys::tunnel_keys;
 pub use managers::autopilot;
 pub use managers::membership;
 pub use managers::quorum::RaftGroup;
+pub use node_fault::start_fault;
 pub use orchestrator::data_versions;
 pub use orchestrator::depends_on::unmet_dependency;
 pub use orchestrator::dirty::is_up_to_date;

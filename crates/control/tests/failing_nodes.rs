@@ -1,8 +1,11 @@
-//! Tests that when a node cannot start a task, the replacement is scheduled on another node.
+//! Tests that when a node cannot start a task, tasks go to other nodes and users learn the reason.
 
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
+use swarmlite_control::alerts::{AlertInputs, problems};
+use swarmlite_control::start_fault;
+use swarmlite_control::why::explain_service;
 
 /// Fails the task on one of two nodes, and returns whether its replacement is on the same node.
 fn retries_on_same_node(spread_by_zone: bool, state: TaskState, exit_code: Option<i64>) -> bool {
@@ -33,4 +36,77 @@ fn task_that_never_started_is_retried_on_another_node() {
 #[test]
 fn one_crash_does_not_unbalance_the_service() {
     assert!(retries_on_same_node(false, TaskState::Failed, Some(1)));
+}
+
+fn report(world: &mut World, node: &NodeId, report: Option<StartFailures>) {
+    world.change_node(node, |n| n.description.as_mut().unwrap().start_failures = report);
+}
+
+fn missing_chains(is_on_trial: bool) -> Option<StartFailures> {
+    Some(StartFailures { cause: StartFault::Firewall, is_on_trial, services: Vec::new() })
+}
+
+fn running_on(world: &World, service: &ServiceId, node: &NodeId) -> usize {
+    world.running(service).iter().filter(|t| t.node_id.as_ref() == Some(node)).count()
+}
+
+#[test]
+fn failing_node_keeps_its_tasks_and_gets_no_new_ones() {
+    for (mark, expected) in [(missing_chains(false), 0), (missing_chains(true), 2), (None, 2)] {
+        let mut world = World::with_nodes(2);
+        let node = world.node_ids().remove(0);
+        let old = world.create_service("old", 2, image("v1"));
+        world.settle();
+        report(&mut world, &node, mark);
+        let new = world.create_service("new", 4, image("v1"));
+        world.settle();
+        assert_eq!(world.running(&new).len(), 4);
+        assert_eq!((running_on(&world, &old, &node), running_on(&world, &new, &node)), (1, expected));
+    }
+}
+
+#[test]
+fn failing_node_gets_the_tasks_that_fit_nowhere_else() {
+    let mut world = World::with_nodes(2);
+    let node = world.node_ids().remove(0);
+    report(&mut world, &node, missing_chains(false));
+    let global = world.create_service_with("global", 1, image("v1"), |s| s.mode = Mode::Global);
+    let tied = world.create_service_with("tied", 1, image("v1"), |s| {
+        let constraints = vec![format!("node.id=={node}").parse().unwrap()];
+        Arc::make_mut(&mut s.task).placement = Some(Placement { constraints, ..Placement::default() });
+    });
+    world.settle();
+    assert_eq!((running_on(&world, &global, &node), running_on(&world, &tied, &node)), (1, 1));
+}
+
+#[test]
+fn unknown_cause_counts_only_if_the_services_run_elsewhere() {
+    for (replicas, expected) in [(2, Some(StartFault::Unknown)), (0, None)] {
+        let mut world = World::with_nodes(2);
+        let node = world.node_ids().remove(0);
+        let ids = [world.create_service("a", 2, image("v1")), world.create_service("b", replicas, image("v1"))];
+        world.settle();
+        let services = ids.iter().map(|id| (id.clone(), world.service(id).spec_version)).collect();
+        report(&mut world, &node, Some(StartFailures { services, ..StartFailures::default() }));
+        let snapshot = world.snapshot();
+        assert_eq!(start_fault(&snapshot, snapshot.node(&node).unwrap()), expected);
+    }
+}
+
+#[test]
+fn alert_and_explanation_name_the_remedy() {
+    let mut world = World::with_nodes(1);
+    let node = world.node_ids().remove(0);
+    world.change_node(&node, |n| n.description.as_mut().unwrap().hostname = "h1".into());
+    report(&mut world, &node, missing_chains(false));
+    let id = world.create_service("web", 1, image("v1"));
+    world.control();
+    let expected = "node h1 cannot start tasks: Docker's iptables chains are missing; run `systemctl restart docker` \
+                    on that node, and avoid `flush ruleset` in /etc/nftables.conf";
+    let snapshot = world.snapshot();
+    let all = problems(&snapshot, &AlertInputs::default(), 60 * SECOND, world.now);
+    let alert = all.iter().find(|c| c.key.kind == "node-failing").unwrap();
+    assert_eq!((alert.key.subject.as_str(), alert.message(&snapshot, world.now).as_str()), ("h1", expected));
+    let lines = explain_service(&snapshot, snapshot.service(&id).unwrap(), world.now).lines;
+    assert!(lines.iter().any(|line| line == expected), "{lines:?}");
 }

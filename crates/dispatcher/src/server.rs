@@ -294,7 +294,7 @@ impl Shared {
         let Some(Body::Description(bytes)) = body else {
             return Err(Status::invalid_argument("protocol error: the node connected without sending host details"));
         };
-        let description = decode_description(&bytes)?;
+        let description = decode_description(&bytes, &self.store.local())?;
         let id = self.rand.id25();
         let node = caller.node;
         let addr = node_address(&self.store.local(), &node, caller.addr, &advertised);
@@ -397,7 +397,7 @@ impl Shared {
                 self.sessions.lock().heartbeat(node, id, now);
             }
             Some(Body::Description(bytes)) => {
-                let description = decode_description(&bytes)?;
+                let description = decode_description(&bytes, &self.store.local())?;
                 let mut sessions = self.sessions.lock();
                 sessions.describe(node, id, description, now);
                 if sessions.has_urgent_changes() {
@@ -522,7 +522,7 @@ async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-fn decode_description(bytes: &[u8]) -> Result<NodeDescription, Status> {
+fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescription, Status> {
     if bytes.len() > MAX_DESCRIPTION_BYTES {
         return Err(Status::invalid_argument(format!(
             "the node description (engine labels, plugins, resources and other host details) is too large: {} bytes, \
@@ -535,6 +535,10 @@ fn decode_description(bytes: &[u8]) -> Result<NodeDescription, Status> {
     // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
+    // A manager of an earlier release would drop this field, and its state would then differ.
+    if description.start_failures.is_some() && snapshot.manager_before_format_4().is_some() {
+        description.start_failures = None;
+    }
     Ok(description)
 }
 

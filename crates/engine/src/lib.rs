@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod blame;
 mod docker;
 pub mod embedded;
 mod error;
@@ -22,6 +23,7 @@ mod types;
 mod usage;
 mod volumes;
 
+pub use blame::Blame;
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
 pub use error::EngineError;

@@ -51,6 +51,7 @@ mod sample;
 mod scaling;
 mod secret;
 mod service;
+mod start_fault;
 mod task;
 mod template;
 mod template_context;
@@ -125,6 +126,7 @@ pub use service::{
     PublishMode, ResourceRequirements, RestartCondition, RestartPolicy, Service, ServiceName, ServiceSpec, TaskSpec,
     UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
 };
+pub use start_fault::{StartFailures, StartFault};
 pub use task::{ContainerStatus, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use template_context::TemplateContext;

@@ -1,6 +1,6 @@
 //! The node object: its spec, description and status.
 
-use crate::{GenericResource, Meta, NodeId, Timestamp, persisted};
+use crate::{GenericResource, Meta, NodeId, StartFailures, Timestamp, persisted};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -92,6 +92,9 @@ pub struct NodeDescription {
     /// description is a write to the Raft log.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub is_disk_full: bool,
+    /// Set while containers fail to start for a reason that may be the node's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_failures: Option<StartFailures>,
 }
 
 /// The information that a node reports about its certificate.

@@ -400,6 +400,11 @@ impl FaultInjector {
                 faults.slow(call, self.rand.millis(100, 4000));
                 "is slow"
             }
+            // The node then reports a fault of its own, which must not keep any service from converging.
+            _ if call == EngineCall::Start => {
+                faults.fail_next(call, times, EngineError::Failed("No chain/target/match by that name".into()));
+                "lacks its iptables chains"
+            }
             _ => {
                 faults.fail_next(call, times, EngineError::Failed("the simulation made it fail".into()));
                 "fails"

@@ -2,8 +2,8 @@
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
-use engine::EngineError;
-use model::Task;
+use engine::{Blame, EngineError};
+use model::{Attachment, StartFault, Task};
 use std::sync::Arc;
 
 /// Maximum number of times that a task's container is recreated after a "not found" error. A prune removes containers,
@@ -15,6 +15,8 @@ const MAX_RECREATIONS: u32 = 3;
 pub(crate) struct StartAttempts {
     /// True if it is certain that the container has never been started.
     pub(super) is_unstarted: bool,
+    /// True from the start of an image pull until a pull has succeeded.
+    pub(super) is_pulling: bool,
     recreations: u32,
 }
 
@@ -75,6 +77,35 @@ impl Runner {
         // Mark the container's state as unknown, so that the runner inspects it whether or not the start succeeds.
         (self.attempts.is_unstarted, self.observed) = (false, ObservedContainer::Unknown);
         self.exit_tracker.losses_while_running = Some(self.engine_losses());
-        self.await_slow_call(directive, "starting the container", permit, context.engine.start(id)).await.map(drop)
+        let start = context.engine.start(id);
+        if self.await_slow_call(directive, "starting the container", permit, start).await?.is_some() {
+            context.start_faults.started(self.is_networked(&directive.task));
+        }
+        Ok(())
+    }
+
+    /// Returns true if the task has host ports, or a swarm network that is not internal.
+    fn is_networked(&self, task: &Task) -> bool {
+        let node = &self.context.networks.node;
+        let desired = node.desired.borrow().clone().filter(|_| node.unavailable.borrow().is_none());
+        let is_external = |at: &Attachment| {
+            desired.as_ref().and_then(|all| all.networks.get(&at.network)).is_some_and(|found| !found.spec.internal)
+        };
+        !task.host_ports.is_empty() || task.attachments.iter().any(is_external)
+    }
+
+    /// Records the error that ends a task before it has started. Returns the node's fault, if the error shows one.
+    pub(super) fn record_failure(&self, task: &Task, error: &EngineError) -> Option<StartFault> {
+        let fault = match error.blame() {
+            Blame::Container => return None,
+            Blame::Host(fault) => fault,
+            Blame::Unknown => StartFault::Unknown,
+        };
+        // A pull depends on the registry and on the size of the image, so its other errors say little about the node.
+        if self.attempts.is_pulling && fault != StartFault::ReadOnly {
+            return None;
+        }
+        self.context.start_faults.failed(task, fault);
+        (fault != StartFault::Unknown).then_some(fault)
     }
 }

@@ -35,7 +35,7 @@ pub(crate) use diagnosis::{diagnosis, network_path};
 pub(crate) use dry_run::dry_run_report;
 pub(crate) use labels::check_update_label;
 pub(crate) use network::{ignored_attachment_options, ignored_options, network, network_spec, predefined};
-pub(crate) use node::{availability, node, node_spec};
+pub(crate) use node::{availability, node, node_in, node_spec};
 pub(crate) use plugin::matches_runtime;
 pub(crate) use ports::{port, reconcile_update, unbound_port_warning};
 pub(crate) use secret::{dependency, templating};

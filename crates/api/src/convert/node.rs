@@ -7,6 +7,7 @@ use docker_api::{
     NodeSpec, NodeStatus, PluginDescription, TlsInfo,
 };
 use model::{Availability, GenericResource, NodeTls, Role, SPARE_MANAGER_LABEL};
+use store::Snapshot;
 
 /// Converts a node. `raft` supplies the leader and the reachability of managers.
 pub(crate) fn node(n: &model::Node, raft: Option<&RaftView>) -> Node {
@@ -41,6 +42,20 @@ pub(crate) fn node(n: &model::Node, raft: Option<&RaftView>) -> Node {
         },
         manager_status: n.manager.as_ref().map(|m| manager_status(n, m, raft)),
     }
+}
+
+/// Like [`node`], but with the complete [`status_message`].
+pub(crate) fn node_in(state: &Snapshot, n: &model::Node, raft: Option<&RaftView>) -> Node {
+    let mut converted = node(n, raft);
+    converted.status.message = status_message(state, n);
+    converted
+}
+
+/// Returns the node's status message, or the reason why it cannot start tasks. Clients compare the message of a nearly
+/// full disk, so that message takes precedence.
+pub(super) fn status_message(state: &Snapshot, n: &model::Node) -> String {
+    let fault = control::start_fault(state, n).filter(|_| !n.is_disk_full());
+    fault.map_or_else(|| n.status_message().to_owned(), model::StartFault::message)
 }
 
 fn manager_status(n: &model::Node, m: &model::ManagerStatus, raft: Option<&RaftView>) -> ManagerStatus {

@@ -81,7 +81,7 @@ fn node(state: &Snapshot, n: &model::Node) -> NodeSummary {
         role: n.spec.role.as_str().into(),
         state: n.status.state.as_str().into(),
         availability: n.spec.availability.as_str().into(),
-        message: n.status_message().to_owned(),
+        message: super::node::status_message(state, n),
         nano_cpus: total.nano_cpus,
         memory_bytes: total.memory_bytes,
         free_nano_cpus: free.nano_cpus,

@@ -21,7 +21,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let snapshot = api.read(request).await?;
     let raft = api.deps().swarm.raft();
     let found = snapshot.nodes().filter(|n| matches(n, &filters));
-    Ok(json(&found.map(|n| convert::node(n, raft.as_ref())).collect::<Vec<_>>()))
+    Ok(json(&found.map(|n| convert::node_in(&snapshot, n, raft.as_ref())).collect::<Vec<_>>()))
 }
 
 fn matches(n: &Node, filters: &Filters) -> bool {
@@ -39,7 +39,7 @@ fn matches(n: &Node, filters: &Filters) -> bool {
 pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let found = lookup::node(&snapshot, id)?;
-    Ok(json(&convert::node(found, api.deps().swarm.raft().as_ref())))
+    Ok(json(&convert::node_in(&snapshot, found, api.deps().swarm.raft().as_ref())))
 }
 
 /// `POST /nodes/{id}/update`

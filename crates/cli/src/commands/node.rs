@@ -124,6 +124,8 @@ pub(crate) struct UpdateArgs {
 
 /// The status message of a node whose disk is nearly full.
 const DISK_FULL_MESSAGE: &str = "disk nearly full";
+/// The start of the status message of a node on which tasks fail to start. The cause and the remedy follow.
+const START_FAULT_PREFIX: &str = "cannot start tasks: ";
 
 const VIEW: TableView = TableView {
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
@@ -207,6 +209,9 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
         for node in nodes.iter().filter(|node| node.status.message == DISK_FULL_MESSAGE) {
             let name = &node.description.hostname;
             ctx.note(format!("Node {name} gets no new tasks, because its disk is nearly full. Free some space on it."));
+        }
+        for node in nodes.iter().filter(|node| node.status.message.starts_with(START_FAULT_PREFIX)) {
+            ctx.note(format!("Node {} {}", node.description.hostname, node.status.message));
         }
     }
     Ok(())
@@ -477,8 +482,9 @@ mod tests {
     }
 
     #[test]
-    fn disk_message_matches_the_daemon() {
+    fn status_messages_match_the_daemon() {
         assert_eq!(DISK_FULL_MESSAGE, model::Node::DISK_FULL_MESSAGE);
+        assert_eq!(START_FAULT_PREFIX, model::StartFault::MESSAGE_PREFIX);
     }
 
     #[test]

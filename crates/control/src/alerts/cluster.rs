@@ -3,6 +3,7 @@
 use super::condition::{AlertKind, Condition, long_delay};
 use super::settings::AlertSettings;
 use crate::managers::quorum::RaftGroup;
+use crate::node_fault::start_fault;
 use crate::plural::pluralize;
 use crate::scheduler::format_bytes;
 use crate::volume_location::node_name;
@@ -24,6 +25,7 @@ pub(super) fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Durat
     for node in snapshot.nodes() {
         all.extend(absent_manager(snapshot, managers, node, delay));
         all.extend(overdue_renewal(snapshot, node, now));
+        all.extend(failing_node(snapshot, node, delay));
         all.extend(uses_networks.then(|| missing_networks(snapshot, node, delay)).flatten());
     }
     all
@@ -75,6 +77,12 @@ fn overdue_renewal(snapshot: &Snapshot, node: &Node, now: Timestamp) -> Option<C
     };
     let condition = Condition::new(AlertKind::NodeCertificateExpiring.key(name), summary, Duration::ZERO);
     Some(Condition { is_critical: expires_at <= now, since: Some(overdue_at), ..condition })
+}
+
+fn failing_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {
+    let fault = start_fault(snapshot, node).filter(|_| node.is_schedulable())?;
+    let name = node_name(snapshot, &node.id);
+    Some(Condition::new(AlertKind::NodeFailing.key(name), format!("node {name} {}", fault.message()), delay))
 }
 
 fn missing_networks(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {

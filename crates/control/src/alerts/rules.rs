@@ -5,12 +5,13 @@ use super::condition::{AlertKind, Condition};
 use super::{cluster, jobs, services, updates, volumes};
 use crate::backup_health::{self, BackupHealth};
 use crate::managers::quorum::RaftGroup;
+use crate::node_fault::has_lost_engine;
 use crate::orchestrator::eligibility::down_since;
 use crate::plural::pluralize;
 use crate::scheduler::{format_bytes, format_cpus};
 use crate::tls::certificate_health;
 use crate::volume_location::node_name;
-use model::{Availability, Node, NodeState, Timestamp};
+use model::{Availability, Node, NodeState, StartFault, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -61,7 +62,8 @@ fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Conditio
     if node.spec.availability == Availability::Drain {
         return None;
     }
-    let advice = cluster::unlock_advice(snapshot, node);
+    let engine = if has_lost_engine(node) { format!("; {}", StartFault::EngineDown) } else { String::new() };
+    let advice = engine + cluster::unlock_advice(snapshot, node);
     let summary = match node.status.message.as_str() {
         "" => format!("node {name} is down{advice}"),
         reason => format!("node {name} is down: {reason}{advice}"),

@@ -12,6 +12,8 @@ use std::sync::Arc;
 pub(super) struct NodeView {
     pub(super) node: Arc<Node>,
     pub(super) available: bool,
+    /// Whether tasks fail to start on the node for a reason of its own.
+    pub(super) is_failing: bool,
     pub(super) usage: Arc<NodeUsage>,
 }
 

@@ -8,6 +8,9 @@
 //! Within the last branch, the scheduler picks the node with the fewest recent task failures for the service's current
 //! spec version. A failure count below five is treated as zero. Ties go to the node with the fewest tasks of this
 //! service, and then to the node with the fewest tasks overall.
+//!
+//! A node that [cannot start tasks](crate::start_fault) is ranked lower instead of being filtered out, so that it still
+//! gets the tasks that fit nowhere else.
 
 mod explain;
 mod filter;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 pub(super) struct Rank {
     /// The number of the service's recent task failures on the node, or 0 if that number is below the penalty
     /// threshold. This gives the same order as SwarmKit, which compares the failure counts of two nodes only if at
-    /// least one of them has reached the threshold.
+    /// least one of them has reached the threshold. A node that cannot start tasks has one more.
     pub(super) failures: usize,
     pub(super) service_tasks: usize,
     /// The number of active tasks of all services on the node.

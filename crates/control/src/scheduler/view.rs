@@ -5,6 +5,7 @@ use super::filter::{NodeView, claim, first_obstacle};
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::tree::{DecisionTree, Leaf, Rank};
 use super::{Filter, NodeAssignment};
+use crate::node_fault;
 use model::{GenericResource, Node, NodeId, NodeUsage, Preference};
 use std::sync::{Arc, LazyLock};
 use store::Snapshot;
@@ -27,6 +28,7 @@ impl ClusterView {
         let view = |node: &Arc<Node>| NodeView {
             node: node.clone(),
             available: node.is_schedulable(),
+            is_failing: node_fault::is_avoided(snapshot, node),
             usage: snapshot.usage_of(&node.id).unwrap_or(&EMPTY_USAGE).clone(),
         };
         ClusterView { nodes: snapshot.nodes().map(view).collect() }
@@ -86,6 +88,9 @@ impl ClusterView {
     }
 
     fn rank_of(&self, i: usize, failures: usize, service_tasks: usize) -> Rank {
+        // A failing node ranks below the healthy ones, but above those on which this service keeps failing. Its fault
+        // may spare this service, which then might run nowhere else.
+        let failures = failures + usize::from(self.nodes[i].is_failing);
         Rank { failures, service_tasks, active: self.nodes[i].usage.active(), node: i }
     }
 

@@ -2,6 +2,7 @@
 
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate};
+use crate::node_fault;
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::node_name;
 use model::{Node, NodeId, NodeState, Service, Volume, VolumeOperation};
@@ -52,11 +53,12 @@ impl<'a> Targets<'a> {
         )))
     }
 
-    /// Returns the suitable node with the fewest tasks. Nodes in `avoid` are the last choice.
+    /// Returns the suitable node with the fewest tasks. Nodes in `avoid` and failing nodes are the last choice.
     pub(super) fn choose(mut self, avoid: &BTreeSet<NodeId>) -> Result<NodeId, OperationError> {
         let snapshot = self.snapshot;
         let mut nodes: Vec<_> = snapshot.nodes().filter(|node| Some(&node.id) != self.source).collect();
-        nodes.sort_by_cached_key(|node| (avoid.contains(&node.id), self.view.active_on(&node.id)));
+        let is_avoided = |node: &Node| avoid.contains(&node.id) || node_fault::is_avoided(snapshot, node);
+        nodes.sort_by_cached_key(|node| (is_avoided(node), self.view.active_on(&node.id)));
         let mut reasons = Vec::new();
         for node in nodes {
             let is_shown = reasons.len() < REJECTIONS_SHOWN;

@@ -21,6 +21,7 @@ pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, 
 pub use route_health::{RouteFault, RouteHealth};
 
 use crate::allocator::endpoint::missing_ports;
+use crate::node_fault::start_fault;
 use crate::orchestrator::depends_on;
 use crate::orchestrator::dirty::is_up_to_date;
 use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
@@ -226,6 +227,7 @@ impl<'a> Explainer<'a> {
         };
         let mut lines = vec![first];
         lines.extend(route_faults.iter().map(|fault| fault.message.clone()));
+        lines.extend(self.failing_nodes());
         lines.extend(self.next_run());
         lines.extend((!update.is_empty()).then(|| update.to_owned()));
         lines.extend(rebalance::status_line(self.service));
@@ -242,6 +244,18 @@ impl<'a> Explainer<'a> {
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
         lines.extend(autoscale::lines(self.snapshot, self.service, self.now));
         lines
+    }
+
+    /// Describes the nodes that cannot start tasks, and have a task of this service that has not started.
+    fn failing_nodes(&self) -> Vec<String> {
+        let tasks = self.snapshot.tasks_of_service(&self.service.id);
+        let unstarted = tasks.filter(|t| t.status.running_at.is_none() && t.status.state != TaskState::Running);
+        let nodes: BTreeSet<&NodeId> = unstarted.filter_map(|t| t.node_id.as_ref()).collect();
+        let describe = |id: &NodeId| {
+            let fault = start_fault(self.snapshot, self.snapshot.node(id)?)?;
+            Some(format!("node {} {}", self.names.node(id), fault.message()))
+        };
+        nodes.into_iter().filter_map(describe).take(NODES_NAMED_MAX).collect()
     }
 
     /// Describes the next run of a scheduled job.

@@ -135,6 +135,7 @@ pub(crate) fn node() -> Node {
             no_networks: None,
             proxy_error: None,
             is_disk_full: false,
+            start_failures: None,
             routes: Vec::new(),
         }),
         status: NodeStatus {
