@@ -128,13 +128,14 @@ impl Dispatcher {
 
 /// Returns the address at which other nodes reach a node.
 ///
-/// A manager's address comes from the store. For a worker it is the connection's source address, which the worker
-/// cannot forge. The advertised address is used only if the source is a loopback address, which other nodes cannot
-/// reach.
+/// A manager's address comes from the store, unless the manager connects from the address that it advertises: the store
+/// may not have that one yet. For a worker it is the connection's source address, which the worker cannot forge. The
+/// advertised address is used only if the source is a loopback address, which other nodes cannot reach.
 fn node_address(state: &Snapshot, node: &NodeId, source: String, advertised: &str) -> String {
     let manager = state.node(node).and_then(|n| n.manager.as_ref()?.addr.parse::<SocketAddr>().ok());
     let is_loopback = source.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
     match (manager, advertised.parse::<IpAddr>()) {
+        (Some(_), Ok(_)) if source == advertised => source,
         (Some(addr), _) => addr.ip().to_string(),
         (None, Ok(ip)) if is_loopback && !ip.is_unspecified() => ip.to_string(),
         (None, _) => source,
@@ -561,6 +562,7 @@ mod tests {
         store.apply(1, &tx).unwrap();
         for (case, node, source, advertised, expected) in [
             ("a manager behind NAT that connects to itself", 1, "127.0.0.1", "10.0.0.5", "203.0.113.9"),
+            ("a manager with a new address", 1, "10.0.0.6", "10.0.0.6", "10.0.0.6"),
             ("a worker", 2, "10.0.0.2", "", "10.0.0.2"),
             ("a worker that advertises another node's address", 2, "10.0.0.2", "10.0.0.3", "10.0.0.2"),
             ("a worker on the manager's host", 2, "127.0.0.1", "127.0.0.2", "127.0.0.2"),

@@ -129,7 +129,7 @@ pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &
     // Skip link-local addresses, which other hosts cannot reach. An interface assigns itself such an address when DHCP
     // does not respond.
     let is_routable = |ip: &IpAddr| match ip {
-        IpAddr::V4(v4) => !v4.is_link_local() && !v4.is_loopback(),
+        IpAddr::V4(v4) => !v4.is_link_local() && v4.is_loopback() == known.ip().is_loopback(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local() && !v6.is_loopback(),
     };
     let on_interface = interfaces.addresses().into_iter().filter(|(name, ip)| name == interface && is_routable(ip));

@@ -11,7 +11,7 @@ use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
 use control::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
-use model::{NodeId, Timestamp};
+use model::{ManagerStatus, NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
 use seams::{DedicatedRuntime, Env, RetryLog};
 use std::collections::BTreeSet;
@@ -135,6 +135,7 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     loop {
         let group = members(&views.borrow_and_update());
         let Some(step) = next_step(&store.local(), &group, &deferred) else {
+            update_addresses(leader, store).await;
             let wait = if deferred.is_empty() { POLL_INTERVAL } else { STEP_RETRY_DELAY };
             deferred.clear();
             tokio::select! {
@@ -161,6 +162,22 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
         } else if let Some(outage) = log.succeeded() {
             failed_steps.clear();
             tracing::info!(step = text, "changed the managers' Raft membership {outage}");
+        }
+    }
+}
+
+/// Copies the managers' changed addresses from the store to the Raft group. A wrong address cannot confuse two members,
+/// because every Raft connection verifies the peer's node ID.
+async fn update_addresses(leader: &LeaderParts, store: &LeaderStore) {
+    let view = leader.raft.view();
+    let is_changed = |m: &ManagerStatus| view.nodes.get(&m.raft_id).is_some_and(|known| known.addr != m.addr);
+    let changed: Vec<ManagerStatus> =
+        store.local().managers().filter(|(_, m)| is_changed(m)).map(|(_, m)| m.clone()).collect();
+    for ManagerStatus { raft_id, addr } in changed {
+        tracing::info!(raft_id, addr, "changing a manager's address in the Raft group");
+        if let Err(error) = leader.raft.set_addr(raft_id, addr, STEP_TIMEOUT).await {
+            tracing::warn!(raft_id, %error, "failed to change a manager's address in the Raft group; retrying");
+            tokio::time::sleep(STEP_RETRY_DELAY).await;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A node, which is either outside any swarm or a member of one. All its I/O goes through its [`NodeContext`], so the
 //! same code runs in a daemon and in the simulation.
 
+mod addresses;
 mod force_new_cluster;
 pub(crate) mod locked;
 pub(crate) mod observe;
@@ -20,7 +21,7 @@ use model::{NodeId, Role};
 use seal::{Key, KeyStoreError, LockedStore};
 use seams::{RandExt as _, Tasks};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -58,6 +59,12 @@ pub enum OpenError {
          require a reset"
     )]
     NoKeys(PathBuf),
+    /// The host does not have the address on which the node listens.
+    #[error(
+        "this host does not have the node's listen address {0}; waiting for it. If the address has changed, set \
+         listen-addr in daemon.toml to the name of the network interface, and restart the daemon"
+    )]
+    NoListenAddr(IpAddr),
     /// A pending `--force-new-cluster` could not be completed.
     #[error(transparent)]
     ForceNew(#[from] ForceNewError),
@@ -79,6 +86,8 @@ struct Inner {
     tasks: Tasks,
     /// Held while a membership is created or ended.
     changing: tokio::sync::Mutex<()>,
+    /// Held while the member restarts on a new address, so that a shutdown does not interrupt the restart.
+    restarting: tokio::sync::Mutex<()>,
     state: RwLock<State>,
     /// The counts of API responses.
     api_counts: Arc<api::ResponseCounts>,
@@ -97,6 +106,9 @@ enum State {
     /// The disk cannot be read without the unlock key.
     Locked(Arc<LockedStore>),
     Active(Arc<Member>),
+    /// The member cannot start yet, usually because its listen address is missing. The text gives the reason and the
+    /// fix. The node keeps trying.
+    Waiting(DiskKeys, String),
     /// The node has left, and its containers are being stopped.
     Leaving(Arc<Member>),
     /// The disk holds a membership that failed to start. The text gives the reason and the fix. In this state, the node
@@ -130,6 +142,7 @@ impl Node {
                 layout,
                 tasks: Tasks::new(),
                 changing: tokio::sync::Mutex::new(()),
+                restarting: tokio::sync::Mutex::new(()),
                 state: RwLock::new(State::Inactive),
                 api_counts: Arc::default(),
                 joining: Mutex::default(),
@@ -142,6 +155,7 @@ impl Node {
             tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
         }
         node.resume().await?;
+        node.inner.tasks.spawn("follow addresses", node.clone().follow_addresses());
         Ok(node)
     }
 
@@ -159,7 +173,11 @@ impl Node {
                 tracing::warn!("this manager is locked: it needs the swarm's unlock key; its containers keep running");
                 State::Locked(locked)
             }
-            FoundKeys::Open(keys) => State::Active(self.resume_with(keys).await?),
+            FoundKeys::Open(keys) => match self.resume_with(keys.clone()).await {
+                Ok(member) => State::Active(member),
+                Err(error @ OpenError::NoListenAddr(_)) => self.waiting(keys, &error),
+                Err(error) => return Err(error),
+            },
         };
         self.set_state(state);
         Ok(())
@@ -181,29 +199,10 @@ impl Node {
         {
             tracing::warn!(%error, "failed to save this node's new addresses; the next start will detect them again");
         }
+        self.check_listen_addr_exists(&membership).await?;
         self.warn_about_changed_settings(&membership);
         let parts = MemberParts { waits_for_space: true, ..self.member_parts(membership, identity, keys) };
         Ok(Member::start(parts, &self.inner.tasks).await?)
-    }
-
-    /// Updates saved addresses that the host no longer has, for example after a new DHCP lease. Returns true if any
-    /// changed.
-    fn refresh_addresses(&self, membership: &mut Membership, role: Role) -> bool {
-        let interfaces = &*self.inner.context.interfaces;
-        let found = |known, link: Option<&str>| addr::replacement_addr(known, link?, interfaces);
-        let listen = found(membership.listen_addr, addr::interface_in(&self.inner.config.listen_addr))
-            .filter(|_| addr::interface_of(membership.listen_addr.ip(), interfaces).is_none())
-            .filter(|_| !membership.listen_addr.ip().is_unspecified());
-        // A manager keeps its advertised address, because the other managers know it by that address.
-        let interface = membership.advertise_interface.as_deref().filter(|_| role == Role::Worker);
-        let advertise = found(membership.advertise_addr, interface);
-        for (known, now) in [(&mut membership.listen_addr, listen), (&mut membership.advertise_addr, advertise)] {
-            if let Some(now) = now {
-                tracing::info!("this host no longer has the address {}: using {} instead", known.ip(), now.ip());
-                *known = now;
-            }
-        }
-        listen.or(advertise).is_some()
     }
 
     /// Warns if the daemon's address settings have changed since the node joined. Such changes are ignored, because
@@ -242,6 +241,7 @@ impl Node {
 
     /// Transfers leadership and closes everything. Containers keep running, and the membership stays on disk.
     pub async fn shutdown(&self) {
+        let _restarting = self.inner.restarting.lock().await;
         if let Some(member) = self.member() {
             member.stop().await;
         }
@@ -268,7 +268,7 @@ impl Node {
     pub fn member(&self) -> Option<Arc<Member>> {
         match self.state() {
             State::Active(member) | State::Leaving(member) => Some(member),
-            State::Inactive | State::Pending(_) | State::Locked(_) | State::Broken(_) => None,
+            State::Inactive | State::Pending(_) | State::Locked(_) | State::Waiting(..) | State::Broken(_) => None,
         }
     }
 
@@ -291,7 +291,9 @@ impl Node {
             State::Pending(node_addr) => LocalView { state: LocalState::Pending, node_addr, ..Default::default() },
             State::Locked(_) => LocalView { state: LocalState::Locked, ..Default::default() },
             State::Active(member) | State::Leaving(member) => member.local_view(),
-            State::Broken(text) => LocalView { state: LocalState::Error(text), ..Default::default() },
+            State::Waiting(_, text) | State::Broken(text) => {
+                LocalView { state: LocalState::Error(text), ..Default::default() }
+            }
         }
     }
 
@@ -356,6 +358,9 @@ impl Node {
 
     /// Joins a cluster. Waits for admission, and then for the node to become ready. [`JOIN_TIMEOUT`] limits each wait.
     pub(crate) async fn join_swarm(&self, options: JoinOptions) -> Result<(), SwarmError> {
+        if let State::Active(member) = self.state() {
+            return self.join_moved_manager(&member, &options.remote_addrs).await;
+        }
         let changing = self.begin_change()?;
         let secret = self.join_secret(&options.join_token);
         let plan = join::plan_join(&self.inner.config, &self.inner.context, &options, secret).await?;
@@ -430,7 +435,12 @@ impl Node {
     /// Leaves the cluster and deletes its state.
     pub(crate) async fn leave_swarm(&self, force: bool) -> Result<(), SwarmError> {
         let _changing = self.inner.changing.try_lock().map_err(|_| busy())?;
-        if let State::Locked(_) = self.state() {
+        if let State::Waiting(_, text) = self.state()
+            && !force
+        {
+            return Err(SwarmError::Unavailable(format!("{text}; to leave the swarm anyway, use --force")));
+        }
+        if let State::Locked(_) | State::Waiting(..) = self.state() {
             locked::leave(force, &self.inner.layout, &self.inner.context).await?;
             let wiped = self.inner.layout.wipe(&*self.inner.context.env.disk).await;
             self.set_state(State::Inactive);
@@ -474,9 +484,12 @@ impl Node {
         let guard = self.inner.changing.try_lock().map_err(|_| busy())?;
         match self.state() {
             State::Inactive => Ok(guard),
-            State::Pending(_) | State::Locked(_) | State::Active(_) | State::Leaving(_) | State::Broken(_) => {
-                Err(SwarmError::AlreadyInSwarm)
-            }
+            State::Pending(_)
+            | State::Locked(_)
+            | State::Active(_)
+            | State::Waiting(..)
+            | State::Leaving(_)
+            | State::Broken(_) => Err(SwarmError::AlreadyInSwarm),
         }
     }
 

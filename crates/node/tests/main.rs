@@ -1,6 +1,7 @@
 //! All integration tests of this crate, in one binary, because linking one per file takes minutes.
 
 mod access;
+mod addresses;
 mod at_rest;
 mod attack_identity;
 mod autopilot;

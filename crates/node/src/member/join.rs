@@ -43,7 +43,6 @@ pub(crate) struct JoinPlan {
     gossip_port: u16,
     data_path_port: u16,
     data_path_addr: Option<IpAddr>,
-    advertise_interface: Option<String>,
     remotes: Vec<SocketAddr>,
     joiner: JoinCredentials,
 }
@@ -131,18 +130,6 @@ pub(crate) fn addresses(
     Ok((listen, advertise))
 }
 
-/// Returns the network interface of an advertised address that was detected automatically. Returns `None` if the
-/// request or the daemon's configuration specifies the address.
-fn detect_advertise_interface(
-    config: &NodeConfig,
-    context: &NodeContext,
-    requested: &str,
-    advertise: SocketAddr,
-) -> Option<String> {
-    let is_named = !requested.is_empty() || !config.advertise_addr.is_empty();
-    if is_named { None } else { addr::interface_of(advertise.ip(), &*context.interfaces) }
-}
-
 /// Returns the data path address, if the user specified one.
 fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, SwarmError> {
     let given = (!text.is_empty()).then(|| addr::data_path(text, &*context.interfaces));
@@ -151,7 +138,7 @@ fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, S
 
 /// Resolves the managers in a join request. Each is given as an IP address, an interface name or a host name. A host
 /// name may resolve to several addresses.
-async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
+pub(crate) async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
     let mut found = Vec::new();
     for text in texts {
         if let Ok(addr) = addr::parse(text, addr::CONTROL_PORT, &*context.interfaces) {
@@ -217,11 +204,13 @@ pub(crate) async fn plan_init(
         gossip_port: config.gossip_port,
         data_path_port,
         data_path_addr,
-        advertise_interface: detect_advertise_interface(config, context, &options.advertise_addr, advertise_addr),
+        advertise_interface: None,
+        interface_addr: None,
         managers: vec![KnownManager { node_id: node_id.clone(), addr: advertise_addr }],
         gossip_keys: gossip_keys.clone(),
         raft_ticks: options.spec.raft.ticks,
-    };
+    }
+    .with_interface(&*context.interfaces);
     let unlock_key =
         options.spec.autolock.then(|| UnlockKey { generation: 1, key: *seal::Key::generate(rand).as_bytes() });
     let pools = options.default_addr_pool;
@@ -286,7 +275,6 @@ pub(crate) async fn plan_join(
         gossip_port: config.gossip_port,
         data_path_port: config.data_path_port,
         data_path_addr,
-        advertise_interface: detect_advertise_interface(config, context, &options.advertise_addr, advertise_addr),
         remotes,
         joiner,
     })
@@ -306,10 +294,12 @@ pub(crate) async fn request_admission(context: &NodeContext, plan: &JoinPlan) ->
         gossip_port: plan.gossip_port,
         data_path_port: plan.data_path_port,
         data_path_addr: plan.data_path_addr,
-        advertise_interface: plan.advertise_interface.clone(),
+        advertise_interface: None,
+        interface_addr: None,
         managers: managers.into_iter().map(|(node_id, addr)| KnownManager { node_id, addr }).collect(),
         gossip_keys,
         raft_ticks,
-    };
+    }
+    .with_interface(&*context.interfaces);
     Ok(JoinGrant { admitted_by, membership, identity, unlock_key })
 }

@@ -260,6 +260,7 @@ mod tests {
             data_path_port: 4789,
             data_path_addr: None,
             advertise_interface: None,
+            interface_addr: None,
             managers: vec![crate::storage::state::KnownManager { node_id, addr }],
             gossip_keys: Vec::new(),
             raft_ticks: Default::default(),

@@ -6,6 +6,7 @@ mod data_keys;
 mod full_disk;
 pub(crate) mod join;
 pub(crate) mod manager_link;
+mod moved_managers;
 pub(crate) mod probe;
 mod raft_group;
 mod session;
@@ -197,6 +198,7 @@ impl Member {
             false => member.finish_demotion().await,
         }
         tasks.spawn("session updates", member.clone().follow_session());
+        tasks.spawn("moved managers", member.clone().follow_moved_managers());
         tasks.spawn_graceful("data keys", member.clone().maintain_data_keys());
         tasks.spawn("publish node metadata", member.clone().publish_metadata());
         tasks.spawn(

@@ -40,9 +40,14 @@ impl Member {
     /// removed members. If this node is demoted and quickly promoted again, it may not notice that the demotion removed
     /// it from the group. Without the repeated request, it would wait for a leader forever.
     pub(super) async fn stay_in_group(self: Arc<Self>, manager: Arc<Manager>) {
+        let mut has_moved = false;
         loop {
             let view = manager.raft.view();
-            let joined = if view.role == raft::Role::Leader { Ok(()) } else { self.join_via_any(&view).await };
+            let joined = if view.role == raft::Role::Leader {
+                self.publish_own_addr(&manager, &mut has_moved).await
+            } else {
+                self.join_via_any(&view).await
+            };
             let wait = match joined {
                 Ok(()) => CONFIRM_INTERVAL,
                 Err(reason) => {

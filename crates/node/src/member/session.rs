@@ -16,8 +16,16 @@ impl Member {
         let mut session = self.session.clone();
         let mut renewal = RenewalState::new(&self.identity(), &*self.context.env.rand);
         renewal.manager_is_missing = self.is_waiting_for_space();
+        let mut applied_managers = Vec::new();
         loop {
-            let session_info = session.borrow_and_update().clone();
+            let mut session_info = session.borrow_and_update().clone();
+            // Apply the list of an ended session only once, because a manager may have been found at a new address
+            // since.
+            if session_info.connected || session_info.managers != applied_managers {
+                applied_managers.clone_from(&session_info.managers);
+            } else {
+                session_info.managers.clear();
+            }
             self.update_membership(&session_info).await;
             let wait = self.maintain_certificate(&session_info, &mut renewal).await;
             tokio::select! {
@@ -47,6 +55,8 @@ impl Member {
             let mut next = m.clone();
             if !managers.is_empty() {
                 next.managers = managers;
+                // The store may not have this node's new address yet.
+                next.set_manager_addr(&m.node_id, m.advertise_addr);
             }
             if gossip_keys::may_replace(&next.gossip_keys, &session_info.gossip_keys) {
                 next.gossip_keys.clone_from(&session_info.gossip_keys);

@@ -139,6 +139,7 @@ pub async fn restore(
         data_path_port: config.data_path_port,
         data_path_addr: None,
         advertise_interface: None,
+        interface_addr: None,
         managers: Vec::new(),
         gossip_keys: Vec::new(),
         raft_ticks: Default::default(),

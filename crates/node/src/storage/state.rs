@@ -2,8 +2,9 @@
 //! that the node is in a swarm. It is written last on init or join and removed first on leave, so a crash never leaves
 //! the file without the rest of the node's state.
 
+use crate::addr::{self, Interfaces};
 use bytes::Bytes;
-use model::{ClusterId, NodeId, RaftTicks, SharedKey};
+use model::{ClusterId, NodeId, RaftTicks, Role, SharedKey};
 use seams::Disk;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -36,11 +37,15 @@ pub struct Membership {
     /// The data path address, if the user specified one. Otherwise the advertised address is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path_addr: Option<IpAddr>,
-    /// The network interface that has the advertised address. Set only if the address was detected automatically. If a
-    /// worker loses the address, it looks for a new one on this interface.
+    /// The network interface that had the advertised address. If the node loses the address, it looks for a new one on
+    /// this interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "found_on")]
     pub advertise_interface: Option<String>,
+    /// The address that was seen on `advertise_interface`. It differs from the advertised address after
+    /// `--force-new-cluster` has set one that the host does not have, such as a NAT router's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface_addr: Option<IpAddr>,
     /// The last known managers.
     pub managers: Vec<KnownManager>,
     /// The last known gossip keys.
@@ -208,6 +213,52 @@ impl Membership {
         SocketAddr::new(self.data_path_addr.unwrap_or(self.advertise_addr.ip()), self.data_path_port)
     }
 
+    /// Records the interface that has the advertised address, if there is one.
+    pub(crate) fn with_interface(self, interfaces: &dyn Interfaces) -> Membership {
+        let ip = self.advertise_addr.ip();
+        match addr::interface_of(ip, interfaces).filter(|name| name != "lo") {
+            Some(name) => Membership { advertise_interface: Some(name), interface_addr: Some(ip), ..self },
+            None => self,
+        }
+    }
+
+    /// Returns the interface that had the advertised address, if the host no longer has that address.
+    pub(crate) fn interface_without_addr(&self, role: Role, interfaces: &dyn Interfaces) -> Option<&str> {
+        let ip = self.advertise_addr.ip();
+        // Earlier releases recorded only the interface. On a manager, it may belong to a previous address.
+        let was_local = self.interface_addr.map_or(role == Role::Worker, |seen| seen == ip);
+        self.advertise_interface.as_deref().filter(|_| was_local && addr::interface_of(ip, interfaces).is_none())
+    }
+
+    /// Replaces the addresses that the host no longer has with the new ones of their interfaces. `listen_setting` is
+    /// the daemon's `listen-addr`, which may name an interface.
+    pub(crate) fn with_current_addrs(
+        &self,
+        role: Role,
+        listen_setting: &str,
+        interfaces: &dyn Interfaces,
+    ) -> Membership {
+        let found = |known, interface: Option<&str>| addr::replacement_addr(known, interface?, interfaces);
+        let (old, mut next) = (self.advertise_addr, self.clone());
+        if let Some(new) = found(old, self.interface_without_addr(role, interfaces)) {
+            let follow = |ip: IpAddr| if ip == old.ip() { new.ip() } else { ip };
+            next.advertise_addr = new;
+            next.listen_addr.set_ip(follow(self.listen_addr.ip()));
+            next.data_path_addr = self.data_path_addr.map(follow);
+            next.set_manager_addr(&self.node_id, new);
+        }
+        let listen = next.listen_addr;
+        next.listen_addr = found(listen, addr::interface_in(listen_setting))
+            .filter(|_| !listen.ip().is_unspecified() && addr::interface_of(listen.ip(), interfaces).is_none())
+            .unwrap_or(listen);
+        next
+    }
+
+    /// Changes the address of a known manager. Does nothing for another node.
+    pub(crate) fn set_manager_addr(&mut self, node_id: &NodeId, addr: SocketAddr) {
+        self.managers.iter_mut().filter(|known| known.node_id == *node_id).for_each(|known| known.addr = addr);
+    }
+
     /// Reads the file through the encrypted disk. Returns `None` if this node is not in a swarm.
     pub async fn load(layout: &Layout, disk: &dyn Disk) -> Result<Option<Membership>, StateError> {
         let path = layout.membership();
@@ -238,6 +289,53 @@ impl Membership {
 mod tests {
     use super::*;
     use seams::real::FileDisk;
+
+    struct Eth0(&'static str);
+
+    impl Interfaces for Eth0 {
+        fn addresses(&self) -> Vec<(String, IpAddr)> {
+            vec![("eth0".into(), self.0.parse().unwrap())]
+        }
+    }
+
+    // Promise: join-address
+    #[test]
+    fn only_an_address_that_was_local_is_replaced() {
+        let node_id: NodeId = "n".repeat(25).parse().unwrap();
+        let at = |addr: &str| {
+            let addr: SocketAddr = addr.parse().unwrap();
+            Membership {
+                format: FORMAT,
+                cluster_id: "c".repeat(25).parse().unwrap(),
+                node_id: node_id.clone(),
+                raft_id: 1,
+                listen_addr: addr,
+                advertise_addr: addr,
+                gossip_port: 7946,
+                data_path_port: 4789,
+                data_path_addr: Some(addr.ip()),
+                advertise_interface: None,
+                interface_addr: None,
+                managers: vec![KnownManager { node_id: node_id.clone(), addr }],
+                gossip_keys: Vec::new(),
+                raft_ticks: RaftTicks::default(),
+            }
+        };
+        let (before, after) = (Eth0("10.0.0.5"), Eth0("10.0.0.6"));
+        let moved = |known: &Membership, role| known.with_current_addrs(role, "", &after).with_interface(&after);
+        let local = at("10.0.0.5:2377").with_interface(&before);
+        assert_eq!(moved(&local, Role::Manager), at("10.0.0.6:2377").with_interface(&after));
+        assert_eq!(local.with_current_addrs(Role::Manager, "", &Eth0("169.254.7.7")), local, "DHCP is late");
+
+        let nat = at("203.0.113.9:2377").with_interface(&before);
+        assert_eq!(moved(&nat, Role::Worker), nat);
+        let forced = Membership { advertise_addr: nat.advertise_addr, ..local.clone() };
+        assert_eq!(moved(&forced, Role::Manager), forced);
+
+        let earlier_release = Membership { interface_addr: None, ..local };
+        assert_eq!(moved(&earlier_release, Role::Worker).advertise_addr.to_string(), "10.0.0.6:2377");
+        assert_eq!(moved(&earlier_release, Role::Manager), earlier_release);
+    }
 
     // Promise: rest-left
     #[tokio::test]

@@ -1,0 +1,124 @@
+//! Spreads the new address of a manager. The manager records it in the store, and sessions carry it to the other nodes.
+//! The workers of an only manager have no session then, so they learn the address through gossip or from the user.
+
+use super::{Member, REQUEST_TIMEOUT, seeds};
+use crate::manager::Manager;
+use gossip::metadata_key;
+use model::{ManagerStatus, Node, NodeId, Timestamp};
+use rpc::proto::ca::GetRootCertificateRequest;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{StoreClient as _, Transaction};
+use tokio::time::Instant;
+
+/// The interval at which a node without a session looks for managers in gossip.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node may be without a session before it logs the remedy for a changed address.
+const ADVISE_AFTER: Duration = Duration::from_secs(30);
+/// The maximum number of workers that a manager with a new address contacts. They pass the address on.
+const WORKER_SEEDS_MAX: usize = 400;
+
+// === impl Member ===
+
+impl Member {
+    /// On the leader, records this node's address in the store if it has changed. Other managers send theirs when they
+    /// confirm their membership. `has_moved` remembers the change between calls.
+    pub(super) async fn publish_own_addr(&self, manager: &Manager, has_moved: &mut bool) -> Result<(), String> {
+        let (membership, state) = (self.membership(), manager.client.local());
+        let own = ManagerStatus { raft_id: membership.raft_id, addr: membership.advertise_addr.to_string() };
+        let outdated = state.node(&membership.node_id).filter(|node| {
+            node.manager.as_ref().is_some_and(|stored| stored.raft_id == own.raft_id && stored.addr != own.addr)
+        });
+        *has_moved |= outdated.is_some();
+        if *has_moved {
+            let workers = state.nodes().filter(|node| node.manager.is_none()).take(WORKER_SEEDS_MAX);
+            let addrs = workers
+                .filter_map(|node| Some(SocketAddr::new(node.status.addr.parse().ok()?, membership.gossip_port)));
+            self.gossip.set_seeds(addrs.chain(seeds(&membership)).collect());
+        }
+        let Some(node) = outdated else { return Ok(()) };
+        let mut tx = Transaction::new(Timestamp::from_unix(self.context.env.clock.unix_now()));
+        tx.update(Node { manager: Some(own), ..Node::clone(node) });
+        manager.client.propose(tx).await.map_err(|e| e.to_string())?;
+        let addr = membership.advertise_addr;
+        tracing::warn!(
+            "this manager's address is now {addr}. If a worker stays down, run `swarmlite join --token TOKEN {addr}` \
+             on it, without leaving the swarm first; `swarmlite swarm join-token worker` prints the command"
+        );
+        Ok(())
+    }
+
+    /// While this node has no session, follows the managers that announce a new address through gossip.
+    pub(super) async fn follow_moved_managers(self: Arc<Self>) {
+        let mut session = self.session.clone();
+        while session.wait_for(|session| !session.connected).await.is_ok() {
+            let (since, mut has_advised) = (Instant::now(), false);
+            loop {
+                tokio::time::sleep(SEARCH_INTERVAL).await;
+                if session.borrow().connected {
+                    break;
+                }
+                let metadata = self.gossip.metadata();
+                for known in self.membership().managers {
+                    let announced = metadata.get(&known.node_id).and_then(|entries| entries.get(metadata_key::ADDR));
+                    let addr = announced.and_then(|text| text.parse::<SocketAddr>().ok());
+                    if let Some(addr) = addr.filter(|addr| *addr != known.addr) {
+                        self.follow_manager(&known.node_id, addr).await;
+                    }
+                }
+                if !has_advised && since.elapsed() >= ADVISE_AFTER {
+                    has_advised = true;
+                    self.advise_on_lost_managers();
+                }
+            }
+        }
+    }
+
+    fn advise_on_lost_managers(&self) {
+        let remedy = match self.manager() {
+            Some(_) => {
+                "If half or more of the managers have new addresses, give them their old ones back, or run `swarmlite \
+                 init --force-new-cluster` on one (see \"A changed address\" in the manual)"
+            }
+            None => {
+                "If a manager has a new address, run `swarmlite swarm join-token worker` there, and the command that \
+                 it prints on this node, without leaving the swarm first"
+            }
+        };
+        let addrs = self.manager_addrs().join(", ");
+        tracing::warn!("this node has had no session with a manager ({addrs}) for {ADVISE_AFTER:?}. {remedy}");
+    }
+
+    /// Looks for a known manager at the new ones among `addrs`, and returns whether it found one.
+    pub(crate) async fn find_manager_at(&self, addrs: &[SocketAddr]) -> bool {
+        let managers = self.membership().managers;
+        for addr in addrs {
+            if managers.iter().any(|known| known.addr == *addr) {
+                continue;
+            }
+            for known in &managers {
+                if self.follow_manager(&known.node_id, *addr).await {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Saves `addr` as the manager's address if the manager answers there. The TLS handshake proves its identity, so
+    /// another node cannot redirect this one.
+    async fn follow_manager(&self, node_id: &NodeId, addr: SocketAddr) -> bool {
+        let Ok(channel) = self.channels.dedicated_manager_node(&addr.to_string(), node_id) else { return false };
+        let mut client = rpc::node_ca_client(channel);
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.get_root_certificate(GetRootCertificateRequest {}));
+        if !matches!(response.await, Ok(Ok(_))) {
+            return false;
+        }
+        tracing::info!("manager {node_id} has moved to {addr}; reconnecting there");
+        self.membership.send_modify(|membership| membership.set_manager_addr(node_id, addr));
+        self.gossip.set_seeds(seeds(&self.membership()));
+        self.save().await;
+        true
+    }
+}
