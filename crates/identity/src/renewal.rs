@@ -67,7 +67,7 @@ pub enum RenewalReason {
     NotYetValid,
     /// The certificate's validity starts far in the future. The clocks may have jumped back since it was issued, for
     /// example after a power failure. A new certificate would then be dated in the past, and would expire as soon as
-    /// the clocks are corrected. This renewal is therefore delayed.
+    /// the clocks are corrected. This renewal is therefore delayed, and only managers make it.
     FarInFuture,
 }
 
@@ -126,11 +126,14 @@ fn renewal_reason(
     }
     let ahead = identity.validity().0.saturating_sub(now);
     if !ahead.is_zero() {
-        return Some(if ahead < identity.expiry() / 2 {
-            RenewalReason::NotYetValid
-        } else {
-            RenewalReason::FarInFuture
-        });
+        // If the clocks are behind, the new certificate expires that much earlier than the current one, which may have
+        // only a fifth of its lifetime left.
+        if ahead < identity.expiry() / 10 {
+            return Some(RenewalReason::NotYetValid);
+        }
+        // A worker could not replace a certificate that expires when the clocks are corrected. It keeps the current
+        // one, which all managers accept.
+        return (identity.role == Role::Manager).then_some(RenewalReason::FarInFuture);
     }
     (now >= renew_at).then_some(RenewalReason::Age)
 }
@@ -362,6 +365,19 @@ mod tests {
         let worker = identity(&cluster, Role::Worker, 7, NOW);
         let reported = DesiredCertificate { granted_after: 9, ..desired(&cluster, Role::Worker) };
         assert_eq!(renewal_reason(&worker, &reported, NOW, later), None);
+    }
+
+    // Promise: cert-clocks
+    #[test]
+    fn clock_in_the_past_does_not_shorten_a_workers_certificate() {
+        let cluster = crate::testing::cluster();
+        let expiry = cluster.spec.node_cert_expiry;
+        let reason = |role, behind: Duration| {
+            renewal_reason(&identity(&cluster, role, 7, NOW), &desired(&cluster, role), NOW - behind, NOW * 2)
+        };
+        assert_eq!(reason(Role::Worker, expiry / 20), Some(RenewalReason::NotYetValid));
+        assert_eq!((reason(Role::Worker, expiry / 3), reason(Role::Worker, NOW)), (None, None));
+        assert_eq!(reason(Role::Manager, expiry / 3), Some(RenewalReason::FarInFuture));
     }
 
     // Promise: cert-retry

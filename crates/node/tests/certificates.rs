@@ -322,7 +322,7 @@ async fn expired_worker_errors_and_sole_manager_renews() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn swarm_survives_correction_of_a_fast_clock() {
     let clock = OffsetClock::default();
-    clock.set_offset(40 * DAY);
+    clock.set_offset(5 * DAY);
     let mut hosts = cluster(2, 1, &clock, 90 * DAY).await;
     for host in &mut hosts {
         host.halt().await;

@@ -140,6 +140,15 @@ impl Member {
     /// Obtains the desired certificate and switches to its role.
     async fn renew(self: &Arc<Self>, desired: &DesiredCertificate, state: &mut RenewalState) -> Result<(), String> {
         let renewed = self.request_renewal(desired).await?;
+        // A manager whose clock is far behind issues expired certificates. Adopting one would lock this node out.
+        let (until, now) = (renewed.identity.validity().1, self.context.env.clock.unix_now());
+        if until < now && now <= self.identity().validity().1 {
+            return Err(format!(
+                "the manager issued a certificate that expired at {}; check that the clocks of this node and the \
+                 managers are correct",
+                ca::format_utc(until)
+            ));
+        }
         self.adopt(renewed.identity, renewed.unlock_key, state).await?;
         // A renewal response is never stale, so accept its version even if it is lower than the current one. The
         // version decreases when the swarm is restored from a backup.

@@ -2,6 +2,7 @@
 //! manager while its certificate grants the manager role.
 
 mod certificate;
+mod clock;
 mod data_keys;
 mod full_disk;
 pub(crate) mod join;
@@ -199,6 +200,7 @@ impl Member {
         }
         tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn("moved managers", member.clone().follow_moved_managers());
+        tasks.spawn("watch the clock", member.clone().watch_clock());
         tasks.spawn_graceful("data keys", member.clone().maintain_data_keys());
         tasks.spawn("publish node metadata", member.clone().publish_metadata());
         tasks.spawn(
