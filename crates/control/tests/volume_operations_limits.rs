@@ -234,6 +234,34 @@ async fn backups_are_kept_for_a_while_after_a_volume_has_shrunk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_from_the_future_does_not_displace_later_ones() {
+    let swarm = database(&[("swarmlite.backup.keep", "last=1")]).await;
+    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+    let next_year = swarm.now().plus(MINUTE * 60 * 24 * 365);
+    swarm.state().backups[0].1.time = next_year;
+    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+    assert_eq!(swarm.state().retention, Some(BackupRetention::default()));
+    let id = restore(&swarm, None).await;
+    let chosen = swarm.reach(&id, Stopping).await.volumes[&name("rows")].backup.clone();
+    assert_eq!(chosen.unwrap().id, "1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn clock_jump_restarts_the_delay_of_an_automatic_restore() {
+    let labels = [(OnNodeLoss::LABEL, "restore"), ("swarmlite.volume.restore-after", "10m")];
+    let swarm = database(&labels).await;
+    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+    swarm.set_state("a", NodeState::Down).await;
+    let has_restore = || swarm.operations().iter().any(|o| o.trigger == OperationTrigger::NodeLoss);
+    sleep(MINUTE).await;
+    swarm.set_clock_ahead(MINUTE * 60 * 24);
+    sleep(MINUTE * 9).await;
+    assert!(!has_restore());
+    sleep(MINUTE * 3).await;
+    assert!(has_restore());
+}
+
+#[tokio::test(start_paused = true)]
 async fn partial_restore_in_place_can_be_canceled_after_repeated_failures() {
     let swarm = Swarm::start().await;
     let host = swarm.create("db", &["rows", "wal"], &[]).await;

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use model::*;
 use seams::{Clock, Rand, Tasks};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use store::{LocalStore, Snapshot, StoreClient, Transaction};
@@ -27,6 +27,8 @@ pub struct Swarm {
 struct Hosts {
     store: Arc<LocalStore>,
     start: Instant,
+    /// The number of seconds by which the clock has been set forward.
+    ahead: AtomicU64,
     seed: AtomicU8,
     state: Mutex<State>,
 }
@@ -78,7 +80,13 @@ impl Swarm {
     /// Starts a swarm with the nodes `a`, `b` and `c`, and a backup repository.
     pub async fn start() -> Swarm {
         let store = Arc::new(LocalStore::default());
-        let hosts = Hosts { store: store.clone(), start: Instant::now(), seed: 1.into(), state: Mutex::default() };
+        let hosts = Hosts {
+            store: store.clone(),
+            start: Instant::now(),
+            ahead: 0.into(),
+            seed: 1.into(),
+            state: Mutex::default(),
+        };
         let mut swarm = Swarm { store, hosts: Arc::new(hosts), tasks: Tasks::new(), leader: Tasks::new() };
         let mut transaction = Transaction::new(swarm.now());
         for hostname in ["a", "b", "c"] {
@@ -119,6 +127,10 @@ impl Swarm {
 
     pub fn now(&self) -> Timestamp {
         Timestamp::from_unix(self.hosts.unix_now())
+    }
+
+    pub fn set_clock_ahead(&self, by: Duration) {
+        self.hosts.ahead.store(by.as_secs(), Ordering::Relaxed);
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -279,7 +291,7 @@ impl Hosts {
 impl Clock for Hosts {
     /// Starts one minute after a full hour.
     fn unix_now(&self) -> Duration {
-        Duration::from_secs(1_800_000_060) + self.start.elapsed()
+        Duration::from_secs(1_800_000_060 + self.ahead.load(Ordering::Relaxed)) + self.start.elapsed()
     }
 }
 

@@ -116,6 +116,15 @@ impl crate::Cluster {
     }
 }
 
+// === impl BackupInfo ===
+
+impl BackupInfo {
+    /// Returns whether the backup is dated more than an hour after `now`, which means that a clock is or was wrong.
+    pub fn is_dated_after(&self, now: Timestamp) -> bool {
+        self.time.since(now).as_secs() > 3600
+    }
+}
+
 // === impl BackupRepository ===
 
 impl fmt::Debug for BackupRepository {

@@ -36,6 +36,8 @@ const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: 
 /// The maximum number of attempts for one scheduled backup. The retry delays add up to 30 minutes. That is long enough
 /// for restic (the backup tool) to discard a repository lock that a crashed node left behind.
 const BACKUP_ATTEMPTS_MAX: usize = 5;
+/// The smallest change of the clock that counts as a jump.
+pub(super) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(30);
 
 /// The move that a drain would start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub(super) struct Scan<'a> {
     /// For each removed node with a current copy, the time at which this leader noticed the removal. The store does not
     /// keep the time of a removal.
     pub(super) removed_since: &'a mut BTreeMap<NodeId, Timestamp>,
+    /// The time to which this leader last saw its clock jump.
+    pub(super) clock_set_at: Option<Timestamp>,
     pub(super) new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
 }
 
@@ -242,6 +246,12 @@ impl Scan<'_> {
         let lost_at = match snapshot.node(node) {
             Some(node) => down_since(node),
             None => *self.removed_since.entry(node.clone()).or_insert(self.now),
+        };
+        // The time since the loss is unknown after a jump of the clock, so the delay starts again. Otherwise, a clock
+        // that is corrected after a power failure would replace the data of a node that is still booting.
+        let lost_at = match self.clock_set_at {
+            Some(set_at) if lost_at < set_at || lost_at.since(self.now) > CLOCK_JUMP_MIN => set_at,
+            _ => lost_at,
         };
         let failed_attempts = failed_attempts(snapshot, name, node, trigger);
         if !self.is_due(lost_at.plus(delay?)) || !self.may_retry(&failed_attempts, RELOCATION_BACKOFF) {

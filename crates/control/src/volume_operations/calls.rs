@@ -104,9 +104,16 @@ impl Attempt<'_> {
         let mut candidates = Vec::new();
         for name in self.operation.volumes.keys() {
             let request = VolumeRequest::ListBackups { volume: name.clone(), repository: repository.clone() };
-            let VolumeResponse::Backups(backups) = self.call(self.target()?, request).await? else {
+            let VolumeResponse::Backups(mut backups) = self.call(self.target()?, request).await? else {
                 return Err(unexpected_response());
             };
+            // A backup that a wrong clock dated in the future must not hide the one that was taken last.
+            let last = self.snapshot.volume(name).and_then(|volume| volume.backup.last_success.as_ref());
+            if let Some(last) =
+                last.filter(|last| at.is_none() && backups.iter().any(|backup| backup.time == last.time))
+            {
+                backups.retain(|backup| backup.time <= last.time || !backup.is_dated_after(self.now));
+            }
             candidates.push((name, backups));
         }
         let allows_other_swarms = self.operation.trigger == OperationTrigger::User;
@@ -310,39 +317,45 @@ impl Attempt<'_> {
     async fn expire(&self, result: &mut PhaseResult) -> Outcome {
         let retention = settings::retention(&self.group()?).map_err(VolumeFailure::permanent)?;
         let keep_all = BackupRetention::default();
-        let shrunk = if retention == keep_all { None } else { self.shrunk_volume().await? };
+        let warning = if retention == keep_all { None } else { self.reason_to_keep_backups().await? };
         // Linked volumes are restored together, so if one of them must keep all its backups, the others must too.
         result.verified_after = damage::to_verify(self.snapshot, self.operation);
         let verify = result.verified_after.is_some();
         // After damage, the newest backups may be the unreadable ones.
         let is_in_doubt = !verify && damage::is_unverified(self.snapshot, self.operation);
-        let keeps_all = shrunk.is_some() || is_in_doubt || self.is_partly_backed_up().await?;
+        let keeps_all = warning.is_some() || is_in_doubt || self.is_partly_backed_up().await?;
         let retention = if keeps_all { keep_all } else { retention };
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);
             let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify };
             self.call(self.source()?, request).await?;
         }
-        result.warning = shrunk.map(|name| {
-            format!(
-                "volume {name} is much smaller than in an earlier backup, so old backups are kept for up to \
-                 {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
-            )
-        });
+        result.warning = warning;
         Ok(())
     }
 
-    /// Returns a volume that may have lost its data recently, for example because a task started with an empty copy.
-    /// Applying the retention policy would delete the volume's last good backups and keep the newer, useless ones.
-    async fn shrunk_volume(&self) -> Outcome<Option<&VolumeName>> {
+    /// Returns a warning if the retention policy would delete a volume's last good backups. The volume may have lost
+    /// its data recently, for example because a task started with an empty copy. Or a backup is dated in the future,
+    /// and would count as newer than those that follow it.
+    async fn reason_to_keep_backups(&self) -> Outcome<Option<String>> {
         for name in self.operation.volumes.keys() {
             let backups = self.own_backups(name).await?;
+            if let Some(backup) = backups.last().filter(|backup| backup.is_dated_after(self.now)) {
+                return Ok(Some(format!(
+                    "backup {} of volume {name} is dated in the future, so old backups are kept; correct the \
+                     managers' clocks, or, if they are correct now, remove that backup with `restic forget`",
+                    backup.id
+                )));
+            }
             let Some(latest) = backups.last().and_then(|backup| backup.bytes) else { continue };
             let is_large = |backup: &BackupInfo| backup.bytes.is_some_and(|bytes| bytes / SHRINK_FACTOR > latest);
             let first_small = backups.iter().rposition(is_large).and_then(|position| backups.get(position + 1));
             let grace = Duration::from_hours(24 * SHRINK_GRACE_DAYS);
             if first_small.is_some_and(|backup| self.now.since(backup.time) < grace) {
-                return Ok(Some(name));
+                return Ok(Some(format!(
+                    "volume {name} is much smaller than in an earlier backup, so old backups are kept for up to \
+                     {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
+                )));
             }
         }
         Ok(None)

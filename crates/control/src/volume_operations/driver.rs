@@ -3,7 +3,7 @@
 
 use super::advance::{self, Step};
 use super::arrival;
-use super::automatic::Scan;
+use super::automatic::{CLOCK_JUMP_MIN, Scan};
 use super::calls::Attempt;
 use super::executor::VolumeExecutor;
 use super::queue;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, Delta, Event, Object, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The backoff after a failed proposal or read.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
@@ -71,6 +71,24 @@ struct Driver {
 
 /// Signals that the driver must stop.
 struct Stopped;
+
+/// The latest reading of the clock, for detecting jumps.
+struct ClockReading {
+    at: Instant,
+    now: Timestamp,
+    /// The first reading after the last jump.
+    set_at: Option<Timestamp>,
+}
+
+impl ClockReading {
+    /// Records a reading, and returns it with the time of the last jump.
+    fn advance(&mut self, now: Timestamp) -> (Timestamp, Option<Timestamp>) {
+        let expected = self.now.plus(self.at.elapsed());
+        let has_jumped = now.since(expected).max(expected.since(now)) > CLOCK_JUMP_MIN;
+        *self = ClockReading { at: Instant::now(), now, set_at: has_jumped.then_some(now).or(self.set_at) };
+        (now, self.set_at)
+    }
+}
 
 impl Driver {
     async fn run(&self) -> Result<Infallible, Stopped> {
@@ -126,9 +144,12 @@ impl Driver {
         let mut changed = self.objects_changed.subscribe();
         let mut removed_since = BTreeMap::new();
         let new_id = || self.new_id();
+        let mut clock = ClockReading { at: Instant::now(), now: self.now(), set_at: None };
         loop {
             let names: Vec<VolumeName> = self.client.local().volumes().map(|volume| volume.id.clone()).collect();
-            let mut scan = Scan { now: self.now(), wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
+            let (now, clock_set_at) = clock.advance(self.now());
+            let mut scan =
+                Scan { now, clock_set_at, wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
             for name in names.iter().map(Some).chain([None]) {
                 // Take a new snapshot, so that it includes the operations that earlier iterations started.
                 let snapshot = self.client.local();
@@ -140,7 +161,7 @@ impl Driver {
                     if !self.propose(transaction, &mut 0).await? {
                         scan.wake_at = Some(scan.now);
                     }
-                    scan.now = self.now();
+                    (scan.now, scan.clock_set_at) = clock.advance(self.now());
                 }
                 tokio::task::coop::consume_budget().await;
             }

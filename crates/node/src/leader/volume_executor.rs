@@ -85,6 +85,18 @@ impl VolumeExecutor for ManagerExecutor {
         repository: &BackupRepository,
         retention: BackupRetention,
     ) -> Result<(), VolumeFailure> {
-        self.restic()?.expire(repository, &Subject::SwarmState, &self.cluster_id()?, retention).await
+        let (swarm, now) = (self.cluster_id()?, Timestamp::from_unix(self.source.env.clock.unix_now()));
+        let backups = self.restic()?.list(repository, &Subject::SwarmState).await?;
+        // The retention policy would keep such a backup instead of the newer ones.
+        if let Some(backup) = backups.iter().find(|backup| backup.swarm == swarm.as_str() && backup.is_dated_after(now))
+        {
+            tracing::warn!(
+                "backup {} of the swarm's state is dated in the future, so old backups are kept; correct the managers' \
+                 clocks, or, if they are correct now, remove that backup with `restic forget`",
+                backup.id
+            );
+            return self.restic()?.expire(repository, &Subject::SwarmState, &swarm, BackupRetention::default()).await;
+        }
+        self.restic()?.expire(repository, &Subject::SwarmState, &swarm, retention).await
     }
 }
