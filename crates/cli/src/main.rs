@@ -14,6 +14,7 @@ mod contexts;
 mod daemon;
 mod dev;
 mod error;
+mod firewall;
 mod format;
 mod help;
 mod journal;

@@ -1,0 +1,99 @@
+//! The commands that open ports in ufw and firewalld.
+//!
+//! The commands only add rules. They never enable, disable or reload a firewall, and running them twice changes nothing.
+
+use std::fmt;
+use std::net::IpAddr;
+
+/// A program that manages a host's firewall.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Firewall {
+    Ufw,
+    Firewalld,
+}
+
+/// A transport protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Protocol {
+    Tcp,
+    Udp,
+}
+
+/// A rule that allows incoming traffic to a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rule {
+    pub(crate) port: u16,
+    pub(crate) protocol: Protocol,
+    /// The only address that may connect, or `None` for all addresses.
+    pub(crate) source: Option<IpAddr>,
+}
+
+impl Firewall {
+    /// Returns the shell commands that add `rules`, to be run as root. The rules take effect at once and survive a
+    /// reboot. firewalld adds them to its default zone.
+    pub(crate) fn commands(self, rules: &[Rule]) -> Vec<String> {
+        self.commands_in_zone(None, rules)
+    }
+
+    /// Like [`Firewall::commands`], but for a given zone of firewalld. ufw has no zones.
+    pub(crate) fn commands_in_zone(self, zone: Option<&str>, rules: &[Rule]) -> Vec<String> {
+        match self {
+            Firewall::Ufw => rules.iter().map(Rule::ufw_command).collect(),
+            Firewall::Firewalld if rules.is_empty() => Vec::new(),
+            Firewall::Firewalld => {
+                let zone = zone.map(|zone| format!(" --zone={}", quote(zone))).unwrap_or_default();
+                // `firewall-cmd` takes any number of options of one kind in a call.
+                let (restricted, public): (Vec<&Rule>, Vec<&Rule>) = rules.iter().partition(|r| r.source.is_some());
+                let calls = [restricted, public].into_iter().filter(|rules| !rules.is_empty());
+                let calls = calls.map(|rules| rules.into_iter().map(Rule::firewalld_option).collect::<String>());
+                // Change the runtime and the permanent configuration separately. A reload would drop the runtime
+                // settings of Docker and other programs.
+                let both = |options: String| ["", " --permanent"].map(|to| format!("firewall-cmd{to}{zone}{options}"));
+                calls.flat_map(both).collect()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Firewall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Firewall::Ufw => "ufw",
+            Firewall::Firewalld => "firewalld",
+        })
+    }
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+        })
+    }
+}
+
+impl Rule {
+    fn ufw_command(&self) -> String {
+        let Rule { port, protocol, source } = self;
+        match source {
+            Some(source) => format!("ufw allow from {source} to any port {port} proto {protocol}"),
+            None => format!("ufw allow {port}/{protocol}"),
+        }
+    }
+
+    fn firewalld_option(&self) -> String {
+        let Rule { port, protocol, source } = self;
+        let Some(source) = source else { return format!(" --add-port={port}/{protocol}") };
+        let family = if source.is_ipv6() { "ipv6" } else { "ipv4" };
+        format!(
+            " --add-rich-rule='rule family={family} source address={source} port port={port} protocol={protocol} accept'"
+        )
+    }
+}
+
+/// Quotes a word for a POSIX shell, if it needs quotes.
+fn quote(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
