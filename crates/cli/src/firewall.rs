@@ -1,6 +1,6 @@
 //! The commands that open ports in ufw and firewalld.
 //!
-//! The commands only add rules. They never enable, disable or reload a firewall, and running them twice changes nothing.
+//! The commands only add rules. They never enable, disable or reload a firewall, and they are safe to repeat.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -39,7 +39,6 @@ impl Firewall {
     pub(crate) fn commands_in_zone(self, zone: Option<&str>, rules: &[Rule]) -> Vec<String> {
         match self {
             Firewall::Ufw => rules.iter().map(Rule::ufw_command).collect(),
-            Firewall::Firewalld if rules.is_empty() => Vec::new(),
             Firewall::Firewalld => {
                 let zone = zone.map(|zone| format!(" --zone={}", quote(zone))).unwrap_or_default();
                 // `firewall-cmd` takes any number of options of one kind in a call.
@@ -87,7 +86,8 @@ impl Rule {
         let Some(source) = source else { return format!(" --add-port={port}/{protocol}") };
         let family = if source.is_ipv6() { "ipv6" } else { "ipv4" };
         format!(
-            " --add-rich-rule='rule family={family} source address={source} port port={port} protocol={protocol} accept'"
+            " --add-rich-rule='rule family={family} source address={source} port port={port} \
+             protocol={protocol} accept'"
         )
     }
 }
@@ -96,4 +96,43 @@ impl Rule {
 fn quote(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules() -> [Rule; 3] {
+        [
+            Rule { port: 2377, protocol: Protocol::Tcp, source: Some("10.0.0.2".parse().unwrap()) },
+            Rule { port: 7946, protocol: Protocol::Udp, source: Some("fd00::2".parse().unwrap()) },
+            Rule { port: 80, protocol: Protocol::Tcp, source: None },
+        ]
+    }
+
+    #[test]
+    fn ufw_gets_one_command_for_each_rule() {
+        let want = [
+            "ufw allow from 10.0.0.2 to any port 2377 proto tcp",
+            "ufw allow from fd00::2 to any port 7946 proto udp",
+            "ufw allow 80/tcp",
+        ];
+        assert_eq!(Firewall::Ufw.commands(&rules()), want);
+    }
+
+    #[test]
+    fn firewalld_gets_runtime_and_permanent_rules_without_a_reload() {
+        let rich = "--add-rich-rule='rule family=ipv4 source address=10.0.0.2 port port=2377 protocol=tcp accept' \
+                    --add-rich-rule='rule family=ipv6 source address=fd00::2 port port=7946 protocol=udp accept'";
+        let want = [
+            format!("firewall-cmd {rich}"),
+            format!("firewall-cmd --permanent {rich}"),
+            "firewall-cmd --add-port=80/tcp".to_owned(),
+            "firewall-cmd --permanent --add-port=80/tcp".to_owned(),
+        ];
+        assert_eq!(Firewall::Firewalld.commands(&rules()), want);
+        assert!(Firewall::Firewalld.commands(&[]).is_empty());
+        let in_zone = Firewall::Firewalld.commands_in_zone(Some("a'b"), &rules()[2..]);
+        assert_eq!(in_zone[0], r"firewall-cmd --zone='a'\''b' --add-port=80/tcp");
+    }
 }

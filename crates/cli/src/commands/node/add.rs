@@ -3,6 +3,9 @@
 //! The command checks all machines before it changes any. It skips the steps that are already complete on a machine, so
 //! you can resume an interrupted run by repeating the command.
 
+mod firewall;
+mod firewall_state;
+
 use super::add_plan::{Setup, Target};
 use super::facts::Facts;
 use super::machine::{
@@ -16,7 +19,7 @@ use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::commands::swarm::Info;
 use crate::context::Context;
 use crate::contexts::{self, Store};
-use crate::error::CliError;
+use crate::error::{CliError, until_interrupted};
 use crate::ssh::Destination;
 use clap::Args;
 use docker_api::Node;
@@ -40,6 +43,9 @@ pub(crate) struct AddArgs {
     /// Address to advertise to other nodes: an interface name, or an IP address if you add only one machine
     #[arg(long, value_name = "string")]
     advertise_addr: Option<String>,
+    /// What to do if ufw or firewalld lacks rules for the swarm: ask on a terminal, add them, or skip the check
+    #[arg(long, value_enum, default_value = "ask", value_name = "string")]
+    firewall: firewall::Mode,
     /// Add the machines as managers instead of workers
     #[arg(long)]
     manager: bool,
@@ -49,6 +55,9 @@ pub(crate) struct AddArgs {
     /// Nodes of a new swarm that run the reverse proxy on ports 80 and 443
     #[arg(long, default_value = "managers", value_parser = ["managers", "all", "off"], value_name = "string")]
     route_nodes: String,
+    /// SSH user for the firewall check of existing nodes that `node add` did not set up
+    #[arg(long, value_name = "USER")]
+    ssh_user: Option<String>,
     #[command(flatten)]
     package: PackageFlag,
     #[command(flatten)]
@@ -113,14 +122,30 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
     if target.first_manager().is_some() {
         check_context_is_free(name, &jobs).await.map_err(&unchanged)?;
     }
+    let firewalls = firewall::Plan::new(ctx, args, &jobs, &target).await.map_err(&unchanged)?;
+    firewalls.print(ctx)?;
     if args.plan.plan {
-        return print_plan(ctx, &jobs);
+        if !firewalls.has_changes() {
+            check_manager_is_reachable(&jobs, &target).await.map_err(&unchanged)?;
+        }
+        return print_plan(ctx, &jobs, firewalls.has_changes());
     }
 
+    let resumable = with_advice("Correct the problem, and run the same command again to continue.");
     let tasks = Tasks::new();
-    let result = apply(ctx, &jobs, &target, name, &args.route_nodes, &tasks).await;
+    // A prompt replaces the default action of Ctrl-C for the rest of the process.
+    let result = until_interrupted(async {
+        if firewalls.confirm(ctx, args.firewall, jobs.iter().any(Job::joins)).await.map_err(&unchanged)? {
+            firewalls.apply(ctx, &jobs).await.map_err(&resumable)?;
+            check_manager_is_reachable(&jobs, &target).await.map_err(&resumable)?;
+        } else {
+            check_manager_is_reachable(&jobs, &target).await.map_err(&unchanged)?;
+        }
+        apply(ctx, &jobs, &target, name, &args.route_nodes, &tasks).await.map_err(&resumable)
+    })
+    .await;
     tasks.stop();
-    result.map_err(with_advice("Correct the problem, and run the same command again to continue."))
+    result
 }
 
 /// Returns the nodes of the swarm that the CLI is connected to, or `None` if the user appears to have no swarm.
@@ -167,8 +192,8 @@ fn plan<'a>(
     if errors.is_empty() { Ok(jobs) } else { Err(CliError::text(errors.join("\n"))) }
 }
 
-/// Chooses the address of each new node, and checks that the node can reach the swarm. By default, a joining node
-/// advertises the address from which it reaches a manager.
+/// Chooses the address of each new node. By default, a joining node advertises the address from which it reaches a
+/// manager.
 async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target) -> Result<(), CliError> {
     for job in jobs.iter_mut().filter(|job| job.facts.membership().is_none()) {
         let address = match &args.advertise_addr {
@@ -184,10 +209,17 @@ async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target)
         return Ok(());
     };
     let checks = jobs.iter_mut().filter(|job| job.joins()).map(|job| async move {
-        let source = job.machine.source_address(manager, running.is_some()).await?;
+        let source = job.machine.source_address(manager, false).await?;
         job.address = job.address.or((!job.facts.has("advertise-addr")).then_some(source));
         Ok(())
     });
+    run_all(MAX_PARALLEL, checks).await.map(drop)
+}
+
+/// Checks that the joining machines can connect to a manager, if one is running.
+async fn check_manager_is_reachable(jobs: &[Job<'_>], target: &Target) -> Result<(), CliError> {
+    let Some(manager) = target.manager_address() else { return Ok(()) };
+    let checks = jobs.iter().filter(|job| job.joins()).map(|job| job.machine.source_address(manager, true));
     run_all(MAX_PARALLEL, checks).await.map(drop)
 }
 
@@ -209,8 +241,8 @@ async fn check_context_is_free(name: &str, jobs: &[Job<'_>]) -> Result<(), CliEr
     )))
 }
 
-fn print_plan(ctx: &Context, jobs: &[Job<'_>]) -> Result<(), CliError> {
-    let mut has_changes = false;
+fn print_plan(ctx: &Context, jobs: &[Job<'_>], has_firewall_changes: bool) -> Result<(), CliError> {
+    let mut has_changes = has_firewall_changes;
     for job in jobs {
         let at = job.address.map(|address| format!(" at {address}")).unwrap_or_default();
         let steps = [

@@ -20,7 +20,10 @@ const DEFAULT_TTL: GoDuration = GoDuration(30 * 24 * 3_600_000_000_000);
 #[derive(Args, Debug)]
 pub(super) struct CloudInitFlags {
     /// Print a cloud-init script that installs Swarmlite on a new machine and joins it as a worker
-    #[arg(long, conflicts_with_all = ["machines", "manager", "new_swarm", "advertise_addr", "plan"])]
+    #[arg(
+        long,
+        conflicts_with_all = ["machines", "manager", "new_swarm", "advertise_addr", "plan", "firewall", "ssh_user"]
+    )]
     pub(super) print_cloud_init: bool,
     /// With --print-cloud-init, the URL at which you serve this binary or the --package file
     #[arg(long, value_name = "URL", conflicts_with = "machines")]

@@ -74,11 +74,11 @@ impl Machine {
         Ok(Facts::parse(&output, ctx.now()))
     }
 
-    /// Returns the address from which the machine reaches a manager. If the manager is already running (`is_running`),
-    /// this also checks that the machine can connect to it.
-    pub(super) async fn source_address(&self, manager: SocketAddr, is_running: bool) -> Result<IpAddr, CliError> {
+    /// Returns the address from which the machine reaches a manager. With `connects`, this also checks
+    /// that the machine can connect to it.
+    pub(super) async fn source_address(&self, manager: SocketAddr, connects: bool) -> Result<IpAddr, CliError> {
         let (address, port) = (manager.ip().to_string(), manager.port().to_string());
-        let arguments = if is_running { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
+        let arguments = if connects { vec![address.as_str(), port.as_str()] } else { vec![address.as_str()] };
         let output = self.run("reach the swarm", ROUTE, &arguments, b"").await?;
         let output = output.trim();
         output.parse().map_err(|_| {

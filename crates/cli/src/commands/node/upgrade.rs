@@ -109,7 +109,7 @@ async fn healthy_nodes(ctx: &Context) -> Result<Vec<Node>, CliError> {
 }
 
 /// Returns the SSH destination from the node's [`SSH_LABEL`] label, falling back to the node's hostname.
-fn destination(node: &Node, user: Option<&str>) -> Result<Destination, CliError> {
+pub(super) fn destination(node: &Node, user: Option<&str>) -> Result<Destination, CliError> {
     let hostname = &node.description.hostname;
     let fallback = user.map_or_else(|| hostname.clone(), |user| format!("{user}@{hostname}"));
     let text = node.spec.labels.get(SSH_LABEL).unwrap_or(&fallback);
