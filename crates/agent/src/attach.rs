@@ -53,6 +53,8 @@ pub struct NodeNetworks {
     pub proxy_error: watch::Sender<Option<String>>,
     /// The access log of this node's HTTP proxy. Unset if the node cannot run a proxy.
     pub access_log: std::sync::OnceLock<proxy::process::AccessLogReader>,
+    /// The HTTP port and the HTTPS port of this node's proxy. Unset if the node's engine is simulated.
+    pub proxy_ports: std::sync::OnceLock<[u16; 2]>,
     /// The node's secret and config payloads. `None` after each start, until a manager has sent them.
     pub payloads: watch::Sender<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// The node's standalone containers.

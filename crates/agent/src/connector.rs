@@ -2,7 +2,9 @@
 
 use async_trait::async_trait;
 use images::ImagePeer;
-use model::{Availability, DataChannel, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey, VolumeFailure};
+use model::{
+    Availability, DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey, VolumeFailure,
+};
 use seams::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +37,10 @@ pub trait ManagerConnector: Send + Sync + 'static {
     /// Probes the connectivity to other nodes and listens for their probes, for a few seconds. Returns `None` if
     /// probing is unsupported.
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
+        None
+    }
+    /// Collects the facts about this node's host. Returns `None` if that is unsupported.
+    async fn host_facts(&self) -> Option<HostFacts> {
         None
     }
     /// Opens a stream for transferring volume data to or from another node. The `DataChannel` names the manager that

@@ -1,7 +1,7 @@
-//! Serves the calls that managers send to this node: container inspect, stats and exec, network probes, volume
-//! operations and access log queries. Volume operations are passed to `volumes`, and access log queries to the HTTP
-//! proxy. Managers can reach only the containers of this node's tasks. Any other container is reported as not found,
-//! even if the engine has it.
+//! Serves the calls that managers send to this node: container inspect, stats and exec, network probes, host facts,
+//! volume operations and access log queries. Volume operations are passed to `volumes`, and access log queries to the
+//! HTTP proxy. Managers can reach only the containers of this node's tasks. Any other container is reported as not
+//! found, even if the engine has it.
 //!
 //! Commands and their input and output are never logged.
 
@@ -180,6 +180,7 @@ async fn execute(
             Body::Resized(proto::Resized {})
         }
         Some(What::Probe(request)) => Body::Probed(probe(node, &request).await?),
+        Some(What::DescribeHost(_)) => Body::HostFacts(host_facts(node).await?),
         Some(What::AccessLog(query)) => Body::AccessLogPage(read_access_log(node, &query).await?),
         Some(What::Start(request)) => {
             own_exec(node, &request.exec_id).await?;
@@ -215,6 +216,13 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
         .await
         .ok_or_else(|| call_error(501, "internal error: the node cannot run network checks"))?;
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
+}
+
+/// Collects the facts about this node's host.
+async fn host_facts(node: &RequestContext) -> Result<Vec<u8>, CallError> {
+    let facts = node.context.connector.host_facts().await;
+    let facts = facts.ok_or_else(|| call_error(501, "internal error: the node cannot describe its host"))?;
+    rmp_serde::to_vec_named(&facts).map_err(|error| call_error(500, &error.to_string()))
 }
 
 /// Reads one page of the proxy's access log.

@@ -160,6 +160,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
     // Makes nodes send probes, but only to each other.
     write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(network_check::check(api, r))),
+    write("POST", "/swarmlite/doctor", Admin, |api, _, _| Box::pin(crate::extensions::doctor::examine(api))),
     // A simulation changes nothing, but is as expensive as a change. It therefore requires an administrator.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),

@@ -105,6 +105,10 @@ pub trait Swarm: Send + Sync + 'static {
     async fn probe(&self, node: NodeId, _request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
+    /// Asks a node for the facts about its host. A node of an earlier release fails with status 501.
+    async fn host_facts(&self, node: NodeId) -> Result<model::HostFacts, ExecError> {
+        Err(ExecError { status: 503, message: format!("node {node} is not available") })
+    }
     /// Reads one page of the access log of a node's proxy.
     async fn access_log(&self, node: NodeId, _query: proxy::AccessLogQuery) -> Result<proxy::AccessLogPage, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })

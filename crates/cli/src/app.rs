@@ -2,8 +2,8 @@
 
 use crate::client::{Client, Host};
 use crate::commands::{
-    alert, backup, completion, config, dashboard, events, image, info, migrate, network, node, route, secret, service,
-    simulate, stack, swarm, system, version, volume, why,
+    alert, backup, completion, config, dashboard, doctor, events, image, info, migrate, network, node, route, secret,
+    service, simulate, stack, swarm, system, version, volume, why,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -104,6 +104,8 @@ enum Command {
     /// Diagnose tasks (a task is one replica or job run of a service)
     #[command(subcommand)]
     Task(why::TaskCommand),
+    /// Check the swarm and every node, and print each problem with its remedy
+    Doctor(doctor::DoctorArgs),
     /// Preview where tasks would run after a node failure, drain or scaling
     Simulate(simulate::SimulateArgs),
     /// Display system-wide information
@@ -289,6 +291,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Service(command) => service::run(ctx, command).await,
         Command::Stack(command) => stack::run(ctx, command).await,
         Command::Task(why::TaskCommand::Why(args)) => why::run(ctx, "tasks", args).await,
+        Command::Doctor(args) => doctor::run(ctx, args).await,
         Command::Simulate(args) => simulate::run(ctx, args).await,
         Command::Info(args) => info::run(ctx, args).await,
         Command::Version(args) => version::run(ctx, args).await,

@@ -219,7 +219,14 @@ fn network_check_and_why_diagnose_problems() {
     let names = ["network", "ls", "--format", "{{.Name}} {{.Driver}}"];
     assert_eq!(dev.swarmlite(&names).0, "front overlay\ningress overlay\n");
 
+    let (found, err, code) = dev.swarmlite(&["doctor"]);
+    let simulated = "Not checked (host): the embedded engine of ";
+    assert!(found.contains(simulated) && code == Some(0), "{found}{err}");
+    assert!(found.ends_with("\nNo problems found, but 1 check could not run.\n"), "{found}");
+
     dev.ok(&["stop", "worker2"]);
+    let (found, _, code) = dev.swarmlite(&["doctor"]);
+    assert!(found.contains("Problem (node-down): node worker2 is down") && code == Some(1), "{found}");
     let (found, _, code) = dev.swarmlite(&["network", "check", "--format", "json"]);
     assert!(found.contains("worker2 is unavailable: its daemon was stopped; ") && code == Some(1), "{found}");
     dev.ok(&["down"]);

@@ -5,6 +5,7 @@ mod commands;
 mod daemon;
 mod dev;
 mod disaster;
+mod doctor;
 mod extensions;
 mod networks;
 mod secrets;

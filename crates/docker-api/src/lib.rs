@@ -24,6 +24,7 @@ mod alert;
 mod autoscale;
 mod canary;
 mod container;
+mod doctor;
 mod exec;
 mod extensions;
 mod go;
@@ -59,6 +60,7 @@ pub use container::{
     FileTarget, HealthConfig, ImageOptions, Mount, MountDriver, Privileges, SeLinuxContext, SeccompOptions,
     SecretReference, TmpfsOptions, Ulimit, VolumeOptions,
 };
+pub use doctor::{DoctorFinding, DoctorHost, DoctorReport, FirewallChange, FirewallRule};
 pub use errors::Failure;
 pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest};
 pub use extensions::{

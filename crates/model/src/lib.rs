@@ -30,6 +30,7 @@ mod dns;
 mod docker_socket;
 mod expand;
 mod generic;
+mod host_facts;
 mod id;
 mod image;
 mod listeners;
@@ -83,6 +84,7 @@ pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
 pub use generic::InvalidGenericResource;
+pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };

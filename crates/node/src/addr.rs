@@ -70,7 +70,7 @@ pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) 
 
 /// Returns whether an interface is a bridge or veth pair created by an engine or by Swarmlite. Other hosts cannot reach
 /// the addresses of such interfaces.
-fn is_container_interface(interface: &str) -> bool {
+pub(crate) fn is_container_interface(interface: &str) -> bool {
     ["docker", "br-", "veth", "virbr", "slbr", "slw"].iter().any(|prefix| interface.starts_with(prefix))
 }
 

@@ -82,6 +82,11 @@ pub struct BackupOptions {
     pub create_repository: bool,
 }
 
+/// Returns true if the output of `restic version` names a release that can take backups.
+pub fn is_supported_version(output: &str) -> bool {
+    Version(output.trim().to_owned()).require_supported().is_ok()
+}
+
 // === impl Restic ===
 
 impl Restic {

@@ -137,6 +137,7 @@ impl fmt::Debug for agent_message::Body {
             Body::Output(bytes) => write!(f, "Output({} bytes)", bytes.len()),
             Body::End(_) => f.write_str("End"),
             Body::AccessLogPage(page) => write!(f, "AccessLogPage({} bytes)", page.len()),
+            Body::HostFacts(facts) => write!(f, "HostFacts({} bytes)", facts.len()),
             Body::Probed(report) => write!(f, "Probed({} bytes)", report.len()),
             Body::VolumeProgress(progress) => write!(f, "VolumeProgress({} bytes)", progress.len()),
             Body::VolumeResult(result) => write!(f, "VolumeResult({} bytes)", result.len()),
@@ -163,6 +164,7 @@ impl fmt::Debug for call::What {
             What::Look(look) => look.fmt(f),
             What::Resize(resize) => resize.fmt(f),
             What::AccessLog(query) => write!(f, "AccessLog({} bytes)", query.len()),
+            What::DescribeHost(_) => f.write_str("DescribeHost"),
             What::Probe(request) => write!(f, "Probe({} bytes)", request.len()),
             What::Volume(request) => write!(f, "Volume({} bytes)", request.len()),
         }

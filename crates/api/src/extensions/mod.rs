@@ -5,6 +5,7 @@ pub(crate) mod alerts;
 pub(crate) mod backup;
 pub(crate) mod canary;
 pub(crate) mod diagnosis;
+pub(crate) mod doctor;
 pub(crate) mod dry_run;
 pub(crate) mod logins;
 pub(crate) mod network_check;

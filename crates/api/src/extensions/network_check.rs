@@ -5,7 +5,7 @@
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use crate::{Api, state::lookup};
-use control::why::connectivity::{self, NodeConnectivity, PathCount, ProbeResponse};
+use control::why::connectivity::{self, ConnectivityReport, NodeConnectivity, PathCount, ProbePlan, ProbeResponse};
 use docker_api::{CheckedNode, Failure, NetworkCheck, NetworkCheckRequest, PathCounts};
 use futures::future::join_all;
 use model::{NodeId, ProbeRequest};
@@ -32,14 +32,19 @@ pub(crate) async fn check(api: &Api, mut request: Request) -> Result<Reply, Fail
         .try_acquire_owned()
         .map_err(|_| Failure::new(503, "a network check is already running: wait a few seconds and try again"))?;
     let check = connectivity::plan_probes(&state, &selected, &api.deps().env.rand.id25());
-    let probes = check.requests.iter().map(|(node, probe)| probe_node(api, node, probe));
-    let results: BTreeMap<NodeId, ProbeResponse> = join_all(probes).await.into_iter().collect();
-    let (skipped, found) = (check.skipped, connectivity::diagnose(&state, &check, &results));
-    Ok(json(&NetworkCheck {
-        nodes: found.nodes.into_iter().map(node).collect(),
-        faults: found.faults,
-        left_out: skipped as u64,
-    }))
+    let results = probe_all(api, &check).await;
+    Ok(json(&response(connectivity::diagnose(&state, &check, &results), check.skipped)))
+}
+
+/// Runs the planned probes concurrently.
+pub(super) async fn probe_all(api: &Api, plan: &ProbePlan) -> BTreeMap<NodeId, ProbeResponse> {
+    let probes = plan.requests.iter().map(|(node, probe)| probe_node(api, node, probe));
+    join_all(probes).await.into_iter().collect()
+}
+
+/// Converts the result of a check that left out `skipped` nodes.
+pub(super) fn response(found: ConnectivityReport, skipped: usize) -> NetworkCheck {
+    NetworkCheck { nodes: found.nodes.into_iter().map(node).collect(), faults: found.faults, left_out: skipped as u64 }
 }
 
 async fn probe_node(api: &Api, node: &NodeId, probe: &ProbeRequest) -> (NodeId, ProbeResponse) {

@@ -170,6 +170,8 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Read the backup from standard input, such as the output of 'restic dump'",
         "--key-file backup.key -",
     ),
+    example("doctor", "Check every node, and exit with 1 if there is a problem", ""),
+    example("doctor", "Print the findings for a script", "--format json"),
     example("dashboard", "Serve the dashboard on this host, and print a link that signs you in", ""),
     example("dashboard login create", "Give a user read-only access for a day", "--viewer --ttl 24h alice"),
     example(

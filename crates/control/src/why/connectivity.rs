@@ -33,6 +33,36 @@ pub struct ConnectivityReport {
     pub nodes: Vec<NodeConnectivity>,
     /// One line for each fault, with its remedy.
     pub faults: Vec<String>,
+    /// The same faults, with their kinds and nodes.
+    pub details: Vec<Fault>,
+}
+
+/// A fault that a connectivity check found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fault {
+    /// The kind.
+    pub kind: FaultKind,
+    /// The nodes that it involves.
+    pub nodes: BTreeSet<NodeId>,
+    /// The description and the remedy.
+    pub line: String,
+}
+
+/// The kind of a [`Fault`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FaultKind {
+    /// A node is not ready.
+    Unavailable,
+    /// A ready node sent no report.
+    Unresponsive,
+    /// A port is blocked.
+    Ports,
+    /// A path drops large packets.
+    Mtu,
+    /// A node cannot set up its networks.
+    DataPath,
+    /// A clock differs from the others.
+    Clock,
 }
 
 /// The result of a connectivity check for one node.
@@ -89,7 +119,7 @@ struct Diagnosis<'a> {
     names: DisplayNames<'a>,
     plan: &'a ProbePlan,
     reports: BTreeMap<&'a NodeId, &'a ProbeReport>,
-    faults: Vec<(String, BTreeSet<NodeId>)>,
+    faults: Vec<Fault>,
 }
 
 /// Plans the probes. If `about` has several nodes, the plan tests the paths between them. If it has one, the plan tests
@@ -140,7 +170,7 @@ pub fn diagnose(state: &Snapshot, plan: &ProbePlan, responses: &BTreeMap<NodeId,
     diagnosis.check_paths(&diagnosis.encrypted());
     let mtus = diagnosis.mtus();
     let clocks = diagnosis.clocks(responses);
-    let at_fault: BTreeSet<&NodeId> = diagnosis.faults.iter().flat_map(|(_, nodes)| nodes).collect();
+    let at_fault: BTreeSet<&NodeId> = diagnosis.faults.iter().flat_map(|fault| &fault.nodes).collect();
     let row = |node: &NodeId| {
         let report = diagnosis.reports.get(node);
         let control = report.map(|r| &r.control).filter(|c| !c.is_empty());
@@ -158,7 +188,8 @@ pub fn diagnose(state: &Snapshot, plan: &ProbePlan, responses: &BTreeMap<NodeId,
     };
     let mut nodes: Vec<NodeConnectivity> = plan.requests.keys().chain(plan.unavailable.keys()).map(row).collect();
     nodes.sort_by(|a, b| (!a.is_at_fault, &a.name, &a.node).cmp(&(!b.is_at_fault, &b.name, &b.node)));
-    ConnectivityReport { nodes, faults: diagnosis.faults.into_iter().map(|(line, _)| line).collect() }
+    let faults = diagnosis.faults.iter().map(|fault| fault.line.clone()).collect();
+    ConnectivityReport { nodes, faults, details: diagnosis.faults }
 }
 
 // === impl UdpPaths ===
@@ -174,8 +205,8 @@ impl UdpPaths {
 // === impl Diagnosis ===
 
 impl Diagnosis<'_> {
-    fn fault<'n>(&mut self, nodes: impl IntoIterator<Item = &'n NodeId>, line: String) {
-        self.faults.push((line, nodes.into_iter().cloned().collect()));
+    fn fault<'n>(&mut self, kind: FaultKind, nodes: impl IntoIterator<Item = &'n NodeId>, line: String) {
+        self.faults.push(Fault { kind, nodes: nodes.into_iter().cloned().collect(), line });
     }
 
     fn named<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>, word: &str) -> String {
@@ -190,7 +221,7 @@ impl Diagnosis<'_> {
         let remedy = format!("check that its daemon is running and can reach a manager at {managers}");
         for (node, reason) in &self.plan.unavailable {
             let line = format!("{} is unavailable: {reason}; {remedy}", self.names.node(node));
-            self.fault([node], line);
+            self.fault(FaultKind::Unavailable, [node], line);
         }
         for (node, response) in responses {
             if let Err(reason) = &response.report {
@@ -201,7 +232,7 @@ impl Diagnosis<'_> {
                 } else {
                     format!("{name} could not be checked: {reason}")
                 };
-                self.fault([node], line);
+                self.fault(FaultKind::Unresponsive, [node], line);
             }
         }
     }
@@ -235,7 +266,7 @@ impl Diagnosis<'_> {
             );
             let nodes: Vec<&NodeId> =
                 if all { vec![manager] } else { failures.iter().map(|(from, _)| *from).chain([manager]).collect() };
-            self.fault(nodes, line);
+            self.fault(FaultKind::Ports, nodes, line);
         }
     }
 
@@ -301,7 +332,7 @@ impl Diagnosis<'_> {
                 "no node receives {traffic} from any other: open {port} between all nodes. If your platform reserves \
                  this port, {remedy}"
             );
-            return self.fault(nodes, line);
+            return self.fault(FaultKind::Ports, nodes, line);
         }
         let all_of = |is_its: &dyn Fn(&(NodeId, NodeId)) -> bool| {
             let its: Vec<_> = tried.iter().filter(|path| is_its(path)).collect();
@@ -313,6 +344,7 @@ impl Diagnosis<'_> {
         for node in &no_inbound {
             let name = self.names.node(node);
             self.fault(
+                FaultKind::Ports,
                 [*node],
                 format!("{name} receives no {traffic} from any node: open {port} on {name} for all nodes"),
             );
@@ -320,7 +352,7 @@ impl Diagnosis<'_> {
         for node in no_outbound.difference(&no_inbound) {
             let name = self.names.node(node);
             let line = format!("no node receives {traffic} from {name}: allow {name} to send to {port} on all nodes");
-            self.fault([*node], line);
+            self.fault(FaultKind::Ports, [*node], line);
         }
         let mut rest: BTreeMap<&NodeId, Vec<&NodeId>> = BTreeMap::new();
         for (from, to) in blocked.iter().filter(|(from, to)| !no_inbound.contains(to) && !no_outbound.contains(from)) {
@@ -330,7 +362,7 @@ impl Diagnosis<'_> {
             let (name, others) = (self.names.node(to), self.named(from.iter().copied(), "or"));
             let line =
                 format!("{name} receives no {traffic} from {others}: allow that traffic to reach {port} on {name}");
-            self.fault(from.into_iter().chain([to]), line);
+            self.fault(FaultKind::Ports, from.into_iter().chain([to]), line);
         }
     }
 
@@ -378,8 +410,10 @@ impl Diagnosis<'_> {
             );
             (line, from.union(&to).map(|n| (*n).clone()).collect())
         }).collect();
-        for (line, nodes) in own.into_iter().chain(lines) {
-            self.fault(&nodes, line);
+        for (kind, faults) in [(FaultKind::DataPath, own), (FaultKind::Mtu, lines)] {
+            for (line, nodes) in faults {
+                self.fault(kind, &nodes, line);
+            }
         }
         fits
     }
@@ -406,7 +440,7 @@ impl Diagnosis<'_> {
                 let line = format!(
                     "the clock of {name} is {offset} {side} the other nodes: synchronize it with NTP, because certificates and logs depend on it"
                 );
-                self.fault([node], line);
+                self.fault(FaultKind::Clock, [node], line);
             }
         }
         ahead

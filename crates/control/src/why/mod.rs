@@ -5,6 +5,7 @@
 
 mod autoscale;
 pub mod connectivity;
+pub mod doctor;
 mod format;
 mod network_path;
 mod resolve;

@@ -1,5 +1,5 @@
-//! Sends API requests to a node's agent over gRPC: container exec, inspect and stats, connectivity probes, and reads of
-//! the proxy's access log.
+//! Sends API requests to a node's agent over gRPC: container exec, inspect and stats, connectivity probes, host facts,
+//! and reads of the proxy's access log.
 
 use crate::manager::Manager;
 use api::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
@@ -8,7 +8,7 @@ use dispatcher::{RelayError, RelayedRequest};
 use engine::{ExecState, NewExec, TerminalSize};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use model::{NodeId, ProbeReport, ProbeRequest, persisted};
+use model::{HostFacts, NodeId, ProbeReport, ProbeRequest, persisted};
 use proxy::{AccessLogPage, AccessLogQuery};
 use rpc::proto::exec as pb;
 use rpc::proto::exec::agent_message::Body;
@@ -36,6 +36,7 @@ pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Resul
         | Body::Output(_)
         | Body::End(_)
         | Body::Probed(_)
+        | Body::HostFacts(_)
         | Body::AccessLogPage(_)
         | Body::VolumeProgress(_)
         | Body::VolumeResult(_) => Err(invalid_response()),
@@ -47,6 +48,14 @@ pub(crate) async fn probe(manager: &Manager, node: &NodeId, request: &ProbeReque
     // Serializing a `ProbeRequest` cannot fail.
     match call_once(manager, node, What::Probe(rmp_serde::to_vec_named(request).unwrap_or_default())).await? {
         Body::Probed(report) => persisted::decode(&report).map_err(|_| invalid_response()),
+        _ => Err(invalid_response()),
+    }
+}
+
+/// Asks the node's agent for the facts about its host.
+pub(crate) async fn host_facts(manager: &Manager, node: &NodeId) -> Result<HostFacts, ExecError> {
+    match call_once(manager, node, What::DescribeHost(pb::DescribeHost {})).await? {
+        Body::HostFacts(facts) => persisted::decode(&facts).map_err(|_| invalid_response()),
         _ => Err(invalid_response()),
     }
 }

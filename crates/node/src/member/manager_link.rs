@@ -2,13 +2,14 @@
 
 use crate::addr::Interfaces;
 use crate::image_rpc;
+use crate::member::host_facts;
 use crate::member::probe::Prober;
 use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
 use images::ImagePeer;
-use model::{DataChannel, NodeTls, ProbeReport, ProbeRequest, Role, VolumeFailure};
+use model::{DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, Role, VolumeFailure};
 use parking_lot::Mutex;
 use rpc::Channels;
 use seams::{BoxStream, DedicatedRuntime, Env, RandExt as _};
@@ -158,6 +159,11 @@ impl ManagerConnector for ManagerLink {
             Some(prober) => Some(prober.probe(&request).await),
             None => None,
         }
+    }
+
+    async fn host_facts(&self) -> Option<HostFacts> {
+        let membership = self.membership.borrow().clone();
+        Some(host_facts::collect(&membership, &self.prober.as_ref()?.networks, &*self.interfaces).await)
     }
 
     fn image_peers(&self) -> Vec<Arc<dyn ImagePeer>> {

@@ -5,6 +5,7 @@ mod certificate;
 mod clock;
 mod data_keys;
 mod full_disk;
+pub(crate) mod host_facts;
 pub(crate) mod join;
 pub(crate) mod manager_link;
 mod moved_managers;

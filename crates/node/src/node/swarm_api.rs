@@ -197,6 +197,16 @@ impl Swarm for Node {
         crate::manager::exec::probe(&manager, &node, &request).await
     }
 
+    async fn host_facts(&self, node: NodeId) -> Result<model::HostFacts, ExecError> {
+        // This node answers for itself, because its agent has no session while the swarm has no leader.
+        if let Some(own) = self.member().map(|member| member.membership()).filter(|own| own.node_id == node) {
+            let context = self.context();
+            return Ok(crate::member::host_facts::collect(&own, &context.networks, &*context.interfaces).await);
+        }
+        let manager = self.relay_manager()?;
+        crate::manager::exec::host_facts(&manager, &node).await
+    }
+
     fn load(&self) -> Option<control::load::SharedLoad> {
         Some(self.member()?.manager()?.load.clone())
     }

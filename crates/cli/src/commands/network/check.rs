@@ -43,7 +43,8 @@ pub(crate) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> 
     if check.faults.is_empty() { Ok(()) } else { Err(CliError::Silent(1)) }
 }
 
-fn format_report(check: &NetworkCheck, has_named_nodes: bool) -> String {
+/// Formats the table of nodes and the list of faults.
+pub(crate) fn format_report(check: &NetworkCheck, has_named_nodes: bool) -> String {
     let at_fault = check.nodes.iter().filter(|n| !n.ok).count();
     let shown = check.nodes.len().min(at_fault.clamp(MAX_ROWS, 2 * MAX_ROWS));
     let rows: String = check.nodes[..shown].iter().map(format_row).collect();

@@ -85,6 +85,7 @@ struct ProxySupervisor {
 
 /// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
 pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
+    networks.proxy_ports.get_or_init(|| [config.options.http_port, config.options.https_port]);
     let supervisor = ProxySupervisor::new(networks, config, tasks);
     let socket = supervisor.socket.clone();
     networks.access_log.get_or_init(|| AccessLogReader::new(socket.clone()));

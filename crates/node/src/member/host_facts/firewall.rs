@@ -1,0 +1,261 @@
+//! Finds the incoming traffic that ufw or firewalld accepts, in the output of `iptables -S` and `nft list table`.
+//!
+//! The search follows the jumps from the input chain to the rules that accept. A rule that names ports always counts.
+//! A rule for all ports counts only if its other conditions are understood, because every firewall has such rules for
+//! loopback traffic and established connections.
+
+use model::{FirewallKind, HostFirewall, Opening, Protocol};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// The maximum number of rules that a search visits.
+const STEPS_MAX: usize = 100_000;
+/// The maximum number of openings in a report.
+const OPENINGS_MAX: usize = 2000;
+const ACCEPT: &str = "ACCEPT";
+
+/// The conditions of a rule, including those of the jumps that lead to it.
+#[derive(Clone, Default)]
+struct Conditions {
+    /// The protocol and the source.
+    opening: Opening,
+    /// The port ranges, or none for all ports.
+    ports: Vec<(u16, u16)>,
+    /// Whether there are other conditions.
+    is_partial: bool,
+}
+
+/// The words of each chain's rules.
+type Chains<'a> = BTreeMap<&'a str, Vec<Vec<&'a str>>>;
+
+/// Reads ufw's rules, or those of firewalld's iptables backend. `uplink` is the interface with the default route.
+pub(super) fn from_iptables(listing: &str, uplink: Option<&str>) -> Result<Option<HostFirewall>, String> {
+    let has = |wanted: &str| listing.lines().any(|line| line == wanted);
+    // A disabled ufw leaves its chains behind, but empties them.
+    let kind = if has("-A ufw-before-input -j ufw-user-input") {
+        FirewallKind::Ufw
+    } else if has("-N INPUT_ZONES") {
+        FirewallKind::Firewalld
+    } else {
+        return Ok(None);
+    };
+    let mut chains = Chains::new();
+    for (chain, rule) in listing.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' ')) {
+        chains.entry(chain).or_default().push(words(rule));
+    }
+    let allows_all = kind == FirewallKind::Ufw && has("-P INPUT ACCEPT");
+    let openings = if allows_all { vec![Opening::default()] } else { find_openings(&chains, "INPUT", uplink)? };
+    Ok(Some(HostFirewall { kind, openings, swarm_zone: None, public_zone: None }))
+}
+
+/// Reads firewalld's nftables table. `interface` has the node's advertised address.
+pub(super) fn from_nftables(
+    listing: &str,
+    uplink: Option<&str>,
+    interface: Option<&str>,
+) -> Result<Option<HostFirewall>, String> {
+    let (mut chains, mut chain) = (Chains::new(), "");
+    for line in listing.lines().map(str::trim) {
+        match line.strip_prefix("chain ") {
+            Some(rest) => chain = rest.trim_end_matches([' ', '{']),
+            None if line == "}" => chain = "",
+            None => chains.entry(chain).or_default().push(words(line)),
+        }
+    }
+    if !chains.contains_key("filter_INPUT") {
+        return Ok(None);
+    }
+    let zone_of = |interface: &str| {
+        chains.values().flatten().find_map(|rule| match rule[..] {
+            ["iifname", name, "jump" | "goto", target] if name == interface => {
+                target.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_")).map(str::to_owned)
+            }
+            _ => None,
+        })
+    };
+    Ok(Some(HostFirewall {
+        kind: FirewallKind::Firewalld,
+        openings: find_openings(&chains, "filter_INPUT", uplink)?,
+        swarm_zone: interface.or(uplink).and_then(zone_of),
+        public_zone: uplink.and_then(zone_of),
+    }))
+}
+
+fn find_openings(chains: &Chains<'_>, input: &str, uplink: Option<&str>) -> Result<Vec<Opening>, String> {
+    let (mut found, mut steps) = (BTreeSet::new(), 0);
+    let mut pending = vec![(input, Conditions::default())];
+    while let Some((chain, inherited)) = pending.pop() {
+        for rule in chains.get(chain).into_iter().flatten() {
+            steps += 1;
+            if steps > STEPS_MAX || found.len() > OPENINGS_MAX {
+                return Err("the firewall has too many rules".to_owned());
+            }
+            let mut own = inherited.clone();
+            match own.add_rule(rule, uplink) {
+                Some(ACCEPT) if own.ports.is_empty() => found.extend((!own.is_partial).then_some(own.opening)),
+                Some(ACCEPT) => {
+                    found.extend(own.ports.iter().map(|range| Opening { ports: Some(*range), ..own.opening }));
+                }
+                Some(target) => pending.push((target, own)),
+                None => {}
+            }
+        }
+    }
+    Ok(found.into_iter().collect())
+}
+
+/// Splits a rule into words. A quoted text or a set in braces is one word, without its delimiters.
+fn words(rule: &str) -> Vec<&str> {
+    let (mut all, mut rest) = (Vec::new(), rule.trim_start());
+    while !rest.is_empty() {
+        let (text, end) = match (rest.strip_prefix('"'), rest.strip_prefix('{')) {
+            (Some(text), _) => (text, '"'),
+            (_, Some(text)) => (text, '}'),
+            _ => (rest, ' '),
+        };
+        let (word, after) = text.split_once(end).unwrap_or((text, ""));
+        all.push(word);
+        rest = after.trim_start();
+    }
+    all
+}
+
+fn parse_protocol(name: &str) -> Option<Protocol> {
+    match name {
+        "tcp" => Some(Protocol::Tcp),
+        "udp" => Some(Protocol::Udp),
+        "sctp" => Some(Protocol::Sctp),
+        _ => None,
+    }
+}
+
+/// Parses a port or a range, such as `80`, `4789-4790` or `4789:4790`.
+fn parse_ports(text: &str) -> Option<(u16, u16)> {
+    let (first, last) = text.split_once(['-', ':']).unwrap_or((text, text));
+    Some((first.trim().parse().ok()?, last.trim().parse().ok()?))
+}
+
+impl Conditions {
+    /// Adds the conditions of a rule in either syntax, and returns its target.
+    fn add_rule<'a>(&mut self, rule: &[&'a str], uplink: Option<&str>) -> Option<&'a str> {
+        let mut words = rule.iter().copied();
+        loop {
+            let is_understood = match words.next()? {
+                "-j" | "-g" | "jump" | "goto" => return words.next(),
+                "accept" => return Some(ACCEPT),
+                word @ ("-p" | "tcp" | "udp" | "sctp") => {
+                    self.opening.protocol = parse_protocol(if word == "-p" { words.next()? } else { word });
+                    self.opening.protocol.is_some()
+                }
+                "--dport" | "--dports" | "dport" => {
+                    self.ports = words.next()?.split(',').filter_map(parse_ports).collect();
+                    !self.ports.is_empty()
+                }
+                "-s" | "saddr" => {
+                    let text = words.next()?;
+                    self.opening.source = text.parse::<IpAddr>().ok().map(Into::into).or_else(|| text.parse().ok());
+                    self.opening.source.is_some()
+                }
+                "-i" | "iifname" => Some(words.next()?) == uplink,
+                "--ctstate" | "state" => words.next()?.split(',').any(|state| state.trim().eq_ignore_ascii_case("new")),
+                "-m" | "--comment" => words.next().is_some(),
+                "ip" | "ip6" | "ct" => true,
+                // Skip the negated option and its value.
+                "!" => {
+                    words.nth(1)?;
+                    false
+                }
+                _ => false,
+            };
+            self.is_partial |= !is_understood;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UFW: &str = r#"-P INPUT DROP
+-A INPUT -j ufw-before-input
+-A ufw-before-input -i lo -j ACCEPT
+-A ufw-before-input -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A ufw-before-input -p icmp -m icmp --icmp-type 8 -j ACCEPT
+-A ufw-before-input -j ufw-user-input
+-A ufw-user-forward -p tcp -m tcp --dport 9000 -j ACCEPT
+-A ufw-user-input -p tcp -m tcp --dport 22 -j ufw-user-limit-accept
+-A ufw-user-input -p tcp -m multiport --dports 80,8000:8010 -m comment --comment "a -j DROP" -j ACCEPT
+-A ufw-user-input -p tcp -m tcp --dport 443 -j DROP
+-A ufw-user-input -s 10.0.0.2/32 -p udp -m udp --dport 7946 -j ACCEPT
+-A ufw-user-input -s 10.1.0.0/16 -j ACCEPT
+-A ufw-user-input -i wg0 -j ACCEPT
+-A ufw-user-limit-accept -j ACCEPT
+"#;
+
+    const FIREWALLD: &str = r#"table inet firewalld {
+    chain filter_INPUT {
+        type filter hook input priority filter + 10; policy accept;
+        ct state { established, related } accept
+        ct status dnat accept
+        iifname "lo" accept
+        jump filter_INPUT_POLICIES
+        reject with icmpx admin-prohibited
+    }
+    chain filter_INPUT_POLICIES {
+        iifname "slwm*" jump filter_IN_trusted
+        iifname "slwm*" accept
+        iifname "eth0" jump filter_IN_policy_allow-host-ipv6
+        iifname "eth0" jump filter_IN_public
+        iifname "eth1" goto filter_IN_trusted
+    }
+    chain filter_IN_trusted {
+        accept
+    }
+    chain filter_IN_public {
+        jump filter_IN_public_allow
+        meta l4proto { icmp, ipv6-icmp } accept
+    }
+    chain filter_IN_public_allow {
+        tcp dport 22 ct state { new, untracked } accept
+        ip saddr 10.0.0.2 udp dport 4789-4790 accept
+    }
+}
+"#;
+
+    fn opening(protocol: Protocol, ports: (u16, u16), source: &str) -> Opening {
+        Opening { protocol: Some(protocol), ports: Some(ports), source: source.parse().ok() }
+    }
+
+    #[test]
+    fn ufw_openings_follow_the_jumps() {
+        let found = from_iptables(UFW, Some("eth0")).unwrap().unwrap();
+        let expected = [
+            Opening { source: "10.1.0.0/16".parse().ok(), ..Opening::default() },
+            opening(Protocol::Tcp, (22, 22), ""),
+            opening(Protocol::Tcp, (80, 80), ""),
+            opening(Protocol::Tcp, (8000, 8010), ""),
+            opening(Protocol::Udp, (7946, 7946), "10.0.0.2/32"),
+        ];
+        assert_eq!((found.kind, found.openings), (FirewallKind::Ufw, expected.to_vec()));
+        let allowing = from_iptables(&UFW.replace("INPUT DROP", "INPUT ACCEPT"), None).unwrap().unwrap();
+        assert_eq!(allowing.openings, [Opening::default()]);
+        assert_eq!(from_iptables("-P INPUT ACCEPT\n-A INPUT -j ufw-before-input\n", None), Ok(None));
+    }
+
+    #[test]
+    fn firewalld_openings_and_zones_depend_on_the_interface() {
+        let found = from_nftables(FIREWALLD, Some("eth0"), Some("eth1")).unwrap().unwrap();
+        let expected = [opening(Protocol::Tcp, (22, 22), ""), opening(Protocol::Udp, (4789, 4790), "10.0.0.2/32")];
+        assert_eq!(found.openings, expected);
+        assert_eq!((found.public_zone.as_deref(), found.swarm_zone.as_deref()), (Some("public"), Some("trusted")));
+        let trusted = from_nftables(FIREWALLD, Some("eth1"), None).unwrap().unwrap();
+        assert!(trusted.openings.contains(&Opening::default()));
+        assert_eq!(from_nftables("table inet firewalld {\n}\n", None, None), Ok(None));
+    }
+
+    #[test]
+    fn search_ends_on_a_loop() {
+        let looping = format!("{UFW}-A ufw-user-input -j ufw-before-input\n");
+        assert_eq!(from_iptables(&looping, None), Err("the firewall has too many rules".to_owned()));
+    }
+}
