@@ -8,7 +8,7 @@ mod firewall;
 use crate::addr::{Interfaces, interface_of, is_container_interface};
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
-use model::{EngineRules, HostFacts, HostFirewall, ResticState, SystemFacts};
+use model::{EngineRules, HostFacts, HostFirewall, ResticState, Role, SystemFacts};
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -32,7 +32,9 @@ pub(crate) async fn collect(
     interfaces: &dyn Interfaces,
 ) -> HostFacts {
     let (all, advertised) = (interfaces.addresses(), membership.advertise_addr.ip());
-    let was_local = membership.advertise_interface.is_some() || membership.listen_addr.ip() == advertised;
+    // The rule for managers is the stricter one: it never mistakes the address of a NAT router for a lost one.
+    let was_local = membership.interface_without_addr(Role::Manager, interfaces).is_some()
+        || membership.listen_addr.ip() == advertised;
     // All of 127.0.0.0/8 is local, although the interface lists only one address.
     let is_local = advertised.is_loopback() || all.iter().any(|(_, ip)| *ip == advertised);
     let own = all.iter().filter(|(name, _)| !is_container_interface(name));

@@ -129,7 +129,9 @@ fn is_node(case: &Case<'_>, ip: IpAddr) -> bool {
 /// Reports the published ports that are open to everyone, although the nodes in `protected` have a firewall.
 fn published_ports(case: &Case<'_>, protected: &[String]) -> Option<Finding> {
     let is_public = |port: &&PortConfig| {
-        port.published_port != 0 && (port.host_ips.is_empty() || port.host_ips.iter().any(IpAddr::is_unspecified))
+        port.published_port != 0
+            && port.allow_from.is_empty()
+            && (port.host_ips.is_empty() || port.host_ips.iter().any(IpAddr::is_unspecified))
     };
     let mut ports = BTreeSet::new();
     for service in case.snapshot.services() {
