@@ -14,7 +14,7 @@ use super::machine::{
 use super::software::{PackageFlag, Software};
 use super::{address, cloud_init, upgrade};
 use crate::client::{Client, ClientError, DEFAULT_HOST, Host, escape};
-use crate::commands::network::check;
+use crate::commands::doctor;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::commands::swarm::Info;
 use crate::context::Context;
@@ -305,7 +305,7 @@ async fn apply(
     }
     run_all(MAX_PARALLEL, jobs.iter().filter(|job| !job.is_manager).map(|job| job.enter_swarm(ctx))).await?;
     ctx.line("")?;
-    check::run(ctx, check::CheckArgs::default()).await
+    doctor::after_node_add(ctx).await
 }
 
 async fn add_to_context(client: &Client, name: &str, manager: &Destination) -> Result<(), CliError> {
