@@ -9,6 +9,7 @@ fn daemon(findings: Value) -> FakeDaemon {
     FakeDaemon::start().on("POST /swarmlite/doctor", Reply::json(report))
 }
 
+// Promise: cli-doctor
 #[tokio::test]
 async fn advice_and_skipped_checks_do_not_set_the_exit_code() {
     let healthy = daemon(json!([])).run(&["doctor"]).await;

@@ -50,6 +50,7 @@ fn running_on(world: &World, service: &ServiceId, node: &NodeId) -> usize {
     world.running(service).iter().filter(|t| t.node_id.as_ref() == Some(node)).count()
 }
 
+// Promise: node-failing
 #[test]
 fn failing_node_keeps_its_tasks_and_gets_no_new_ones() {
     for (mark, expected) in [(missing_chains(false), 0), (missing_chains(true), 2), (None, 2)] {
@@ -93,6 +94,7 @@ fn unknown_cause_counts_only_if_the_services_run_elsewhere() {
     }
 }
 
+// Promise: node-failing
 #[test]
 fn alert_and_explanation_name_the_remedy() {
     let mut world = World::with_nodes(1);

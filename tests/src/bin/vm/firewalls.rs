@@ -39,7 +39,7 @@ pub(crate) async fn ufw(swarm: &Swarm) -> Outcome<()> {
     laptop.run("swarmlite node rm --force two").await?;
     purge(swarm, Machine::Worker).await?;
     swarm.on_both("ufw allow 22/tcp; ufw --force enable").await?;
-    swarm.doctor_names("firewall", &["one", "ufw allow 80/tcp"]).await?;
+    swarm.doctor_names("firewall-routes", &["one", "ufw allow 80/tcp"]).await?;
 
     let [[manager_address, _], [worker_address, _]] = [Machine::Manager, Machine::Worker].map(Machine::addresses);
     let rules = [

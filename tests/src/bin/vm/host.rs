@@ -16,7 +16,7 @@ pub(crate) async fn full_disk(swarm: &Swarm) -> Outcome<()> {
                 if cat /dev/zero >>/srv/filler; then false; fi";
     swarm.on_both(fill).await?;
     for machine in ALL {
-        swarm.doctor_names("disk", &[machine.name()]).await?;
+        swarm.doctor_names("disk-full", &[machine.name()]).await?;
     }
     // The manager must accept the changes with which an operator would free space.
     swarm.laptop.run("swarmlite node update --label-add disk=full two").await?;

@@ -25,7 +25,7 @@ pub(crate) async fn restart_swarmlite(swarm: &Swarm) -> Outcome<()> {
     let hiccup = async {
         let worker = swarm.lab.on(Machine::Worker);
         worker.run("systemctl stop swarmlite.socket swarmlite").await?;
-        swarm.doctor_names("node", &["two"]).await?;
+        swarm.doctor_names("node-down", &["two"]).await?;
         worker.run("systemctl start swarmlite").await.map(drop)
     };
     swarm.keeps_containers(hiccup).await?;

@@ -119,11 +119,13 @@ impl Swarm {
     pub(crate) async fn doctor_names(&self, check: &str, texts: &[&str]) -> Outcome<()> {
         until(&format!("doctor reports {check}"), async || {
             let output = self.laptop.expect("swarmlite doctor --format json 2>/dev/null", 1, &[]).await?;
-            let matches = |line: &str| {
-                let finding: Value = serde_json::from_str(line).unwrap_or_default();
-                finding["Check"] == check && texts.iter().all(|text| line.contains(text))
+            let report: Value = serde_json::from_str(&output).map_err(|error| format!("{error}: {output}"))?;
+            let matches = |finding: &Value| {
+                let is_problem = finding["Check"] == check && finding["Severity"] == "problem";
+                is_problem && texts.iter().all(|text| finding.to_string().contains(text))
             };
-            if output.lines().any(matches) { Ok(()) } else { Err(format!("no finding has {texts:?}:\n{output}")) }
+            let is_named = report["Findings"].as_array().is_some_and(|findings| findings.iter().any(matches));
+            if is_named { Ok(()) } else { Err(format!("no problem has {texts:?}:\n{output}")) }
         })
         .await
     }
