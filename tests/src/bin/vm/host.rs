@@ -35,25 +35,13 @@ pub(crate) async fn out_of_memory(swarm: &Swarm) -> Outcome<()> {
     swarm.keeps_containers(swarm.on_both(&exhaust)).await
 }
 
-/// Sets a machine's clock to the correct time plus `offset` seconds.
-pub(crate) async fn set_clock(swarm: &Swarm, machine: Machine, offset: i64) -> Outcome<()> {
-    // Read the time only after the login, which takes seconds.
-    let name = machine.name();
-    let script = format!(
-        "rm -f ready; mkfifo ready
-         {{ read -r _ <ready; echo $(($(date +%s) + {offset})).$(date +%N); }} |
-             ssh {name} 'echo; read -r time; date --set @$time >/dev/null' >ready"
-    );
-    swarm.laptop.run(&script).await.map(drop)
-}
-
 pub(crate) async fn clock_jump(swarm: &Swarm) -> Outcome<()> {
     for (machine, offset) in [(Machine::Worker, -600), (Machine::Worker, 2 * DAY), (Machine::Manager, 2 * DAY)] {
         let jump = async {
-            set_clock(swarm, machine, offset).await?;
+            swarm.set_clock(machine, offset).await?;
             swarm.doctor_names("clock", &[]).await?;
             swarm.wait_until_serving().await?;
-            set_clock(swarm, machine, 0).await
+            swarm.set_clock(machine, 0).await
         };
         swarm.keeps_containers(jump).await?;
     }

@@ -91,8 +91,9 @@ impl Lab {
         self.host(&format!("rm -rf ./*; ip netns add {NAMESPACE}; mkdir bin; cp \"$1\"/key ."))?;
         self.write_ssh_settings()?;
         self.lease(&[])?;
-        let taps =
-            ALL.map(|machine| format!("ip tuntap add {0} mode tap; ip link set {0} master lan up", machine.name()));
+        let taps = ALL.map(|machine| {
+            format!("ip tuntap add tap-{0} mode tap; ip link set tap-{0} master lan up", machine.name())
+        });
         let network = format!(
             "ip link set lo up; ip link add lan address 52:54:00:00:00:fe type bridge
              ip address add {SUBNET}.254/24 dev lan; ip link set lan up; {}
@@ -173,7 +174,7 @@ impl Lab {
                  -kernel {image}/kernel -initrd {image}/initrd -device virtio-rng-pci \
                  -append 'root=/dev/vda console=ttyS0 mitigations=off systemd.hostname={name}' \
                  -drive file=$PWD/{name}.img,format=raw,if=virtio,cache=unsafe \
-                 -netdev tap,id=lan,ifname={name},script=no,downscript=no \
+                 -netdev tap,id=lan,ifname=tap-{name},script=no,downscript=no \
                  -device virtio-net-pci,netdev=lan,romfile=,mac={mac}"
         );
         self.laptop().run(&qemu).await.map(drop)

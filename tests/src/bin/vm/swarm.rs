@@ -132,7 +132,24 @@ impl Swarm {
 
     /// Waits until `doctor` finds no problem.
     pub(crate) async fn doctor_is_content(&self) -> Outcome<()> {
-        self.laptop.until("doctor finds no problem", "swarmlite doctor").await.map(drop)
+        until("doctor finds no problem", async || {
+            // The machines have no time server, and start with a hardware clock that counts whole seconds.
+            futures::future::try_join_all(ALL.map(|machine| self.set_clock(machine, 0))).await?;
+            self.laptop.run("swarmlite doctor").await.map(drop)
+        })
+        .await
+    }
+
+    /// Sets a machine's clock to the correct time plus `offset` seconds.
+    pub(crate) async fn set_clock(&self, machine: Machine, offset: i64) -> Outcome<()> {
+        // Read the time only after the login, which takes seconds.
+        let name = machine.name();
+        let script = format!(
+            "rm -f {name}.ready; mkfifo {name}.ready
+         {{ read -r _ <{name}.ready; echo $(($(date +%s) + {offset})).$(date +%N); }} |
+             ssh {name} 'echo; read -r time; date --set @$time >/dev/null' >{name}.ready"
+        );
+        self.laptop.run(&script).await.map(drop)
     }
 
     /// Returns the name of the machine that runs the database.
