@@ -129,6 +129,24 @@ fn task_that_did_not_survive_leaves_its_replacement_alone() {
 }
 
 #[test]
+fn task_that_is_reported_dead_late_is_replaced_without_attempts_left() {
+    for (seconds, expected) in [(50, 1), (600, 0)] {
+        let mut world = world(1);
+        let once = RestartPolicy { max_attempts: Some(1), ..RestartPolicy::default() };
+        let id = world.create_service("web", 1, with_policy(image("v1"), once));
+        let first = started(&mut world, &id);
+        world.set_status(&first.id, TaskState::Failed);
+        let last = started(&mut world, &id);
+        hiccup(&mut world, &last, |_| {});
+        assert_eq!(states(&world, &last), (TaskState::Running, TaskState::Running));
+        world.run_for(seconds * SECOND);
+        world.set_status(&last.id, TaskState::Failed);
+        world.run_for(60 * SECOND);
+        assert_eq!(world.running(&id).len(), expected, "reported after {seconds} s");
+    }
+}
+
+#[test]
 fn outdated_or_drained_task_is_stopped() {
     for is_drained in [false, true] {
         let mut world = world(1);
@@ -163,16 +181,25 @@ fn replacement_with_another_copy_of_the_volume_wins_once_it_has_a_node() {
 
 #[test]
 fn stop_is_final_while_a_manager_runs_an_earlier_release() {
-    let mut world = world(1);
-    let id = world.create_service("web", 1, image("v1"));
-    let task = started(&mut world, &id);
-    let manager = world.add_node();
-    world.change_node(&manager, |node| {
-        (node.spec.role, node.spec.availability) = (Role::Manager, Availability::Drain);
-        node.description.as_mut().unwrap().reads_format = 3;
-    });
-    hiccup(&mut world, &task, |_| {});
-    assert_stopped(&world, &task);
+    let add_manager = |world: &mut World| {
+        let manager = world.add_node();
+        world.change_node(&manager, |node| {
+            (node.spec.role, node.spec.availability) = (Role::Manager, Availability::Drain);
+            node.description.as_mut().unwrap().reads_format = 3;
+        });
+    };
+    for joins_meanwhile in [false, true] {
+        let mut world = world(1);
+        let id = world.create_service("web", 1, image("v1"));
+        let task = started(&mut world, &id);
+        if joins_meanwhile {
+            hiccup(&mut world, &task, add_manager);
+        } else {
+            add_manager(&mut world);
+            hiccup(&mut world, &task, |_| {});
+        }
+        assert_stopped(&world, &task);
+    }
 }
 
 #[test]

@@ -48,7 +48,11 @@ pub(crate) type NodeAssignments = BTreeMap<AssignmentId, Assignment>;
 /// routes also gets the TLS certificates and the users files (password lists for basic authentication).
 pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAssignments {
     let assigned = snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
-    let tasks: Vec<Arc<Task>> = assigned.map(Task::for_agent).collect();
+    let mut tasks: Vec<Arc<Task>> = assigned.cloned().collect();
+    // A manager of an earlier release may be the leader. It would never make a provisional stop final.
+    if tasks.iter().any(|t| t.is_stop_provisional()) && !snapshot.has_known_manager_before_format_4() {
+        tasks = tasks.iter().map(Task::for_agent).collect();
+    }
     // A task that is stopping no longer needs its payloads.
     let payloads = tasks.iter().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
     let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
@@ -322,12 +326,31 @@ mod tests {
     #[test]
     fn stop_reaches_the_node_only_when_it_is_final() {
         for (lost_at, expected) in [(Some(Timestamp(1)), TaskState::Running), (None, TaskState::Shutdown)] {
-            let failover = model::Failover { lost_at, kept_at_index: 0 };
+            let failover = model::Failover { lost_at, ..model::Failover::default() };
             let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
             tx.create(Task { node_id: Some(id(1)), desired: TaskState::Shutdown, failover, ..testing::task() });
             store.apply(1, &tx).unwrap();
             let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
             assert!(matches!(&sent[..], [Assignment::Task(task)] if task.desired == expected), "{sent:?}");
+        }
+    }
+
+    #[test]
+    fn provisional_stop_reaches_the_node_if_a_manager_runs_an_earlier_release() {
+        for (format, expected) in
+            [(Some(3), TaskState::Shutdown), (Some(4), TaskState::Running), (None, TaskState::Running)]
+        {
+            let failover = model::Failover { lost_at: Some(Timestamp(1)), ..model::Failover::default() };
+            let mut manager = testing::node("manager");
+            manager.spec.role = model::Role::Manager;
+            manager.description =
+                format.map(|reads_format| model::NodeDescription { reads_format, ..Default::default() });
+            let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+            tx.create(manager);
+            tx.create(Task { node_id: Some(id(1)), desired: TaskState::Shutdown, failover, ..testing::task() });
+            store.apply(1, &tx).unwrap();
+            let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
+            assert!(matches!(&sent[..], [Assignment::Task(task)] if task.desired == expected), "{format:?}: {sent:?}");
         }
     }
 

@@ -70,6 +70,7 @@ fn could_stay(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
         |other: &&Task| other.should_run() || task.failover.lost_at.is_some_and(|at| other.meta.created_at >= at);
     let suits = |node: &Node| node.spec.availability != Availability::Drain && task.spec.is_allowed_on(node);
     [before, after].iter().all(|state| state.service(&task.service_id).is_some_and(|service| is_plain(service)))
+        && !before.has_known_manager_before_format_4()
         && task.job_iteration.is_none()
         && !task.spec.has_local_volumes()
         && task.spec.placement.as_ref().is_none_or(|placement| placement.max_replicas == 0)

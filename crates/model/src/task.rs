@@ -88,6 +88,9 @@ pub struct Failover {
     /// discarded ones.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub kept_at_index: u64,
+    /// When a stop was last canceled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_at: Option<Timestamp>,
 }
 
 /// The service and cluster settings that a task inherits at creation, in addition to its spec.

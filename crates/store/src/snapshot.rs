@@ -92,6 +92,13 @@ impl Snapshot {
         self.nodes().find(|n| (n.manager.is_some() || n.spec.role == model::Role::Manager) && !n.supports_format_4())
     }
 
+    /// Returns true if a manager has reported a release that does not read format 4. A manager that is still joining
+    /// has not reported its release, and does not count.
+    pub fn has_known_manager_before_format_4(&self) -> bool {
+        let mut managers = self.nodes().filter(|n| n.manager.is_some() || n.spec.role == model::Role::Manager);
+        managers.any(|n| n.description.is_some() && !n.supports_format_4())
+    }
+
     /// Returns true if the state has fields of format 4 that must not be dropped: without them, a manager would delete
     /// data, restore other data than the user chose, call damaged backups healthy, or close a restricted port. The cost
     /// is linear in the number of tasks.

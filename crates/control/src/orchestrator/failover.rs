@@ -15,6 +15,8 @@ use store::Snapshot;
 /// How long a node that has returned gets to report the containers that ended while it was away. Without this delay, a
 /// task that did not survive a reboot would displace its replacement.
 const REPORT_TIME: Duration = Duration::from_secs(1);
+/// How late such a report can still arrive. A node whose engine is starting stays ready for up to a minute.
+const LATE_REPORT_TIME: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
@@ -43,6 +45,12 @@ pub(crate) fn returned_node<'a>(snapshot: &'a Snapshot, slot: &Slot) -> Option<&
     nodes.find(|node| node.status.state != NodeState::Down).map(|node| &node.id)
 }
 
+/// Returns true if an ended task may already have been dead when it was kept, which discarded its replacement.
+pub(crate) fn may_have_been_kept_dead(task: &Task) -> bool {
+    // `updated_at` comes from the leader's clock. The clock of a node that has just booted can be wrong.
+    task.failover.kept_at.is_some_and(|at| task.meta.updated_at.since(at) <= LATE_REPORT_TIME)
+}
+
 /// Cancels the provisional stops of the tasks that can be kept, and makes final those that can no longer be canceled.
 pub(crate) fn resolve(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     let lost = slots.values().flat_map(Slot::present).filter(|item| item.task.is_stop_provisional());
@@ -57,7 +65,8 @@ pub(crate) fn resolve(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             if item.task.id == id && verdict == Verdict::Keep {
                 let kept = item.edit();
                 kept.desired = kept.running_goal();
-                kept.failover = Failover { lost_at: None, kept_at_index: context.snapshot.index() };
+                kept.failover =
+                    Failover { lost_at: None, kept_at_index: context.snapshot.index(), kept_at: Some(context.now) };
             } else if item.task.id == id {
                 item.edit().failover.lost_at = None;
             } else if verdict == Verdict::Keep && replaces(item, &task) {
@@ -79,6 +88,7 @@ fn decide(context: &mut ServiceContext<'_>, slots: &Slots, key: &SlotKey, task: 
         && suits(context, node, task)
         && has_its_volumes(context, node, task)
         && fits_its_run(context, slots, key)
+        && !context.snapshot.has_known_manager_before_format_4()
     {
         Verdict::Keep
     } else {

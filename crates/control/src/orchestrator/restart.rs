@@ -120,7 +120,8 @@ pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
         RestartCondition::OnFailure | RestartCondition::Any => {}
     }
     let max_attempts = policy.max_attempts.unwrap_or(0);
-    if max_attempts == 0 || !newest.ended_on_its_own() {
+    // A task that died with its node is replaced, however late the node reports that.
+    if max_attempts == 0 || !newest.ended_on_its_own() || failover::may_have_been_kept_dead(&newest.task) {
         return true;
     }
     let window = policy.window.filter(|w| !w.is_zero());

@@ -1,7 +1,8 @@
 //! Sample objects for version 4 of the golden files. Version 4 added the records of anonymous volumes, forgotten copies,
-//! the details of volume operations, damage to the backup repository, and the load of slots in a scale-down.
+//! the details of volume operations, damage to the backup repository, the load of slots in a scale-down, provisional
+//! stops, the allowed sources of ports, and the start failures of nodes.
 
-use super::{id, service, task, volumes};
+use super::{id, node, service, task, volumes};
 use model::*;
 use swarmlite_store::{Object, Transaction};
 
@@ -9,10 +10,21 @@ pub(crate) fn objects() -> Vec<Object> {
     let names: AnonymousVolumes = [("/data".to_owned(), "a".repeat(64).parse().expect("a volume name"))].into();
     let mut task = Task { inherited_volumes: names.clone(), parked: Some(Parked::Asleep), ..task() };
     task.status.container.as_mut().expect("the sample has a container").anonymous_names = names;
+    task.failover = Failover { lost_at: Some(Timestamp(96)), kept_at_index: 7, kept_at: Some(Timestamp(95)) };
     let mut service = service();
+    let endpoint = service.spec.endpoint.as_mut().expect("the sample has ports");
+    endpoint.ports[0].allow_from = vec!["192.0.2.0/24".parse().expect("a subnet")];
     let step = ScalingStep { at: Timestamp(97), from: 3, to: 2, reason: "idle".into(), busy_slots: [(2, 1)].into() };
     service.progress.scaling.push(step);
-    volumes::objects_with_operation().into_iter().map(with_new_fields).chain([service.into(), task.into()]).collect()
+    let changed: [Object; 3] = [service.into(), task.into(), failing_node().into()];
+    volumes::objects_with_operation().into_iter().map(with_new_fields).chain(changed).collect()
+}
+
+fn failing_node() -> Node {
+    let mut failing = Node { id: id('w'), spec: NodeSpec::default(), manager: None, ..node() };
+    let report = StartFailures { cause: StartFault::Firewall, is_on_trial: true, services: vec![(id('s'), 4)] };
+    failing.description.as_mut().expect("the sample has a description").start_failures = Some(report);
+    failing
 }
 
 fn with_new_fields(object: Object) -> Object {
