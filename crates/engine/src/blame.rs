@@ -1,6 +1,6 @@
 //! Tells from the engine's error whether a container failed to start because of its host or its own settings.
 //!
-//! The engine reports nearly all of these errors with status 500, so only the text distinguishes them. The texts come
+//! The engine reports these errors with status 500 or 400, so only the text distinguishes them. The texts come
 //! from dockerd, containerd, runc and iptables.
 
 use crate::EngineError;
@@ -72,6 +72,12 @@ impl EngineError {
         let rule = RULES.iter().find(|(parts, _)| parts.iter().all(|part| text.contains(*part)));
         match (self, rule.map(|(_, blame)| *blame)) {
             (EngineError::Failed(_), blame) => blame.unwrap_or(Blame::Unknown),
+            // The engine reports a failed start as an invalid request if the runtime's error contains a text such as
+            // "no such file or directory" or "permission denied" (moby daemon/errors.go, `startInvalidConfigError`).
+            (
+                EngineError::Rejected(_),
+                Some(blame @ Blame::Host(StartFault::AppArmor | StartFault::Runtime | StartFault::Cgroups)),
+            ) => blame,
             // The other errors concern the request, except that the engine also uses them for its networks.
             (_, Some(blame @ Blame::Host(StartFault::NetworkDriver | StartFault::AddressPools))) => blame,
             _ => Blame::Container,
@@ -107,6 +113,28 @@ mod tests {
         let no_driver = EngineError::NotFound("plugin \"swarmlite\" not found".into());
         assert_eq!(no_driver.blame(), Blame::Host(StartFault::NetworkDriver));
         assert_eq!(blame("ttrpc: closed"), Blame::Unknown);
+    }
+
+    #[test]
+    fn faults_of_the_runtime_are_recognized_in_rejected_requests() {
+        let host = Blame::Host;
+        for (text, expected) in [
+            (
+                "OCI runtime create failed: exec: \"runc\": executable file not found in $PATH",
+                host(StartFault::Runtime),
+            ),
+            (
+                "apparmor failed to apply profile: write /proc/self/attr/exec: permission denied",
+                host(StartFault::AppArmor),
+            ),
+            (
+                "unable to apply cgroup configuration: mkdir /sys/fs/cgroup/a: permission denied",
+                host(StartFault::Cgroups),
+            ),
+            ("unable to start container process: exec: \"runc\": executable file not found in $PATH", Blame::Container),
+        ] {
+            assert_eq!(EngineError::Rejected(text.into()).blame(), expected, "{text}");
+        }
     }
 
     #[test]
