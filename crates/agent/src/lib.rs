@@ -30,6 +30,7 @@ mod assignment;
 mod assignment_set;
 mod attach;
 mod attachable;
+mod call_log;
 mod connector;
 mod disk;
 mod exec;

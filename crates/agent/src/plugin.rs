@@ -7,6 +7,7 @@
 pub(crate) mod step;
 
 use crate::AgentContext;
+use crate::call_log::CallLog;
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, PluginClaim};
 use crate::runner::TaskDirective;
@@ -43,6 +44,7 @@ pub(crate) struct PluginRunner {
     /// The action that failed last, and how often it has failed in a row. A successful `Inspect` between two attempts
     /// does not reset the count.
     failing: Option<(Action, FailureCounts)>,
+    call_log: CallLog<Action>,
 }
 
 // === impl PluginLocks ===
@@ -78,6 +80,7 @@ impl PluginRunner {
             observed: ObservedPlugin::Unknown,
             prepared: false,
             failing: None,
+            call_log: CallLog::new(),
         }
     }
 
@@ -99,13 +102,16 @@ impl PluginRunner {
                     return;
                 }
                 NextStep::Do(action) => match self.act(&directive.task, spec, &name, action).await {
-                    Ok(()) => self.failing = self.failing.filter(|(failed, _)| *failed != action),
+                    Ok(()) => {
+                        self.failing = self.failing.filter(|(failed, _)| *failed != action);
+                        self.call_log.succeeded(&directive.task.id, action);
+                    }
                     Err(error) => {
                         let before = self.failing.filter(|(failed, _)| *failed == action);
                         let mut failures = before.map(|(_, failures)| failures).unwrap_or_default();
                         let attempts = failures.add(&error);
                         self.failing = Some((action, failures));
-                        tracing::info!(task = %directive.task.id, ?action, attempts, "engine call failed: {error}");
+                        self.call_log.failed(&directive.task.id, action, &error);
                         let outcome = step::on_error(self.view(&directive, spec), action, &error, attempts, self.now());
                         self.handle_failure(&directive.task, outcome).await;
                     }

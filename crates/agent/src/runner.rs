@@ -12,6 +12,7 @@ mod start;
 mod volumes;
 
 use crate::AgentContext;
+use crate::call_log::CallLog;
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::names;
 use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedContainer, StepInput, TaskGoal};
@@ -69,6 +70,7 @@ pub(crate) struct Runner {
     pub(crate) readiness: Readiness,
     /// Consecutive failures of the current action.
     pub(crate) failures: FailureCounts,
+    pub(crate) call_log: CallLog<Action>,
     pub(crate) files: FileState,
     /// Whether the container may still mount the API socket of a previous daemon process.
     pub(crate) has_stale_socket: bool,
@@ -108,6 +110,7 @@ impl Runner {
             exit_tracker,
             readiness,
             failures,
+            call_log: CallLog::new(),
             files,
             has_stale_socket: may_have_container,
             attempts: StartAttempts::default(),
@@ -129,7 +132,10 @@ impl Runner {
                     self.set_status(&directive, self.with_listeners(&directive, status).await).await
                 }
                 NextStep::Do(Action::Wait) => match self.refresh_mounts(&directive).await {
-                    Ok(()) => self.wait_and_report_listeners(&directive).await,
+                    Ok(()) => {
+                        self.call_log.succeeded(&directive.task.id, Action::Wait);
+                        self.wait_and_report_listeners(&directive).await;
+                    }
                     Err(error) => {
                         // The refresh may have failed because it sent a signal to a container that has exited. Inspect
                         // the container again.
@@ -147,7 +153,10 @@ impl Runner {
                     return;
                 }
                 NextStep::Do(action) => match self.act(&directive, action).await {
-                    Ok(()) => self.failures = FailureCounts::default(),
+                    Ok(()) => {
+                        self.failures = FailureCounts::default();
+                        self.call_log.succeeded(&directive.task.id, action);
+                    }
                     Err(error) => self.handle_failure(&directive, action, error).await,
                 },
             }
@@ -403,7 +412,7 @@ impl Runner {
 
     async fn handle_failure(&mut self, directive: &TaskDirective, action: Action, error: EngineError) {
         let attempts = self.failures.add(&error);
-        tracing::info!(task = %directive.task.id, ?action, attempts, "engine call failed: {error}");
+        self.call_log.failed(&directive.task.id, action, &error);
         match step::on_error(self.step_input(directive), action, &error, attempts, self.now()) {
             ErrorOutcome::SetStatus(mut status) => {
                 if let Some(fault) = self.record_failure(&directive.task, &error) {

@@ -17,6 +17,7 @@
 use crate::adaptive_clock::AdaptiveInstant;
 use crate::config::RaftConfig;
 use parking_lot::Mutex;
+use seams::RetryLog;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ struct Leadership {
     confirmed: AdaptiveInstant,
     /// During a pause: the members that have asked for a pre-vote since the pause began. `None` at other times.
     candidates: Option<BTreeSet<u64>>,
+    /// The pauses since the last confirmation by a majority.
+    pause_log: RetryLog,
 }
 
 /// The error for an append that is held back.
@@ -78,13 +81,21 @@ impl CheckQuorum {
         let mut leadership = self.leadership.lock();
         leadership.take_if(|known| Some(known.term) != term);
         let Some(term) = term else { return false };
-        let leadership = leadership.get_or_insert(Leadership { term, confirmed: now, candidates: None });
+        let first = Leadership { term, confirmed: now, candidates: None, pause_log: RetryLog::default() };
+        let leadership = leadership.get_or_insert(first);
         leadership.confirmed = confirmed.unwrap_or(leadership.confirmed);
         let leases = (now - leadership.confirmed).as_nanos() / self.lease.as_nanos().max(1);
         let after_grace = leases.checked_sub(GRACE_LEASES.into());
         let pauses = after_grace.is_some_and(|n| n % u128::from(PAUSE_LEASES + PROBE_LEASES) < PAUSE_LEASES.into());
         if pauses && leadership.candidates.is_none() {
-            tracing::warn!(term, "the leader lost quorum; pausing Raft heartbeats to allow an election");
+            let message = "the leader lost quorum; pausing Raft heartbeats to allow an election";
+            if let Some(line) = leadership.pause_log.failed(message) {
+                tracing::warn!(term, "{line}");
+            }
+        } else if after_grace.is_none()
+            && let Some(outage) = leadership.pause_log.succeeded()
+        {
+            tracing::info!(term, "the leader regained quorum {outage}");
         }
         leadership.candidates = pauses.then(|| leadership.candidates.take().unwrap_or_default());
         pauses
@@ -144,6 +155,21 @@ mod tests {
             assert!(!check.update(now, term, confirmed), "{term:?}");
             assert!(check.allows(1, 2, Lane::Heartbeat).is_ok(), "{term:?}");
         }
+    }
+
+    #[test]
+    fn repeated_pauses_are_one_outage_until_a_majority_responds() {
+        let outage_after = |confirmed| {
+            let check = CheckQuorum::new(&RaftConfig::default());
+            for n in 0..18 {
+                check.update(after(n), Some(1), Some(after(0)));
+            }
+            check.update(after(18), Some(1), Some(after(confirmed)));
+            let mut leadership = check.leadership.lock();
+            leadership.as_mut().unwrap().pause_log.succeeded()
+        };
+        assert!(outage_after(0).unwrap().starts_with("after 3 failed attempts"));
+        assert_eq!(outage_after(18), None);
     }
 
     #[test]
