@@ -67,7 +67,7 @@ pub enum RenewalReason {
     NotYetValid,
     /// The certificate's validity starts far in the future. The clocks may have jumped back since it was issued, for
     /// example after a power failure. A new certificate would then be dated in the past, and would expire as soon as
-    /// the clocks are corrected. This renewal is therefore delayed, and only managers make it.
+    /// the clocks are corrected. This renewal is therefore delayed, and only a swarm's only node makes it.
     FarInFuture,
 }
 

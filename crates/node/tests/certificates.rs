@@ -343,6 +343,32 @@ async fn swarm_survives_correction_of_a_fast_clock() {
 
 // Promise: cert-clocks
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn swarm_works_after_a_boot_in_the_past_and_after_the_correction() {
+    let clock = OffsetClock::default();
+    clock.set_offset(200 * DAY);
+    let mut hosts = cluster(1, 1, &clock, 90 * DAY).await;
+    let issued: Vec<_> = hosts.iter().map(|host| host.identity().validity()).collect();
+    for host in &mut hosts {
+        host.halt().await;
+    }
+    clock.set_offset(Duration::ZERO);
+    for host in &mut hosts {
+        host.boot().await;
+    }
+    for (name, offset) in [("past", Duration::ZERO), ("present", 200 * DAY)] {
+        clock.set_offset(offset);
+        until("a leader", async || hosts[0].node().store().ok()?.current().await.ok()).await;
+        let id = try_create(&*hosts[0].store(), name, 2).await.expect("a service");
+        until_running(&hosts[0], &id, 2).await;
+    }
+    assert_eq!(hosts.iter().map(|host| host.identity().validity()).collect::<Vec<_>>(), issued);
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}
+
+// Promise: cert-clocks
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_reports_clock_skew() {
     let clock = OffsetClock::default();
     clock.set_offset(1000 * DAY);

@@ -66,7 +66,11 @@ impl Member {
     async fn check_certificate(self: &Arc<Self>, session_info: &SessionInfo, state: &mut RenewalState) -> Duration {
         self.update_trust(session_info, state).await;
         let (now, desired) = (self.context.env.clock.unix_now(), desired(session_info));
-        let Some(trigger) = state.renewal.reason(&self.identity(), &desired, now) else {
+        // If the clock is in the past, the new certificate is expired for every node with a correct clock. Several
+        // managers with such certificates could not elect a leader to replace them.
+        let is_alone = || self.manager().is_some_and(|manager| manager.client.local().nodes().len() == 1);
+        let trigger = state.renewal.reason(&self.identity(), &desired, now);
+        let Some(trigger) = trigger.filter(|reason| *reason != RenewalReason::FarInFuture || is_alone()) else {
             return state.renewal.next_check(now);
         };
         let wait = state.renewal.delay_for(trigger, &*self.context.env.rand);

@@ -267,6 +267,7 @@ mod tests {
             data_path_addr: None,
             advertise_interface: None,
             interface_addr: None,
+            former_addr: None,
             managers: vec![crate::storage::state::KnownManager { node_id, addr }],
             gossip_keys: Vec::new(),
             raft_ticks: Default::default(),

@@ -87,7 +87,12 @@ impl Node {
             membership.with_current_addrs(role, &self.inner.config.listen_addr, interfaces).with_interface(interfaces);
         let pairs = [(membership.advertise_addr, next.advertise_addr), (membership.listen_addr, next.listen_addr)];
         if let Some((old, new)) = pairs.into_iter().find(|(old, new)| old != new) {
-            tracing::warn!("this host no longer has the address {}: using {} instead", old.ip(), new.ip());
+            let (old, new) = (old.ip(), new.ip());
+            if membership.former_addr == Some(new) {
+                tracing::warn!("this host has the address {new} again: using it instead of {old}");
+            } else {
+                tracing::warn!("this host no longer has the address {old}: using {new} instead");
+            }
         }
         let has_changed = next != *membership;
         *membership = next;

@@ -140,6 +140,7 @@ pub async fn restore(
         data_path_addr: None,
         advertise_interface: None,
         interface_addr: None,
+        former_addr: None,
         managers: Vec::new(),
         gossip_keys: Vec::new(),
         raft_ticks: Default::default(),

@@ -229,6 +229,7 @@ impl ForceNewIntent {
         membership.raft_id = self.raft_id;
         membership.listen_addr = self.listen_addr;
         membership.advertise_addr = self.advertise_addr;
+        membership.former_addr = None;
         membership.managers = vec![KnownManager { node_id: new_manager.node_id, addr: self.advertise_addr }];
         if let Some(cluster) = state.cluster() {
             membership.gossip_keys.clone_from(&cluster.gossip_keys);

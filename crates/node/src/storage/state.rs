@@ -46,6 +46,10 @@ pub struct Membership {
     /// `--force-new-cluster` has set one that the host does not have, such as a NAT router's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface_addr: Option<IpAddr>,
+    /// The address that the node last had to give up. The node returns to it if it reappears, because its replacement
+    /// may be a floating address that merely was on the interface while DHCP was late.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_addr: Option<IpAddr>,
     /// The last known managers.
     pub managers: Vec<KnownManager>,
     /// The last known gossip keys.
@@ -240,7 +244,12 @@ impl Membership {
     ) -> Membership {
         let found = |known, interface: Option<&str>| addr::replacement_addr(known, interface?, interfaces);
         let (old, mut next) = (self.advertise_addr, self.clone());
-        if let Some(new) = found(old, self.interface_without_addr(role, interfaces)) {
+        let is_back = |ip: &IpAddr| {
+            addr::interface_of(*ip, interfaces).is_some_and(|name| self.advertise_interface == Some(name))
+        };
+        let returned = self.former_addr.filter(is_back).map(|ip| SocketAddr::new(ip, old.port()));
+        if let Some(new) = returned.or_else(|| found(old, self.interface_without_addr(role, interfaces))) {
+            next.former_addr = returned.is_none().then_some(old.ip());
             let follow = |ip: IpAddr| if ip == old.ip() { new.ip() } else { ip };
             next.advertise_addr = new;
             next.listen_addr.set_ip(follow(self.listen_addr.ip()));
@@ -294,7 +303,7 @@ mod tests {
 
     impl Interfaces for Eth0 {
         fn addresses(&self) -> Vec<(String, IpAddr)> {
-            vec![("eth0".into(), self.0.parse().unwrap())]
+            self.0.split(' ').map(|ip| ("eth0".into(), ip.parse().unwrap())).collect()
         }
     }
 
@@ -316,6 +325,7 @@ mod tests {
                 data_path_addr: Some(addr.ip()),
                 advertise_interface: None,
                 interface_addr: None,
+                former_addr: None,
                 managers: vec![KnownManager { node_id: node_id.clone(), addr }],
                 gossip_keys: Vec::new(),
                 raft_ticks: RaftTicks::default(),
@@ -324,7 +334,12 @@ mod tests {
         let (before, after) = (Eth0("10.0.0.5"), Eth0("10.0.0.6"));
         let moved = |known: &Membership, role| known.with_current_addrs(role, "", &after).with_interface(&after);
         let local = at("10.0.0.5:2377").with_interface(&before);
-        assert_eq!(moved(&local, Role::Manager), at("10.0.0.6:2377").with_interface(&after));
+        let replaced = moved(&local, Role::Manager);
+        let expected = Membership { former_addr: "10.0.0.5".parse().ok(), ..at("10.0.0.6:2377") };
+        assert_eq!(replaced, expected.with_interface(&after));
+        let both = Eth0("10.0.0.6 10.0.0.5");
+        assert_eq!(replaced.with_current_addrs(Role::Manager, "", &both).with_interface(&both), local, "it is back");
+        assert_eq!(local.with_current_addrs(Role::Manager, "", &both), local);
         assert_eq!(local.with_current_addrs(Role::Manager, "", &Eth0("169.254.7.7")), local, "DHCP is late");
 
         let nat = at("203.0.113.9:2377").with_interface(&before);
