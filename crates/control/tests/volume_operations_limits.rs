@@ -247,6 +247,17 @@ async fn backup_from_the_future_does_not_displace_later_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn clock_jump_does_not_time_out_a_move() {
+    let swarm = database(&[]).await;
+    swarm.state().delays.insert("receive", MINUTE);
+    let id = move_to(&swarm, "b").await;
+    swarm.reach(&id, Copying).await;
+    swarm.set_clock_ahead(MINUTE * 60 * 48);
+    assert_eq!(swarm.finish(&id).await, Succeeded);
+    swarm.assert_intact("db", "rows", &node("b"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn clock_jump_restarts_the_delay_of_an_automatic_restore() {
     let labels = [(OnNodeLoss::LABEL, "restore"), ("swarmlite.volume.restore-after", "10m")];
     let swarm = database(&labels).await;

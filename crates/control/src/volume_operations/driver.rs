@@ -209,12 +209,23 @@ impl Driver {
     async fn run_operation(&self, id: VolumeOperationId) -> Result<VolumeOperationId, Stopped> {
         let mut changed = self.progress_possible.subscribe();
         let mut failures = 0;
+        let mut clock = ClockReading { at: Instant::now(), now: self.now(), set_at: None };
         loop {
             let snapshot = self.client.local();
             let Some(operation) = snapshot.volume_operation(&id).filter(|o| o.phase != OperationPhase::Finished) else {
                 return Ok(id);
             };
-            match advance::next_step(&snapshot, operation, self.now()) {
+            let (now, clock_set_at) = clock.advance(self.now());
+            // The phase's duration is unknown after a jump of the clock, so its time limit starts again.
+            if clock_set_at.is_some() {
+                let mut transaction = Transaction::new(now);
+                transaction.update(VolumeOperation { phase_since: now, ..operation.as_ref().clone() });
+                if self.propose(transaction, &mut failures).await? {
+                    clock.set_at = None;
+                }
+                continue;
+            }
+            match advance::next_step(&snapshot, operation, now) {
                 Step::Commit(transaction) => _ = self.propose(transaction, &mut failures).await?,
                 Step::Wait(until) => self.wait(&mut changed, Some(until)).await,
                 Step::Run => self.run_phase(&snapshot, operation, &mut changed).await?,
