@@ -52,6 +52,16 @@ pub(crate) fn messages_of(
     messages
 }
 
+#[test]
+fn node_that_went_down_by_a_fast_clock_raises_its_alert() {
+    let mut world = world(1);
+    let node = world.node_ids().remove(0);
+    world.node_down(&node);
+    let future = world.now.plus(Duration::from_hours(48));
+    world.change_node(&node, |node| node.status.since = future);
+    assert_eq!(messages(&mut world, 120), ["+node-down"]);
+}
+
 // Promise: alert-grouping
 #[test]
 fn outage_and_recovery_each_send_one_message() {

@@ -23,7 +23,7 @@ const CERTIFICATE_CRITICAL_VALIDITY: Duration = Duration::from_secs(7 * 24 * 360
 /// Returns the problems that the stored state shows. Several can have the same alert key. `delay` is the swarm's
 /// setting for how long a problem must last before its alert fires.
 pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
-    let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay)).collect();
+    let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay, now)).collect();
     all.extend(quorum(snapshot, managers, delay));
     all.extend(capacity(snapshot, delay));
     all.extend(cluster::conditions(snapshot, managers, delay, now));
@@ -53,7 +53,7 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
     all
 }
 
-fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {
+fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration, now: Timestamp) -> Option<Condition> {
     let name = node_name(snapshot, &node.id);
     if node.status.state == NodeState::Ready {
         let summary = node.is_disk_full().then(|| format!("the disk of node {name} is nearly full"))?;
@@ -68,7 +68,9 @@ fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Conditio
         "" => format!("node {name} is down{advice}"),
         reason => format!("node {name} is down: {reason}{advice}"),
     };
-    Some(Condition { since: Some(down_since(node)), ..Condition::new(AlertKind::NodeDown.key(name), summary, delay) })
+    // A clock that was ahead must not postpone the alert. Without a start time, the leader measures the delay itself.
+    let since = Some(down_since(node)).filter(|since| since.since(now) <= delay);
+    Some(Condition { since, ..Condition::new(AlertKind::NodeDown.key(name), summary, delay) })
 }
 
 fn quorum(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<Condition> {

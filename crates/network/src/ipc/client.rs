@@ -25,6 +25,9 @@ const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the service manager gets to restart the data path before the daemon starts it.
 const SUPERVISOR_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// The grace period after a replacement, when a restart is certain and the daemon answers DNS queries meanwhile. If the
+/// daemon started the process first, it would run outside its own unit until the next boot.
+const REPLACEMENT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The delay between two attempts to start the data path. An attempt may have to be repeated, because a new process
 /// exits if the previous one is still running.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
@@ -94,7 +97,7 @@ impl DataPathLauncher {
         allocator: Arc<dyn AddressAllocator>,
         tasks: &Tasks,
     ) -> Result<DataPathConnection, String> {
-        let handshake = self.connect_or_start(false).await?;
+        let handshake = self.connect_or_start(false, false).await?;
         let (state, last_error) = (watch::Sender::default(), watch::Sender::new(None));
         let connection = DataPathConnection { state: state.subscribe(), last_error: last_error.subscribe() };
         let client =
@@ -119,9 +122,10 @@ impl DataPathLauncher {
     }
 
     /// Connects to the data path, and starts it if needed. A service manager gets the first chance to start it.
-    async fn connect_or_start(&self, is_supervised: bool) -> Result<Handshake, String> {
+    async fn connect_or_start(&self, is_supervised: bool, is_replaced: bool) -> Result<Handshake, String> {
         let since = Instant::now();
-        let (mut start_at, mut is_started) = (since + SUPERVISOR_GRACE_PERIOD, false);
+        let grace = if is_supervised && is_replaced { REPLACEMENT_GRACE_PERIOD } else { SUPERVISOR_GRACE_PERIOD };
+        let (mut start_at, mut is_started) = (since + grace, false);
         loop {
             let reason = match timeout(WELCOME_TIMEOUT, read_welcome(&self.socket)).await {
                 Ok(Ok((_, Welcome { unavailable: Some(reason), .. }))) => return Err(reason),
@@ -207,7 +211,7 @@ impl DataPathClient {
             // keep replacing each other's data path forever.
             may_be_replaced = false;
             handshake = loop {
-                match self.launcher.connect_or_start(welcome.is_supervised).await {
+                match self.launcher.connect_or_start(welcome.is_supervised, replaces).await {
                     Ok(handshake) => break handshake,
                     Err(reason) => {
                         tracing::warn!(why = reason, "the network data path process is unavailable; retrying");
@@ -317,5 +321,26 @@ async fn wait_until_synced(is_synced: &mut watch::Receiver<bool>) {
     if is_synced.wait_for(|is_synced| *is_synced).await.is_err() {
         // The daemon is stopping and will never sync.
         std::future::pending().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn service_manager_gets_time_to_restart_a_replaced_process() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let launcher = DataPathLauncher {
+            socket: dir.path().join("missing"),
+            start: Box::new(|| Err(ErrorKind::NotFound.into())),
+            stand_in: Box::new(|_| Box::pin(async { Ok(()) })),
+        };
+        for (is_supervised, is_replaced, seconds) in [(true, true, 10), (true, false, 0), (false, true, 0)] {
+            let since = Instant::now();
+            let error = launcher.connect_or_start(is_supervised, is_replaced).await.err().unwrap();
+            assert!(error.starts_with("failed to run `swarmlite data-path`"), "{error}");
+            assert_eq!(since.elapsed().as_secs(), seconds);
+        }
     }
 }
