@@ -214,6 +214,34 @@ fn udp_flows_follow_port_changes() {
     assert!(allows(&closed, tcp, "10.0.0.5:80"), "a connection continues while its container exists");
 }
 
+// Promise: network-allow-from
+#[test]
+fn restriction_covers_every_connection_to_its_port() {
+    let mut desired = no_networks();
+    let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");
+    put_service(&mut desired, &ingress, 1, "db", "10.0.0.2");
+    publish(&mut desired, &ingress, 1, 8080);
+    let record = (ingress.clone(), id(1));
+    let host_port = model::PortConfig { mode: model::PublishMode::Host, ..desired.services[&record].ports[0].clone() };
+    // The port has no backend in the first case, and moves to another address in the second.
+    for (is_ready, host_ips) in [(false, Vec::new()), (true, vec![address("192.0.2.2")])] {
+        put_container(&mut desired, &ingress, (1, 1), "db.1", "10.0.0.5", is_ready);
+        let (open, mut restricted) = (mesh_rules(&desired, []), desired.clone());
+        let port = &mut Arc::make_mut(restricted.services.get_mut(&record).unwrap()).ports[0];
+        (port.allow_from, port.host_ips) = (vec!["203.0.113.0/24".parse().unwrap()], host_ips);
+        let now = mesh_rules(&restricted, []);
+        assert!(now.forbids_more_than(&open) && !now.forbids_more_than(&now));
+        let allows = |client: &str| {
+            let [from, to, at] = [client, "192.0.2.1:8080", "10.0.0.5:80"].map(|end| end.parse().unwrap());
+            now.allows(Some(&open), &Flow { protocol: 6, source: from, destination: to, backend: at, has_reply: true })
+        };
+        assert!(allows("203.0.113.9:40000") && !allows("192.0.2.9:40000"));
+
+        let with_old_task = mesh_rules(&restricted, [("10.0.0.9".parse().unwrap(), vec![host_port.clone()])]);
+        assert!(with_old_task.full_script().as_str().contains("tcp_8080 jump tcp_8080_sources\n"));
+    }
+}
+
 /// Builds a desired state with `services` services, each with `ports` ports and `tasks` ready tasks.
 fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_network::DesiredNetworks {
     let mut desired = no_networks();

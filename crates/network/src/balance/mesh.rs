@@ -5,7 +5,7 @@
 //! and sends the packet through the mesh's tunnel. The container's node records the forwarding node in the connection
 //! mark, and routes replies back to the forwarding node.
 
-use super::ports::{Backends, PortTable, Upstream};
+use super::ports::{Backends, PortTable, Restrictions, Upstream};
 use super::script::{NftScript, elements, nat_chains};
 use super::{Flow, Rules, isolation, protocol_number};
 use crate::DesiredNetworks;
@@ -56,6 +56,8 @@ pub struct Mesh {
     is_used: bool,
     /// The backends of each port. A port without backends is closed, like one that is not published.
     ports: PortTable,
+    /// The sources that may use each restricted port.
+    restrictions: Arc<Restrictions>,
     /// All containers on the ingress network, and whether each is ready.
     containers: Arc<BTreeMap<Ipv4Addr, bool>>,
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
@@ -129,9 +131,10 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
             }
         }
     }
+    let restrictions = Restrictions::of(desired.services_on(&network.id).flat_map(|service| &service.ports));
     // Host-mode ports are added first, so that they take precedence.
     for (address, ports) in own_ports {
-        rules.ports.add(&ports, Backends { active: [address].into(), standby: Vec::new() });
+        rules.ports.add(&ports, Backends { active: [address].into(), standby: Vec::new() }, &restrictions);
     }
     for service in desired.services_on(&network.id) {
         let mut all = ready.remove(&service.service).unwrap_or_default();
@@ -141,12 +144,13 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
             all.iter().filter(move |(_, is_here)| (*is_here || !only_here) == is_active).map(|(address, _)| *address)
         };
         let backends = Backends { active: addresses(true).collect(), standby: addresses(false).collect() };
-        rules.ports.add(service.ports.iter().filter(|port| port.mode == PublishMode::Ingress), backends);
+        rules.ports.add(service.ports.iter().filter(|port| port.mode == PublishMode::Ingress), backends, &restrictions);
     }
     if rules.ports.ports().next().is_none() && !has_own && !desired.uses_ingress(&network.id) {
         return Mesh::default();
     }
     rules.is_used = true;
+    rules.restrictions = Arc::new(restrictions);
     let others = desired.networks.values().filter(|network| !network.spec.ingress).flat_map(|network| &network.subnets);
     rules.networks =
         outermost(others.filter_map(|s| if let IpNet::V4(v4) = s.subnet { Some(v4.trunc()) } else { None }));
@@ -200,6 +204,11 @@ impl Mesh {
                 .ipv6_addresses(port)
                 .filter_map(move |address| Some((listener(address), self.ports.upstream(port)?)))
         })
+    }
+
+    /// Returns the sources that may use each restricted port.
+    pub(crate) fn restrictions(&self) -> &Restrictions {
+        &self.restrictions
     }
 
     /// Returns the container addresses and ports behind a published port.
@@ -367,7 +376,9 @@ impl Rules for Mesh {
     /// keeps its destination until its conntrack entry is deleted. The entry therefore becomes stale when the port
     /// opens or gets different backends. Also returns true if a port is restricted to different sources.
     fn forbids_more_than(&self, previous: &Mesh) -> bool {
-        if self.ports.invalidates_udp_flows(&previous.ports) || self.ports.has_new_restrictions(&previous.ports) {
+        if self.ports.invalidates_udp_flows(&previous.ports)
+            || self.restrictions.may_exclude_more_than(&previous.restrictions)
+        {
             return true;
         }
         previous
@@ -389,9 +400,9 @@ impl Rules for Mesh {
             let is_relayed = self.containers.contains_key(to.ip());
             return flow.has_reply || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
         }
-        let is_excluded = |protocol: Protocol| self.ports.excludes((protocol, to.port()), flow.source.ip());
+        let is_excluded = |protocol: Protocol| self.restrictions.excludes((protocol, to.port()), flow.source.ip());
         match (self.containers.contains_key(at.ip()), before) {
-            (true, _) if is_published && protocol.is_some_and(is_excluded) => false,
+            (true, _) if protocol.is_some_and(is_excluded) => false,
             (true, _) if flow.is_established() => true,
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),

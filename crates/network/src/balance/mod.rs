@@ -23,7 +23,7 @@ pub use mesh::{MESH_LINK, MESH_TABLE, Mesh, mesh_rules, node_sources};
 pub use namespace::{Namespace, NamespaceError};
 pub(crate) use netlink::ChangeListener;
 pub use netlink::Family;
-pub(crate) use ports::Upstream;
+pub(crate) use ports::{Restrictions, Upstream};
 pub use script::NftScript;
 pub use tunnel_filter::{TunnelFilter, tunnel_filter};
 pub use vip::{DnsRedirect, VipRules, vip_rules};

@@ -40,8 +40,13 @@ pub(crate) struct Upstream {
 }
 
 /// The source addresses that may use a port. Empty means all.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sources(Arc<[IpNet]>);
+
+/// The sources of each restricted port. A port without backends is included, because it can still have connections to
+/// containers that are not ready.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Restrictions(BTreeMap<Port, Sources>);
 
 /// The published ports that have at least one backend.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -90,6 +95,25 @@ impl Sources {
     }
 }
 
+// === impl Restrictions ===
+
+impl Restrictions {
+    pub(super) fn of<'a>(ports: impl Iterator<Item = &'a PortConfig>) -> Restrictions {
+        let entry = |port: &PortConfig| Some((port.fixed()?, Sources(port.allow_from.as_slice().into())));
+        Restrictions(ports.filter(|port| !port.allow_from.is_empty()).filter_map(entry).collect())
+    }
+
+    /// Whether the port is restricted to sources other than this client.
+    pub(crate) fn excludes(&self, port: Port, client: IpAddr) -> bool {
+        self.0.get(&port).is_some_and(|sources| !sources.allows(client))
+    }
+
+    /// Whether a port may exclude a client that it did not exclude before.
+    pub(super) fn may_exclude_more_than(&self, previous: &Restrictions) -> bool {
+        self.0.iter().any(|(port, sources)| previous.0.get(port) != Some(sources))
+    }
+}
+
 // === impl Entry ===
 
 impl Entry {
@@ -113,7 +137,14 @@ impl Entry {
 
 impl PortTable {
     /// Adds the ports of one service or container. A port that is already in the table keeps its backends.
-    pub(super) fn add<'a>(&mut self, ports: impl IntoIterator<Item = &'a PortConfig>, backends: Backends) {
+    ///
+    /// `restrictions` also apply to a host-mode port, which an old task keeps while its service moves to ingress mode.
+    pub(super) fn add<'a>(
+        &mut self,
+        ports: impl IntoIterator<Item = &'a PortConfig>,
+        backends: Backends,
+        restrictions: &Restrictions,
+    ) {
         if backends.active.is_empty() {
             return;
         }
@@ -122,11 +153,11 @@ impl PortTable {
         let shares_chains = ports.len().max(backends.active.len()) > MAX_PLAIN_RULES;
         let (backends, mut lowest) = (Arc::new(backends), BTreeMap::new());
         for (key, port) in ports {
-            let sources = port.allow_from.as_slice();
+            let sources = restrictions.0.get(&key);
             let chain = if shares_chains { *lowest.entry((port.protocol, sources)).or_insert(key) } else { key };
             let new = || Chain {
                 backends: Arc::clone(&backends),
-                sources: Sources(sources.into()),
+                sources: sources.cloned().unwrap_or_default(),
                 targets: BTreeMap::new(),
             };
             self.chains.entry(chain).or_insert_with(new).targets.insert(port.published_port, port.target_port);
@@ -141,7 +172,7 @@ impl PortTable {
     /// Returns the containers that receive a port's new connections.
     pub(super) fn upstream(&self, port: Port) -> Option<Upstream> {
         let entry = self.ports.get(&port)?;
-        let sources = self.sources(port)?.clone();
+        let sources = self.chains[&entry.chain].sources.clone();
         Some(Upstream { addresses: Arc::clone(&self.backends(entry).active), port: entry.target, sources })
     }
 
@@ -152,22 +183,6 @@ impl PortTable {
 
     fn backends(&self, entry: &Entry) -> &Backends {
         &self.chains[&entry.chain].backends
-    }
-
-    fn sources(&self, port: Port) -> Option<&Sources> {
-        self.ports.get(&port).map(|entry| &self.chains[&entry.chain].sources)
-    }
-
-    /// Whether the port is restricted to sources other than this client.
-    pub(super) fn excludes(&self, port: Port, client: IpAddr) -> bool {
-        self.sources(port).is_some_and(|sources| !sources.allows(client))
-    }
-
-    /// Whether a port may exclude a client that it did not exclude before.
-    pub(super) fn has_new_restrictions(&self, previous: &PortTable) -> bool {
-        self.ports().any(|port| {
-            self.sources(port).is_some_and(|sources| sources.is_restricted() && previous.sources(port) != Some(sources))
-        })
     }
 
     /// Whether the rules translate connections to this address and port.

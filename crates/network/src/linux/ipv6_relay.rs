@@ -4,7 +4,7 @@
 mod tcp;
 mod udp;
 
-use crate::balance::Upstream;
+use crate::balance::{Restrictions, Upstream};
 use model::Protocol;
 use seams::Tasks;
 use socket2::{Domain, Socket, Type};
@@ -31,6 +31,8 @@ pub(super) struct Ipv6Relay {
     connections: ConnectionLimiter,
     flows: ConnectionLimiter,
     listeners: BTreeMap<(Protocol, SocketAddrV6), Listener>,
+    /// Separate from the listeners, because a TCP connection outlives its listener.
+    restrictions: watch::Sender<Restrictions>,
 }
 
 struct Listener {
@@ -41,6 +43,8 @@ struct Listener {
 /// Round-robin selection among a port's current backends.
 struct BackendSelector {
     upstream: watch::Receiver<Upstream>,
+    restrictions: watch::Receiver<Restrictions>,
+    port: (Protocol, u16),
     turn: usize,
 }
 
@@ -50,17 +54,20 @@ impl Ipv6Relay {
     /// Creates a relay without listeners.
     pub(super) fn new(tasks: Tasks) -> Ipv6Relay {
         let slots = || ConnectionLimiter::new(MAX_CLIENTS.0, MAX_CLIENTS.1);
-        Ipv6Relay { tasks, connections: slots(), flows: slots(), listeners: BTreeMap::new() }
+        let restrictions = watch::Sender::new(Restrictions::default());
+        Ipv6Relay { tasks, connections: slots(), flows: slots(), listeners: BTreeMap::new(), restrictions }
     }
 
     /// Opens and closes listeners to match `desired`. A listener stays open while its backends change, and established
     /// TCP connections continue unless the port no longer allows their client.
-    pub(super) async fn update(&mut self, mut desired: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
-        for (key, listener) in &self.listeners {
-            // Each change wakes all connections of the listener.
-            if let Some(new) = desired.get(key).filter(|new| **new != *listener.upstream.borrow()) {
-                listener.upstream.send_replace(new.clone());
-            }
+    pub(super) async fn update(
+        &mut self,
+        mut desired: BTreeMap<(Protocol, SocketAddrV6), Upstream>,
+        restrictions: &Restrictions,
+    ) {
+        // Each change wakes all connections.
+        if *self.restrictions.borrow() != *restrictions {
+            self.restrictions.send_replace(restrictions.clone());
         }
         // Without a listener, a client with both address families is refused and falls back to IPv4.
         desired.retain(|_, upstream| upstream.sources.allows_ipv6());
@@ -71,7 +78,8 @@ impl Ipv6Relay {
             let _ = listener.task.await;
         }
         for ((protocol, at), upstream) in desired {
-            if self.listeners.contains_key(&(protocol, at)) {
+            if let Some(listener) = self.listeners.get(&(protocol, at)) {
+                listener.upstream.send_replace(upstream);
                 continue;
             }
             let (kind, slots) = match protocol {
@@ -80,7 +88,9 @@ impl Ipv6Relay {
                 Protocol::Sctp => continue,
             };
             let (upstream, receiver) = watch::channel(upstream);
-            let (backends, tasks) = (BackendSelector { upstream: receiver, turn: 0 }, self.tasks.clone());
+            let (restrictions, port) = (self.restrictions.subscribe(), (protocol, at.port()));
+            let backends = BackendSelector { upstream: receiver, restrictions, port, turn: 0 };
+            let tasks = self.tasks.clone();
             // Try to bind before spawning the task, so that the port is open when this function returns.
             let bound = bind(kind, at);
             let task = self.tasks.spawn("IPv6 listener of a published port", async move {
@@ -135,18 +145,17 @@ fn bind(kind: Type, at: SocketAddrV6) -> io::Result<Socket> {
 
 impl BackendSelector {
     fn allows(&self, client: IpAddr) -> bool {
-        self.upstream.borrow().sources.allows(client)
+        // `restrictions` changes first, and `upstream` keeps its sources until a removed port's listener has closed.
+        let is_excluded = self.restrictions.borrow().excludes(self.port, client);
+        !is_excluded && self.upstream.borrow().sources.allows(client)
     }
 
     /// Returns a future that completes when the port no longer allows the client.
     fn exclusion(&self, client: IpAddr) -> impl Future<Output = ()> + Send + use<> {
-        let mut upstream = self.upstream.clone();
+        let (mut restrictions, port) = (self.restrictions.clone(), self.port);
         async move {
-            let is_closed = upstream.wait_for(|upstream| !upstream.sources.allows(client)).await.is_err();
-            // A connection outlives its listener.
-            if is_closed {
-                std::future::pending::<()>().await;
-            }
+            // An error means that the relay is gone, and with it any way to end the connection later.
+            let _ = restrictions.wait_for(|restrictions| restrictions.excludes(port, client)).await;
         }
     }
 

@@ -196,6 +196,25 @@ fn kernel_restricted_port_serves_only_its_sources() {
 // Promise: network-allow-from
 #[test]
 #[ignore = "requires root"]
+fn kernel_restriction_ends_a_connection_that_outlived_its_listener() {
+    let mut fixture = MeshFixture::new("al");
+    fixture.enable_ipv6();
+    let to = "[fd00::23]:8080";
+    let [mut allowed, mut excluded] = [CLIENT, NODES[0]].map(|from| fixture.lab.connect(from, to).unwrap().0);
+    fixture.put_task(0, false);
+    fixture.put_task(1, false);
+    fixture.sync();
+    fixture.assert_closed(CLIENT, to);
+    check_echo(&mut excluded).unwrap();
+
+    fixture.allow_from("fd00::29/128");
+    assert_eq!(excluded.read(&mut [0]).unwrap(), 0);
+    check_echo(&mut allowed).unwrap();
+}
+
+// Promise: network-allow-from
+#[test]
+#[ignore = "requires root"]
 fn kernel_ports_of_a_range_keep_their_own_sources() {
     let mut fixture = MeshFixture::new("ar");
     // A service with this many ports shares nftables chains between them.
