@@ -319,6 +319,37 @@ async fn allow_from_label_restricts_ports_once_all_nodes_support_it() {
     assert_eq!(sources(), ["203.0.113.7/32"]);
 }
 
+// Promise: network-allow-from
+#[tokio::test]
+async fn restricted_port_is_not_opened_silently() {
+    const LABEL: &str = "swarmlite.publish.allow-from";
+    let world = with_networks().await;
+    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
+    node.description.as_mut().expect("a description").reads_format = 4;
+    change(&world, |tx| _ = tx.update(node)).await;
+    let open = publishing("db", json!([{"TargetPort": 80, "PublishedPort": 8080}]));
+    let (mut restricted, mut misplaced) = (open.clone(), open.clone());
+    restricted["Labels"] = json!({ LABEL: "8080=203.0.113.7" });
+    misplaced["TaskTemplate"]["ContainerSpec"]["Labels"] = restricted["Labels"].clone();
+    assert!(world.post("/services/create", &misplaced).await.ok(400).message().contains("restricts no port"));
+
+    world.post("/services/create", &open).await.ok(201);
+    let warnings = async |query: &str, spec: &Value| {
+        let service = world.get("/services/db").await.ok(200).json();
+        let path = format!("/services/db/update?version={}{query}", service["Version"]["Index"]);
+        world.post(&path, spec).await.ok(200).json()["Warnings"].clone()
+    };
+    let expected = json!([format!(
+        "port 8080/tcp of service db was restricted to some source addresses, and this change opens it to all: to \
+         restrict it again, list the port in the service label {LABEL}, which was 8080=203.0.113.7"
+    )]);
+    for (query, spec) in [("", &open), ("&rollback=previous", &restricted)] {
+        assert_eq!(warnings("", &restricted).await, Value::Null);
+        assert_eq!(warnings(&format!("{query}&plan=1"), spec).await, expected);
+        assert_eq!(warnings(query, spec).await, expected);
+    }
+}
+
 // Promise: network-host-ip
 #[tokio::test]
 async fn host_ip_label_binds_ports_once_all_nodes_support_it() {

@@ -273,6 +273,37 @@ fn changing_the_sources_of_a_port_keeps_its_tasks() {
     }
 }
 
+// Promise: network-allow-from
+#[test]
+fn restriction_does_not_wait_for_dependencies_and_is_explained() {
+    let mut world = World::with_nodes(1);
+    network(&mut world, "ingress", "10.0.0.0/24");
+    let back = network(&mut world, "back", "10.0.1.0/24");
+    let client = world.create_service_with("client", 1, on(&[&back]), |_| {});
+    let web = world.create_service_with("web", 1, on(&[&back]), |s| s.endpoint = publish(&[(80, 8080)]));
+    world.run();
+    let sources: Vec<ipnet::IpNet> = vec!["203.0.113.0/24".parse().unwrap()];
+    world.edit_service(&web, |service| {
+        let before = Some(Box::new(service.clone().into()));
+        service.progress.waits = Some(PendingChange { before });
+        service.previous_spec = Some(service.spec.clone());
+        service.spec_version += 1;
+        service.spec.after = [("missing".parse().unwrap(), DependencyCondition::Running)].into();
+        service.spec.endpoint = publish(&[(80, 8080), (81, 8081)]);
+        service.spec.endpoint.as_mut().unwrap().ports[0].allow_from.clone_from(&sources);
+    });
+    world.run_for(SECOND * 60);
+    let (client, web) = (world.service(&client), world.service(&web));
+    assert!(web.progress.waits.is_some());
+    assert_eq!(web.endpoint.ports, [PortConfig { allow_from: sources, ..mesh_port(80, 8080) }]);
+
+    let line = "published port 8080/tcp accepts only the source addresses in the label swarmlite.publish.allow-from";
+    let snapshot = world.snapshot();
+    assert!(why::explain_service(&snapshot, &web, world.now).lines.contains(&line.to_owned()));
+    let trace = why::trace_to_service(&snapshot, &client, &web, "web", world.now);
+    assert_eq!(trace.steps[0].line, format!("both are on back (10.0.1.0/24); {line}, which does not apply here"));
+}
+
 // Promise: network-host-ip
 #[test]
 fn binding_a_port_keeps_its_number_and_its_tasks() {

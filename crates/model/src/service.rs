@@ -351,6 +351,19 @@ pub enum PublishMode {
     Host,
 }
 
+// === impl Protocol ===
+
+impl Protocol {
+    /// Returns the name as in `53/udp`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+            Protocol::Sctp => "sctp",
+        }
+    }
+}
+
 // === impl ServiceName ===
 
 impl ServiceName {
@@ -380,6 +393,11 @@ impl std::str::FromStr for ServiceName {
 }
 
 // === impl PortConfig ===
+
+impl PortConfig {
+    /// The service label that sets [`PortConfig::allow_from`].
+    pub const ALLOW_FROM_LABEL: &str = "swarmlite.publish.allow-from";
+}
 
 impl From<PortConfig> for StoredPort {
     fn from(port: PortConfig) -> StoredPort {

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 /// The name of the label.
-pub(super) const LABEL: &str = "swarmlite.publish.allow-from";
+pub(super) const LABEL: &str = PortConfig::ALLOW_FROM_LABEL;
 
 /// The maximum number of sources of one port.
 const SOURCES_MAX: usize = 256;
@@ -39,6 +39,17 @@ pub(super) fn apply(labels: &BTreeMap<String, String>, ports: &mut [PortConfig])
             let text: String = text.chars().take(64).collect();
             Failure::invalid(format_args!("invalid entry {text:?} in the service label {LABEL}: {reason}"))
         })?;
+    }
+    Ok(())
+}
+
+/// Rejects the label on a container. There it would restrict nothing, and the user would believe that it does.
+pub(super) fn check_container_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
+    if labels.contains_key(LABEL) {
+        return Err(Failure::invalid(format_args!(
+            "the container label {LABEL} restricts no port: set it as a service label, with --label or under \
+             deploy.labels in a Compose file"
+        )));
     }
     Ok(())
 }

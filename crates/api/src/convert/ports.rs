@@ -4,6 +4,7 @@
 //! A client that knows only Docker sends the label back unchanged, whatever it does to the ports. It may also copy
 //! `Endpoint.Ports` into the spec, with their `HostIPs` and the numbers that the swarm chose.
 
+use control::change::allow_from::opened_port_warning;
 use docker_api::{Failure, HOST_IP_LABEL, PortConfig, ServiceSpec};
 use model::{Protocol, PublishMode, Service};
 use std::collections::{BTreeMap, BTreeSet};
@@ -153,9 +154,15 @@ impl<'a> CurrentPorts<'a> {
     }
 }
 
+/// Returns a warning if `new` frees a port of `service` from its host addresses or from its source addresses.
+pub(crate) fn unbound_port_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
+    let warnings = [host_ip_warning(service, new), opened_port_warning(&service.spec, new)];
+    warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
+}
+
 /// Returns a warning if `new` opens a port on all addresses that `service` binds to some. `docker stack deploy` does
 /// that to a Compose file's `127.0.0.1:8080:80`, because it discards the address.
-pub(crate) fn unbound_port_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
+fn host_ip_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
     let current = CurrentPorts::of(service);
     let was_bound = |port: &model::PortConfig| current.addresses.get(&key(port)).is_some_and(|old| !old.is_empty());
     let mut ports = new.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

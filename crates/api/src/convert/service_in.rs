@@ -39,6 +39,7 @@ pub(crate) fn service_spec(
     let mode = match &task.runtime {
         Runtime::Container(container) => {
             templates::check(container, &spec.labels)?;
+            allow_from::check_container_labels(&container.labels)?;
             mode(&spec.mode)?
         }
         Runtime::Plugin(_) => mode(&plugin::mode(spec.mode)?)?,

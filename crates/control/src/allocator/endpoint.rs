@@ -263,7 +263,21 @@ impl Allocations {
                 ports.push(PortConfig { published_port, ..requested.clone() });
             }
         }
+        apply_deferred_restrictions(snapshot, &service.id, &mut ports);
         ports
+    }
+}
+
+/// Applies the source addresses of an update that waits for its dependencies. The wait has no limit, so a client that
+/// the user has excluded must not keep its access until then.
+fn apply_deferred_restrictions(snapshot: &Snapshot, id: &ServiceId, ports: &mut [PortConfig]) {
+    let Some(waiting) = snapshot.service(id).filter(|service| service.progress.waits.is_some()) else { return };
+    let sources: BTreeMap<_, _> =
+        waiting.spec.restricted_ports().map(|port| (port.fixed(), &port.allow_from)).collect();
+    for port in ports {
+        if let Some(&sources) = sources.get(&port.fixed()) {
+            port.allow_from.clone_from(sources);
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! The `api` crate parses Docker's JSON and translates rejections into Docker's error messages.
 
+pub mod allow_from;
 pub mod attachment;
 pub mod cluster;
 pub mod image;
@@ -20,7 +21,6 @@ pub mod secret;
 pub mod service;
 pub mod token;
 
-mod allow_from;
 mod host_ip;
 mod names;
 mod rejection;

@@ -242,7 +242,8 @@ fn release_unused_ports(service: &mut Service) {
     service.endpoint.ports.retain(|port| needed.contains(&(port.protocol, port.published_port)));
 }
 
-/// Returns a warning if a service newly publishes a port that the nodes themselves may need.
+/// Returns a warning if a service newly publishes a port that the nodes themselves may need, or if an automatic
+/// rollback would lift a new restriction of a port.
 pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
     let has = |spec: &ServiceSpec, port: (Protocol, u16)| {
         let is_on_every_node =
@@ -261,7 +262,8 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
              another port, or use mode=host on nodes where the port is free"
         )
     });
-    let warnings: Vec<String> = warnings.collect();
+    let rollback = before.and_then(|before| allow_from::rollback_warning(spec, before));
+    let warnings: Vec<String> = warnings.chain(rollback).collect();
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 

@@ -6,6 +6,7 @@ use super::{
     DryRun, DryRunOptions, DryRunOutcome, DryRunStep, NodePlacement, ServiceImpact, StepAction, UnschedulableTask,
     agents, describe,
 };
+use crate::change::allow_from::opened_port_warning;
 use crate::change::service::port_warning;
 use crate::managers::quorum::majority;
 use crate::plural::pluralize;
@@ -57,6 +58,11 @@ pub(super) fn compare(
     let updated = affected.keys().filter_map(|id| run_result.end.service(id));
     warnings.extend(updated.filter_map(|service| crate::volumes::anonymous_volumes::warning(base, service)));
     warnings.extend(volumes::anonymous_volumes::relocation_warnings(base, &run_result.end, affected.keys()));
+    warnings.extend(
+        affected
+            .keys()
+            .filter_map(|id| opened_port_warning(&base.service(id)?.spec, &run_result.changed.service(id)?.spec)),
+    );
     DryRun {
         changes: !objects.is_empty() || !steps.is_empty(),
         objects,

@@ -33,7 +33,7 @@ use crate::plural::pluralize;
 use crate::scheduler::{ClusterView, TaskDistribution};
 use crate::volume_location::{PlacementTarget, VolumeLocator};
 use format::DisplayNames;
-use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
+use model::{Mode, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -92,6 +92,8 @@ struct Explainer<'a> {
 /// The maximum number of names in the list of nodes that a global service excludes. The remaining nodes are only
 /// counted.
 const NODES_NAMED_MAX: usize = 5;
+/// The maximum number of ports that one line lists.
+const PORTS_NAMED_MAX: usize = 5;
 
 /// Explains a service's state at `now`, including when it has converged.
 pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> ServiceExplanation {
@@ -237,6 +239,7 @@ impl<'a> Explainer<'a> {
                 .filter(|_| self.blocked_reason.is_none())
                 .map(|port| format!("port {} is not published yet: another service uses it", port.published_port)),
         );
+        lines.extend(restricted_ports(self.service));
         if let Some(excluded) = self.excluded_nodes() {
             lines.push(excluded);
         }
@@ -341,6 +344,21 @@ impl<'a> Explainer<'a> {
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
         (!reasons.is_empty()).then(|| format!("left out: {}", format::by_reason(&reasons, NODES_NAMED_MAX)))
     }
+}
+
+/// Lists the published ports that only some source addresses may use.
+fn restricted_ports(service: &Service) -> Option<String> {
+    let restricted = service.endpoint.ports.iter().filter(|port| !port.allow_from.is_empty());
+    let ports: Vec<String> =
+        restricted.map(|port| format!("{}/{}", port.published_port, port.protocol.as_str())).collect();
+    let (noun, verb) = if ports.len() == 1 { ("port", "accepts") } else { ("ports", "accept") };
+    (!ports.is_empty()).then(|| {
+        format!(
+            "published {noun} {} {verb} only the source addresses in the label {}",
+            format::join_list(&ports, "and", PORTS_NAMED_MAX),
+            PortConfig::ALLOW_FROM_LABEL
+        )
+    })
 }
 
 /// Returns the number of the job's latest run, considering only runs that have tasks.

@@ -179,7 +179,9 @@ impl<'a> Tracer<'a> {
         let others: Vec<String> = shared.iter().skip(1).map(|n| n.spec.name.to_string()).collect();
         let others = if others.is_empty() { String::new() } else { format!("; also on {}", others.join(", ")) };
         let subnets: Vec<String> = network.subnets.iter().map(|s| s.subnet.to_string()).collect();
-        Ok(format!("both are on {} ({}){others}", network.spec.name, subnets.join(", ")))
+        let restricted = super::restricted_ports(self.to).map(|line| format!("; {line}, which does not apply here"));
+        let restricted = restricted.unwrap_or_default();
+        Ok(format!("both are on {} ({}){others}{restricted}", network.spec.name, subnets.join(", ")))
     }
 
     /// Explains that the services share no network, and how to fix that.

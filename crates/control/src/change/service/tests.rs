@@ -146,6 +146,40 @@ fn publishing_ssh_or_dns_port_warns_once() {
     assert!(port_warning(&dns, Some(&with)).unwrap().starts_with("port 53 of every node"));
 }
 
+/// Returns a spec that publishes target port 80 on these ports, and restricts the first one.
+fn restricting(published: &[u16]) -> ServiceSpec {
+    let mut spec = publishing("db", published);
+    spec.endpoint.as_mut().unwrap().ports[0].allow_from = vec!["203.0.113.0/24".parse().unwrap()];
+    spec
+}
+
+// Promise: network-allow-from
+#[test]
+fn lifting_a_restriction_warns() {
+    let warning = |old: &[u16], new: ServiceSpec| allow_from::opened_port_warning(&restricting(old), &new);
+    assert!(warning(&[8080], publishing("db", &[8080])).unwrap().starts_with("port 8080/tcp of service db was"));
+    for moved in [publishing("db", &[9090]), publishing("db", &[0]), restricting(&[8080, 9090])] {
+        assert!(warning(&[8080], moved).unwrap().starts_with("target port 80/tcp of service db was"));
+    }
+    for harmless in [restricting(&[8080, 9090]), restricting(&[7070]), publishing("db", &[9090])] {
+        assert_eq!(warning(&[8080, 9090], harmless), None);
+    }
+}
+
+// Promise: network-allow-from
+#[test]
+fn restriction_that_an_automatic_rollback_would_lift_warns() {
+    let (open, mut spec) = (publishing("db", &[8080]), restricting(&[8080]));
+    let update = model::UpdateConfig { failure_action: model::FailureAction::Rollback, ..Default::default() };
+    spec.update = Some(update);
+    assert_eq!(port_warning(&spec, Some(&open)), None, "an update that replaces no task cannot fail");
+    Arc::make_mut(&mut spec.task).force_update = 1;
+    assert!(port_warning(&spec, Some(&open)).unwrap().contains("its automatic rollback opens port 8080/tcp"));
+    assert_eq!(port_warning(&spec, Some(&restricting(&[8080]))), None);
+    spec.update = None;
+    assert_eq!(port_warning(&spec, Some(&open)), None);
+}
+
 #[test]
 fn scaling_during_update_keeps_rollback_target() {
     let with = |image: &str, auth: &str| {
