@@ -17,8 +17,9 @@ use std::time::Duration;
 use store::Snapshot;
 use tokio::time::timeout;
 
-/// How long to wait for another check on this manager to end.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long to wait for another check on this manager to end. This wait, two rounds of probes and the facts must fit
+/// into the minute that the CLI waits.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a node's facts. A node limits its own work to 20 s.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -39,7 +40,12 @@ pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
     let (probes, asked): (_, Vec<NodeId>) = if is_leaderless {
         (Default::default(), swarm.local().node_id.into_iter().collect())
     } else {
-        (network_check::probe_all(api, &plan).await, plan.requests.keys().cloned().collect())
+        let mut probes = network_check::probe_all(api, &plan).await;
+        if doctor::needs_second_probe(&snapshot, &plan, &probes) {
+            let second = connectivity::plan_probes(&snapshot, &BTreeSet::new(), &api.deps().env.rand.id25());
+            doctor::merge_probes(&mut probes, network_check::probe_all(api, &second).await);
+        }
+        (probes, plan.requests.keys().cloned().collect())
     };
     let hosts = join_all(asked.into_iter().map(|node| host_facts(api, node))).await.into_iter().collect();
     let (managers, load) = (swarm.raft().unwrap_or_default().group(), swarm.load().unwrap_or_default());

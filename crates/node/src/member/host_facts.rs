@@ -8,7 +8,7 @@ mod firewall;
 use crate::addr::{Interfaces, interface_of, is_container_interface};
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
-use model::{EngineRules, HostFacts, HostFirewall, ResticState, Role, SystemFacts};
+use model::{EngineRules, HostFacts, HostFirewall, Protocol, ResticState, Role, SystemFacts};
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -43,7 +43,8 @@ pub(crate) async fn collect(
         Some(proxy_ports) => {
             let is_engine_lost = *networks.engine_lost.borrow();
             let interface = interface_of(advertised, interfaces);
-            let ((firewall, engine_rules), restic) = tokio::join!(read_rules(interface.as_deref()), restic_state());
+            let ((firewall, engine_rules), restic) =
+                tokio::join!(read_rules(membership, interface.as_deref()), restic_state());
             let gossip_port = membership.gossip_port;
             Some(SystemFacts { gossip_port, proxy_ports, is_engine_lost, firewall, engine_rules, restic })
         }
@@ -77,36 +78,56 @@ async fn restic_state() -> Result<ResticState, String> {
 }
 
 /// Reads the state of the host's firewall and of Docker's rules. `interface` has the advertised address.
-async fn read_rules(interface: Option<&str>) -> (Result<Option<HostFirewall>, String>, Result<EngineRules, String>) {
-    let (filter, nat, tables) = tokio::join!(
+async fn read_rules(
+    membership: &Membership,
+    interface: Option<&str>,
+) -> (Result<Option<HostFirewall>, String>, Result<EngineRules, String>) {
+    let ipv6_filter = async {
+        if membership.advertise_addr.is_ipv6() { Some(run("ip6tables", &["-w", "5", "-S"]).await) } else { None }
+    };
+    let (filter, ipv6_filter, nat, tables) = tokio::join!(
         run("iptables", &["-w", "5", "-S"]),
+        ipv6_filter,
         run("iptables", &["-w", "5", "-t", "nat", "-S"]),
         run("nft", &["list", "tables"]),
     );
-    tokio::join!(read_firewall(&filter, &tables, interface), read_engine_rules(&filter, &nat, &tables))
+    let listings = [&filter, ipv6_filter.as_ref().unwrap_or(&filter), &tables];
+    tokio::join!(read_firewall(membership, listings, interface), read_engine_rules(&filter, &nat, &tables))
 }
 
 fn has_line(output: &Output, line: &str) -> bool {
     matches!(output, Ok(Some(text)) if text.lines().any(|own| own.trim() == line))
 }
 
+/// `node_filter` is the filter table of the advertised address's family.
 async fn read_firewall(
-    filter: &Output,
-    tables: &Output,
+    membership: &Membership,
+    [filter, node_filter, tables]: [&Output; 3],
     interface: Option<&str>,
 ) -> Result<Option<HostFirewall>, String> {
     let routes = tokio::fs::read_to_string("/proc/net/route").await.unwrap_or_default();
     let uplink = default_route_interface(&routes).or(interface);
+    let mut table = String::new();
     if has_line(tables, "table inet firewalld") {
-        let table = run("nft", &["-t", "list", "table", "inet", "firewalld"]).await?.unwrap_or_default();
-        if let Some(found) = firewall::from_nftables(&table, uplink, interface)? {
-            return Ok(Some(found));
+        table = run("nft", &["-t", "list", "table", "inet", "firewalld"]).await?.unwrap_or_default();
+    }
+    let read = |filter: &Output, arrival: Option<&str>| -> Result<Option<HostFirewall>, String> {
+        match firewall::from_nftables(&table, arrival, interface)? {
+            Some(found) => Ok(Some(found)),
+            None => firewall::from_iptables(&filter.clone()?.unwrap_or_default(), arrival, interface),
         }
+    };
+    let Some(mut found) = read(filter, uplink)? else { return tables.clone().map(|_| None) };
+    if let Some(for_nodes) = read(node_filter, interface.or(uplink))? {
+        let ports = [
+            (Protocol::Tcp, membership.advertise_addr.port()),
+            (Protocol::Udp, membership.gossip_port),
+            (Protocol::Udp, membership.data_path_port),
+            (Protocol::Udp, model::encrypted_port(membership.data_path_port)),
+        ];
+        firewall::add_swarm_openings(&mut found, &for_nodes, &ports);
     }
-    match firewall::from_iptables(&filter.clone()?.unwrap_or_default(), uplink)? {
-        Some(found) => Ok(Some(found)),
-        None => tables.clone().map(|_| None),
-    }
+    Ok(Some(found))
 }
 
 /// Returns the interface of the first IPv4 default route in the text of `/proc/net/route`.

@@ -17,6 +17,8 @@ const HOSTS_MAX: usize = 100;
 const CONCURRENT_HOSTS: usize = 20;
 /// The maximum number of tested addresses of a host name, and of tested ports of an address.
 const TARGETS_MAX: usize = 4;
+/// The maximum number of host names in one message.
+const NAMED_MAX: usize = 5;
 /// The time limit for a lookup, and for a connection with its answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A request that matches no route, so that it does not wake a service that is scaled to zero.
@@ -29,11 +31,17 @@ type Outcome = Result<Vec<(IpAddr, Result<(), ErrorKind>)>, String>;
 pub(super) async fn check(net: &dyn Net, hosts: &[DoctorHost], proxies: &[String]) -> Vec<DoctorFinding> {
     let proxies: Vec<IpAddr> = proxies.iter().filter_map(|address| address.parse().ok()).collect();
     let (tested, rest) = hosts.split_at(hosts.len().min(HOSTS_MAX));
-    let mut all = Vec::new();
+    let (mut all, mut indirect) = (Vec::new(), Vec::new());
     for batch in tested.chunks(CONCURRENT_HOSTS) {
         let outcomes = join_all(batch.iter().map(|host| test_host(net, host))).await;
-        all.extend(batch.iter().zip(&outcomes).filter_map(|(host, outcome)| judge(host, outcome, &proxies)));
+        for (host, outcome) in batch.iter().zip(&outcomes) {
+            match judge(host, outcome, &proxies) {
+                Some(finding) => all.push(finding),
+                None => indirect.extend(foreign_address(outcome, &proxies).map(|ip| format!("{} ({ip})", host.host))),
+            }
+        }
     }
+    all.extend(indirect_hosts(&indirect));
     if !rest.is_empty() {
         let message =
             format!("the check left out {}, because it tests only {HOSTS_MAX}", count(rest.len(), "host name"));
@@ -90,7 +98,6 @@ fn judge(host: &DoctorHost, outcome: &Outcome, proxies: &[IpAddr]) -> Option<Doc
         let message = format!("this machine has no route to the addresses of {name}");
         return Some(new_finding(NOT_CHECKED, "route-answer", name, message, "Run the check from another network."));
     }
-    // An address that answers is fine even if no node has it: it may belong to a load balancer, NAT router or CDN.
     let (ip, error) = tested.iter().find_map(|(ip, result)| result.err().map(|error| (*ip, error)))?;
     let ports: Vec<String> = host.ports.iter().map(ToString::to_string).collect();
     let silence = format!("does not answer this machine on port {}: {error}", ports.join(" or "));
@@ -101,6 +108,21 @@ fn judge(host: &DoctorHost, outcome: &Outcome, proxies: &[IpAddr]) -> Option<Doc
         let message = format!("{name} resolves to {ip}, which is not the address of a proxy node and {silence}");
         new_finding(severity, "route-answer", name, message, &format!("{POINT} If the record is correct: {OPEN}"))
     })
+}
+
+/// Returns an address of a host name that resolves to no proxy node.
+fn foreign_address(outcome: &Outcome, proxies: &[IpAddr]) -> Option<IpAddr> {
+    let results = outcome.as_ref().ok().filter(|results| results.iter().all(|(ip, _)| !proxies.contains(ip)))?;
+    results.first().map(|(ip, _)| *ip)
+}
+
+/// Reports the host names that answer from elsewhere. That may be a load balancer, but also a former server.
+fn indirect_hosts(hosts: &[String]) -> Option<DoctorFinding> {
+    let (named, rest) = hosts.split_at(hosts.len().min(NAMED_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    let message = format!("host names answer at an address that no proxy node has: {}{more}", named.join(", "));
+    let remedy = "If that is not a load balancer, NAT router or CDN in front of the swarm, correct the DNS records.";
+    (!hosts.is_empty()).then(|| new_finding(ADVICE, "route-dns", "", message, remedy))
 }
 
 #[cfg(test)]
@@ -143,5 +165,16 @@ mod tests {
         };
         let (result, request) = tokio::join!(test_address(&*net, &host, ip), serve);
         assert_eq!((result, request.as_slice()), ((ip, Ok(())), REQUEST));
+    }
+
+    #[test]
+    fn answer_from_another_server_gets_advice() {
+        let [node, other] = [[192, 0, 2, 1], [198, 51, 100, 1]].map(IpAddr::from);
+        assert_eq!(foreign_address(&Ok(vec![(other, Ok(()))]), &[node]), Some(other));
+        assert_eq!(foreign_address(&Ok(vec![(other, Ok(())), (node, Ok(()))]), &[node]), None);
+        assert!(indirect_hosts(&[]).is_none());
+        let found = indirect_hosts(&["a", "b", "c", "d", "e", "f"].map(str::to_owned)).unwrap();
+        assert_eq!(found.severity, ADVICE);
+        assert_eq!(found.message, "host names answer at an address that no proxy node has: a, b, c, d, e and 1 more");
     }
 }

@@ -136,10 +136,17 @@ fn restic(system: &SystemFacts, name: &str, takes_backups: bool) -> Option<Findi
     Some(Severity::problem_if(takes_backups).finding("restic", name, &message, &remedy))
 }
 
-/// Checks the node's latest usage sample, if there is one.
+/// Checks the node's latest usage sample.
 fn usage(case: &Case<'_>, node: &Node, name: &str) -> Vec<Finding> {
     let mut all = Vec::new();
-    let Some(sample) = case.evidence.alerts.load.read(|load| load.host(&node.id, case.now)) else { return all };
+    let Some(sample) = case.evidence.alerts.load.read(|load| load.host(&node.id, case.now)) else {
+        // For a node without these facts, another finding says that its host was not checked.
+        if case.system(node).is_some() {
+            let message = format!("the memory and disk use of {name} are unknown: it has not reported them recently");
+            all.push(NotChecked.finding("usage", name, &message, RETRY));
+        }
+        return all;
+    };
     let percent = |used: u64, total: u64| used.saturating_mul(100).checked_div(total).unwrap_or(0);
     let total = node.description.as_ref().and_then(|own| u64::try_from(own.resources.memory_bytes).ok());
     let memory = percent(sample.resources.memory_bytes, total.unwrap_or(0));

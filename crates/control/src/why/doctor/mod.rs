@@ -10,6 +10,7 @@ mod tests;
 pub use finding::{Finding, MissingRules, Severity};
 
 use super::connectivity::{self, ConnectivityReport, FaultKind, ProbePlan, ProbeResponse};
+use super::format::format_duration;
 use super::route_list::{self, RouteStatus};
 use crate::alerts::AlertInputs;
 use crate::http_routes::routing;
@@ -18,6 +19,7 @@ use crate::volume_location::node_name;
 use model::{HostFacts, Node, NodeId, SystemFacts, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 use store::Snapshot;
 
 /// The maximum number of listed findings.
@@ -71,6 +73,23 @@ struct Case<'a> {
     /// The routes that the built-in proxy is expected to serve.
     routes: Vec<RouteStatus>,
     now: Timestamp,
+}
+
+/// Returns true if the probes show a fault that a brief stall also causes. A node that starts late misses the probes of
+/// the others, and a report that arrives late makes the node's clock seem to be behind.
+pub fn needs_second_probe(snapshot: &Snapshot, plan: &ProbePlan, probes: &BTreeMap<NodeId, ProbeResponse>) -> bool {
+    let faults = connectivity::diagnose(snapshot, plan, probes).details;
+    faults.iter().any(|fault| !matches!(fault.kind, FaultKind::Unavailable | FaultKind::DataPath))
+}
+
+/// Replaces the first reports with the `second` ones, and keeps the less delayed reading of each clock.
+pub fn merge_probes(probes: &mut BTreeMap<NodeId, ProbeResponse>, second: BTreeMap<NodeId, ProbeResponse>) {
+    for (node, mut response) in second.into_iter().filter(|(_, response)| response.report.is_ok()) {
+        if let Some(first) = probes.get(&node).filter(|first| first.report.is_ok()) {
+            response.ahead_ms = response.ahead_ms.max(first.ahead_ms);
+        }
+        probes.insert(node, response);
+    }
 }
 
 /// Runs all checks.
@@ -150,6 +169,10 @@ fn network_findings(case: &Case<'_>, report: &ConnectivityReport) -> Vec<Finding
             }
             FaultKind::Clock => ("clock", "Run `timedatectl set-ntp true` on every node."),
         };
+        if let Some(message) = two_clocks(report).filter(|_| fault.kind == FaultKind::Clock) {
+            all.push(Severity::Problem.finding(check, "", &message, remedy));
+            continue;
+        }
         let only = fault.nodes.first().filter(|_| fault.nodes.len() == 1);
         let subject = only.map_or("", |id| node_name(case.snapshot, id));
         all.push(Severity::Problem.finding(check, subject, &fault.line, remedy));
@@ -161,6 +184,16 @@ fn network_findings(case: &Case<'_>, report: &ConnectivityReport) -> Vec<Finding
         all.push(Severity::NotChecked.finding("limit", "", &message, remedy));
     }
     all
+}
+
+/// Describes the difference if only two clocks were read, because either may be the wrong one.
+fn two_clocks(report: &ConnectivityReport) -> Option<String> {
+    let mut clocks: Vec<(i64, &str)> =
+        report.nodes.iter().filter_map(|node| Some((node.ahead_ms?, node.name.as_str()))).collect();
+    clocks.sort_unstable();
+    let [(low, behind), (high, ahead)] = clocks[..] else { return None };
+    let difference = format_duration(Duration::from_millis(high.abs_diff(low)));
+    Some(format!("the clock of {ahead} is {difference} ahead of that of {behind}, so one of them is wrong"))
 }
 
 // === impl Case ===

@@ -6,7 +6,6 @@ use model::{
     DataPathReport, EngineRules, FirewallKind, HostFirewall, ManagerStatus, NodeState, Opening, ProbeReport, Protocol,
     ResticState,
 };
-use std::time::Duration;
 use store::{Object, Store, Transaction};
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
@@ -54,6 +53,11 @@ impl Fixture {
                 restic: Ok(ResticState::Missing),
             };
             fixture.evidence.hosts.insert(id.clone(), Ok(HostFacts { system: Some(system), ..HostFacts::default() }));
+        }
+        let snapshot = fixture.snapshot();
+        let usage = model::UsageReport { host: Some(model::HostSample::default()), ..Default::default() };
+        for id in plan.requests.keys() {
+            fixture.evidence.alerts.load.update(|load| load.record(&snapshot, id, &usage, NOW));
         }
         fixture.evidence.plan = plan;
         fixture
@@ -201,4 +205,29 @@ fn without_a_leader_only_the_own_host_is_checked() {
     fixture.enable_ufw(0, Vec::new());
     assert_eq!(fixture.summary(), ["problem no-leader", "problem firewall h1", "not-checked swarm"]);
     assert!(fixture.findings()[1].message.ends_with("for h2: 2377/tcp, 4789/udp, 4790/udp and 7946/udp"));
+}
+
+#[test]
+fn host_without_a_usage_sample_is_not_fine() {
+    let mut fixture = Fixture::new(1);
+    fixture.evidence.alerts = AlertInputs::default();
+    assert_eq!(fixture.summary(), ["not-checked usage h1"]);
+}
+
+#[test]
+fn late_report_is_no_wrong_clock_but_a_lasting_difference_is() {
+    let mut fixture = Fixture::new(2);
+    let (snapshot, prompt) = (fixture.snapshot(), fixture.evidence.probes.clone());
+    assert!(!needs_second_probe(&snapshot, &fixture.evidence.plan, &prompt));
+    let mut behind = prompt.clone();
+    behind.get_mut(&fixture.nodes[1].id).unwrap().ahead_ms = -2 * 24 * 3_600_000;
+    assert!(needs_second_probe(&snapshot, &fixture.evidence.plan, &behind));
+    for (mut first, second) in [(behind.clone(), prompt.clone()), (prompt.clone(), behind.clone())] {
+        merge_probes(&mut first, second);
+        assert_eq!(first, prompt);
+    }
+    fixture.evidence.probes = behind.clone();
+    merge_probes(&mut fixture.evidence.probes, behind);
+    assert_eq!(fixture.summary(), ["problem clock", "advice manager-count"]);
+    assert_eq!(fixture.findings()[0].message, "the clock of h1 is 48 h ahead of that of h2, so one of them is wrong");
 }

@@ -28,13 +28,19 @@ struct Conditions {
 /// The words of each chain's rules.
 type Chains<'a> = BTreeMap<&'a str, Vec<Vec<&'a str>>>;
 
-/// Reads ufw's rules, or those of firewalld's iptables backend. `uplink` is the interface with the default route.
-pub(super) fn from_iptables(listing: &str, uplink: Option<&str>) -> Result<Option<HostFirewall>, String> {
+/// Reads ufw's rules, or those of firewalld's iptables backend. `uplink` is the interface with the default route, and
+/// `interface` has the node's advertised address.
+pub(super) fn from_iptables(
+    listing: &str,
+    uplink: Option<&str>,
+    interface: Option<&str>,
+) -> Result<Option<HostFirewall>, String> {
     let has = |wanted: &str| listing.lines().any(|line| line == wanted);
     // A disabled ufw leaves its chains behind, but empties them.
-    let kind = if has("-A ufw-before-input -j ufw-user-input") {
+    let kind = if has("-A ufw-before-input -j ufw-user-input") || has("-A ufw6-before-input -j ufw6-user-input") {
         FirewallKind::Ufw
-    } else if has("-N INPUT_ZONES") {
+    } else if has("-N INPUT_ZONES") || has("-N INPUT_POLICIES") {
+        // The second chain replaces the first in firewalld 2.
         FirewallKind::Firewalld
     } else {
         return Ok(None);
@@ -45,7 +51,29 @@ pub(super) fn from_iptables(listing: &str, uplink: Option<&str>) -> Result<Optio
     }
     let allows_all = kind == FirewallKind::Ufw && has("-P INPUT ACCEPT");
     let openings = if allows_all { vec![Opening::default()] } else { find_openings(&chains, "INPUT", uplink)? };
-    Ok(Some(HostFirewall { kind, openings, swarm_zone: None, public_zone: None }))
+    let zone_of = |interface: &str| {
+        chains.values().flatten().find_map(|rule| match rule[..] {
+            // The chains of policies and zones have the same prefix. Only one policy exists by default.
+            ["-i", name, "-j" | "-g", target] if name == interface => {
+                target.strip_prefix("IN_").filter(|zone| *zone != "allow-host-ipv6").map(str::to_owned)
+            }
+            _ => None,
+        })
+    };
+    let (swarm_zone, public_zone) = (interface.or(uplink).and_then(zone_of), uplink.and_then(zone_of));
+    Ok(Some(HostFirewall { kind, openings, swarm_zone, public_zone }))
+}
+
+/// Adds the swarm's `ports` that are open in `for_nodes`, the same firewall as other nodes see it. They may use another
+/// interface or address family than clients, so its other openings say nothing about the proxy's ports.
+pub(super) fn add_swarm_openings(firewall: &mut HostFirewall, for_nodes: &HostFirewall, ports: &[(Protocol, u16)]) {
+    let known: BTreeSet<Opening> = firewall.openings.iter().copied().collect();
+    for opening in for_nodes.openings.iter().filter(|opening| !known.contains(*opening)) {
+        for &(protocol, port) in ports.iter().filter(|(protocol, port)| opening.covers(*protocol, *port)) {
+            firewall.openings.push(Opening { protocol: Some(protocol), ports: Some((port, port)), ..*opening });
+        }
+    }
+    firewall.openings.truncate(OPENINGS_MAX);
 }
 
 /// Reads firewalld's nftables table. `interface` has the node's advertised address.
@@ -228,7 +256,7 @@ mod tests {
 
     #[test]
     fn ufw_openings_follow_the_jumps() {
-        let found = from_iptables(UFW, Some("eth0")).unwrap().unwrap();
+        let found = from_iptables(UFW, Some("eth0"), None).unwrap().unwrap();
         let expected = [
             Opening { source: "10.1.0.0/16".parse().ok(), ..Opening::default() },
             opening(Protocol::Tcp, (22, 22), ""),
@@ -237,9 +265,9 @@ mod tests {
             opening(Protocol::Udp, (7946, 7946), "10.0.0.2/32"),
         ];
         assert_eq!((found.kind, found.openings), (FirewallKind::Ufw, expected.to_vec()));
-        let allowing = from_iptables(&UFW.replace("INPUT DROP", "INPUT ACCEPT"), None).unwrap().unwrap();
+        let allowing = from_iptables(&UFW.replace("INPUT DROP", "INPUT ACCEPT"), None, None).unwrap().unwrap();
         assert_eq!(allowing.openings, [Opening::default()]);
-        assert_eq!(from_iptables("-P INPUT ACCEPT\n-A INPUT -j ufw-before-input\n", None), Ok(None));
+        assert_eq!(from_iptables("-P INPUT ACCEPT\n-A INPUT -j ufw-before-input\n", None, None), Ok(None));
     }
 
     #[test]
@@ -256,6 +284,67 @@ mod tests {
     #[test]
     fn search_ends_on_a_loop() {
         let looping = format!("{UFW}-A ufw-user-input -j ufw-before-input\n");
-        assert_eq!(from_iptables(&looping, None), Err("the firewall has too many rules".to_owned()));
+        assert_eq!(from_iptables(&looping, None, None), Err("the firewall has too many rules".to_owned()));
+    }
+
+    /// Lists the openings as `PROTOCOL PORTS SOURCE`, without the parts that match everything.
+    fn listed(firewall: &HostFirewall) -> String {
+        let describe = |opening: &Opening| {
+            let protocol = opening.protocol.map(|protocol| format!("{protocol:?}"));
+            let ports = opening
+                .ports
+                .map(|(first, last)| if first == last { first.to_string() } else { format!("{first}-{last}") });
+            [protocol, ports, opening.source.map(|net| net.to_string())]
+                .into_iter()
+                .flatten()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        firewall.openings.iter().map(describe).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn listing_of_a_real_ufw_is_understood() {
+        let found = from_iptables(include_str!("listings/ufw-0.36.txt"), Some("eth0"), None).unwrap().unwrap();
+        assert_eq!(
+            listed(&found),
+            "10.1.0.0/16, Tcp 22, Tcp 80, Tcp 443 198.51.100.0/24, Tcp 2222, Tcp 2377 10.0.0.2/32, \
+             Tcp 8000-8010 198.51.100.0/24, Tcp 9100, Udp 68, Udp 1900, Udp 4789 10.0.0.2/32, Udp 5353, \
+             Udp 7946 10.0.0.2/32, Udp 9100"
+        );
+    }
+
+    #[test]
+    fn listings_of_a_real_firewalld_are_understood_with_both_backends() {
+        let (uplink, own) = (Some("eth0"), Some("eth1"));
+        let nftables = from_nftables(include_str!("listings/firewalld-2.3.txt"), uplink, own).unwrap().unwrap();
+        assert_eq!(
+            listed(&nftables),
+            "10.1.0.0/16, Tcp 22, Tcp 22 10.2.0.0/16, Tcp 80, Tcp 443, Tcp 2377 10.0.0.2/32, Udp 137, Udp 138, \
+             Udp 546, Udp 546 10.2.0.0/16, Udp 4789 10.0.0.2/32, Udp 4789-4790, Udp 5353, Udp 7946 fd00::2/128"
+        );
+        let iptables =
+            from_iptables(include_str!("listings/firewalld-2.3-iptables.txt"), uplink, own).unwrap().unwrap();
+        assert_eq!(listed(&iptables), "Tcp 22, Tcp 22 10.2.0.0/16, Tcp 80, Udp 137, Udp 138, Udp 4789-4790, Udp 5353");
+        for found in [nftables, iptables] {
+            let zones = (found.swarm_zone.as_deref(), found.public_zone.as_deref());
+            assert_eq!((found.kind, zones), (FirewallKind::Firewalld, (Some("internal"), None)));
+        }
+    }
+
+    #[test]
+    fn private_interface_and_ipv6_open_only_the_ports_of_the_swarm() {
+        let read = |listing: &str, interface: &str| from_iptables(listing, Some(interface), None).unwrap().unwrap();
+        let (ipv4, ipv6) = (include_str!("listings/ufw-0.36.txt"), include_str!("listings/ufw-0.36-ipv6.txt"));
+        let public = read(ipv4, "eth0");
+        for (for_nodes, added) in [
+            (read(ipv4, "eth0"), ""),
+            (read(ipv4, "wg0"), ", Tcp 2377, Udp 4789"),
+            (read(ipv6, "eth0"), ", Udp 4789 fd00::2/128"),
+        ] {
+            let mut found = public.clone();
+            add_swarm_openings(&mut found, &for_nodes, &[(Protocol::Tcp, 2377), (Protocol::Udp, 4789)]);
+            assert_eq!(listed(&found), format!("{}{added}", listed(&public)));
+        }
     }
 }

@@ -453,4 +453,13 @@ root@two: ufw is active and needs these rules:
         assert_eq!(["all", "managers", "off"].map(roles), [(true, true), (true, false), (false, false)]);
         assert_eq!(roles("node.labels.edge==true"), (false, false));
     }
+
+    #[tokio::test]
+    async fn firewall_that_does_not_answer_is_not_taken_for_inactive() {
+        let fakes = r#"set -eu; fail() { echo "$*"; exit 1; }; ufw() { :; }; timeout() { return 124; }"#;
+        let script = format!("{fakes}\n{INSPECT}");
+        let output = tokio::process::Command::new("sh").args(["-c", script.as_str()]).output().await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "'ufw status' did not finish within 120 s\n");
+        assert_eq!(output.status.code(), Some(1));
+    }
 }

@@ -327,4 +327,25 @@ mod tests {
         let port = |value: &str| State::parse(&format!("setting=listen-addr={value}")).port("listen-addr", 2377);
         assert_eq!(["3000", "eth0:3000", "[::]:3000", "eth0", "fd00::1"].map(port), [3000, 3000, 3000, 2377, 2377]);
     }
+
+    #[test]
+    fn output_for_a_real_ufw_is_understood() {
+        let output = include_str!("listings/ufw-0.36.txt");
+        for peer in ["10.0.0.2", "10.1.2.3"] {
+            assert!(missing(output, peer).is_empty(), "{peer}");
+        }
+        assert_eq!(missing(output, "10.0.0.3"), ["4789"]);
+    }
+
+    #[test]
+    fn output_for_a_real_firewalld_is_understood() {
+        let output = include_str!("listings/firewalld-2.3.txt");
+        // The zone `internal` has `eth1`, and opens the port only at runtime.
+        assert_eq!(missing(output, "10.0.0.2"), ["internal 4789"]);
+        assert_eq!(missing(output, "10.2.0.2"), ["work 4789"]);
+        assert!(missing(output, "10.1.0.2").is_empty());
+        let in_default_zone = output.replace("interfaces: eth1", "interfaces:");
+        assert!(missing(&in_default_zone, "10.0.0.2").is_empty());
+        assert_eq!(missing(&in_default_zone, "10.0.0.3"), ["public 4789"]);
+    }
 }

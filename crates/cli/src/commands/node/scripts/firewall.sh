@@ -2,12 +2,20 @@
 # Prints the rules of an active ufw or firewalld, and the daemon's port settings, as KEY=VALUE lines.
 # It changes nothing.
 
-if command -v ufw >/dev/null && timeout 120 ufw status 2>/dev/null | grep -qx 'Status: active'; then
+# Runs a program that reports whether a firewall is active, and sets `state`. A timeout does not mean that it is off.
+ask() {
+    command -v "$1" >/dev/null || return 1
+    state=$(timeout 120 "$@" 2>/dev/null) && return
+    [ $? != 124 ] || fail "'$*' did not finish within 120 s"
+    return 1
+}
+
+if ask ufw status && printf '%s\n' "$state" | grep -qx 'Status: active'; then
     echo "active=ufw"
     sed -n 's/^### tuple ### /ufw-rule=/p' /etc/ufw/user.rules /etc/ufw/user6.rules 2>/dev/null || true
     ! grep -Eqs '^DEFAULT_INPUT_POLICY="?ACCEPT' /etc/default/ufw || echo "ufw-policy=accept"
 fi
-if command -v firewall-cmd >/dev/null && timeout 120 firewall-cmd --state >/dev/null 2>&1; then
+if ask firewall-cmd --state; then
     default=$(timeout 120 firewall-cmd --get-default-zone) || fail "firewall-cmd --get-default-zone failed"
     runtime=$(timeout 120 firewall-cmd --list-all-zones) || fail "firewall-cmd --list-all-zones failed"
     permanent=$(timeout 120 firewall-cmd --permanent --list-all-zones) || fail "firewall-cmd --list-all-zones failed"
