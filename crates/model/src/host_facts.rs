@@ -33,6 +33,8 @@ pub struct SystemFacts {
     pub engine_rules: Result<EngineRules, String>,
     /// The state of the backup program.
     pub restic: Result<ResticState, String>,
+    /// The free space in the daemon's data directory, if it is known.
+    pub data_dir_free_bytes: Option<u64>,
 }
 
 /// An active firewall.

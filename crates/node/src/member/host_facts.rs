@@ -9,6 +9,7 @@ use crate::addr::{Interfaces, interface_of, is_container_interface};
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
 use model::{EngineRules, HostFacts, HostFirewall, Protocol, ResticState, Role, SystemFacts};
+use seams::Disk;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -30,6 +31,8 @@ pub(crate) async fn collect(
     membership: &Membership,
     networks: &NodeNetworks,
     interfaces: &dyn Interfaces,
+    disk: &dyn Disk,
+    data_dir: &Path,
 ) -> HostFacts {
     let (all, advertised) = (interfaces.addresses(), membership.advertise_addr.ip());
     // The rule for managers is the stricter one: it never mistakes the address of a NAT router for a lost one.
@@ -45,8 +48,16 @@ pub(crate) async fn collect(
             let interface = interface_of(advertised, interfaces);
             let ((firewall, engine_rules), restic) =
                 tokio::join!(read_rules(membership, interface.as_deref()), restic_state());
-            let gossip_port = membership.gossip_port;
-            Some(SystemFacts { gossip_port, proxy_ports, is_engine_lost, firewall, engine_rules, restic })
+            let (gossip_port, data_dir_free_bytes) = (membership.gossip_port, disk.free_bytes(data_dir).await);
+            Some(SystemFacts {
+                gossip_port,
+                proxy_ports,
+                is_engine_lost,
+                firewall,
+                engine_rules,
+                restic,
+                data_dir_free_bytes,
+            })
         }
         None => None,
     };

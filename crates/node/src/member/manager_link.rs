@@ -163,7 +163,8 @@ impl ManagerConnector for ManagerLink {
 
     async fn host_facts(&self) -> Option<HostFacts> {
         let membership = self.membership.borrow().clone();
-        Some(host_facts::collect(&membership, &self.prober.as_ref()?.networks, &*self.interfaces).await)
+        let Prober { networks, data_dir, .. } = self.prober.as_ref()?;
+        Some(host_facts::collect(&membership, networks, &*self.interfaces, &*self.env.disk, data_dir).await)
     }
 
     fn image_peers(&self) -> Vec<Arc<dyn ImagePeer>> {

@@ -159,6 +159,7 @@ impl Member {
             gossip: gossip.clone(),
             networks: context.networks.clone(),
             env: env.clone(),
+            data_dir: layout.root().to_owned(),
         };
         let link =
             ManagerLink::new(membership.subscribe(), identity.subscribe(), tls, interfaces, channels.clone(), env)

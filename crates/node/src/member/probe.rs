@@ -12,6 +12,7 @@ use rpc::proto::ca::GetRootCertificateRequest;
 use seams::Env;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -38,6 +39,8 @@ pub(crate) struct Prober {
     pub(crate) gossip: Gossip,
     pub(crate) networks: Arc<NodeNetworks>,
     pub(crate) env: Env,
+    /// The node's data directory, for the facts about its host.
+    pub(crate) data_dir: PathBuf,
 }
 
 // === impl Prober ===

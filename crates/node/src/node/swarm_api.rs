@@ -201,7 +201,9 @@ impl Swarm for Node {
         // This node answers for itself, because its agent has no session while the swarm has no leader.
         if let Some(own) = self.member().map(|member| member.membership()).filter(|own| own.node_id == node) {
             let context = self.context();
-            return Ok(crate::member::host_facts::collect(&own, &context.networks, &*context.interfaces).await);
+            let (disk, dir) = (&*context.env.disk, &self.config().data_dir);
+            let facts = crate::member::host_facts::collect(&own, &context.networks, &*context.interfaces, disk, dir);
+            return Ok(facts.await);
         }
         let manager = self.relay_manager()?;
         crate::manager::exec::host_facts(&manager, &node).await

@@ -18,6 +18,8 @@ const DOCKER_MAINTAINED: (u32, u32) = (25, 0);
 const MEMORY_PERCENT_MAX: u64 = 95;
 /// The share of a disk from which its use gets advice. The node itself decides when the disk is nearly full.
 const DISK_PERCENT_ADVICE: u64 = 90;
+/// The free space in a manager's data directory below which its Raft log is about to need its reserve.
+const DATA_DIR_FREE_MIB_MIN: u64 = 256;
 
 pub(super) const RETRY: &str = "Run the check again. If it keeps failing, read `journalctl -u swarmlite` on the node.";
 pub(super) const FREE_SPACE: &str =
@@ -56,6 +58,7 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
             continue;
         };
         all.extend(engine(system, name));
+        all.extend(node.manager.as_ref().and_then(|_| data_dir(system, name)));
         all.extend(node.description.as_ref().and_then(|own| engine_version(&own.engine.version, name)));
         all.extend(backup_nodes.as_ref().and_then(|nodes| restic(system, name, nodes.contains(&node.id))));
     }
@@ -90,6 +93,19 @@ fn engine(system: &SystemFacts, name: &str) -> Option<Finding> {
             Some(NotChecked.finding("docker-chains", name, &message, RETRY))
         }
     }
+}
+
+/// Checks a manager's data directory, which may be on another file system than Docker's data.
+fn data_dir(system: &SystemFacts, name: &str) -> Option<Finding> {
+    let Some(free_mib) = system.data_dir_free_bytes.map(|bytes| bytes >> 20) else {
+        let message = format!("the free space in the data directory of manager {name} is unknown");
+        return Some(NotChecked.finding("data-dir", name, &message, RETRY));
+    };
+    let message = format!(
+        "the data directory of manager {name} has {free_mib} MiB free, so it may soon be unable to store changes"
+    );
+    let remedy = "Free space on the file system of its `--data-dir` (/var/lib/swarmlite by default), or enlarge it.";
+    (free_mib < DATA_DIR_FREE_MIB_MIN).then(|| Problem.finding("data-dir", name, &message, remedy))
 }
 
 fn engine_version(version: &str, name: &str) -> Option<Finding> {

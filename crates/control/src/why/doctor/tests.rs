@@ -51,6 +51,7 @@ impl Fixture {
                 firewall: Ok(None),
                 engine_rules: Ok(EngineRules::Present),
                 restic: Ok(ResticState::Missing),
+                data_dir_free_bytes: Some(256 << 20),
             };
             fixture.evidence.hosts.insert(id.clone(), Ok(HostFacts { system: Some(system), ..HostFacts::default() }));
         }
@@ -230,4 +231,15 @@ fn late_report_is_no_wrong_clock_but_a_lasting_difference_is() {
     merge_probes(&mut fixture.evidence.probes, behind);
     assert_eq!(fixture.summary(), ["problem clock", "advice manager-count"]);
     assert_eq!(fixture.findings()[0].message, "the clock of h1 is 48 h ahead of that of h2, so one of them is wrong");
+}
+
+#[test]
+fn only_a_manager_needs_space_in_its_data_directory() {
+    let mut fixture = Fixture::new(2);
+    fixture.system(1).data_dir_free_bytes = Some(0);
+    fixture.system(0).data_dir_free_bytes = Some(255 << 20);
+    assert_eq!(fixture.summary(), ["problem data-dir h1", "advice manager-count"]);
+    assert!(fixture.findings()[0].message.starts_with("the data directory of manager h1 has 255 MiB free"));
+    fixture.system(0).data_dir_free_bytes = None;
+    assert_eq!(fixture.summary(), ["not-checked data-dir h1", "advice manager-count"]);
 }
