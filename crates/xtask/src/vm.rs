@@ -12,7 +12,6 @@ const TOOLS: &[tools::Tool] = &[
     ("kill", "procps"),
     ("mke2fs", "e2fsprogs"),
     ("mmdebstrap", "mmdebstrap"),
-    ("qemu-system-x86_64", "qemu-system-x86"),
     ("ssh", "openssh-client"),
 ];
 

@@ -35,6 +35,7 @@ pub(crate) async fn restart_nftables(swarm: &Swarm) -> Outcome<()> {
 pub(crate) async fn ufw(swarm: &Swarm) -> Outcome<()> {
     let (laptop, worker) = (&swarm.laptop, swarm.lab.on(Machine::Worker));
     swarm.move_database(Machine::Manager).await?;
+    swarm.correct_clocks().await?;
     worker.run("swarmlite leave").await?;
     laptop.run("swarmlite node rm --force two").await?;
     purge(swarm, Machine::Worker).await?;
@@ -48,7 +49,7 @@ pub(crate) async fn ufw(swarm: &Swarm) -> Outcome<()> {
     ];
     laptop.expect(&format!("{ADD} root@two"), 1, &[&rules[0], &rules[1]]).await?;
     worker.run("! command -v swarmlite").await?;
-    laptop.expect(&format!("{ADD} --firewall add root@two"), 0, &["published ports bypass"]).await?;
+    laptop.expect(&format!("{ADD} --firewall add root@one root@two"), 0, &["published ports bypass"]).await?;
     swarm.recover().await?;
     laptop.expect("curl --max-time 5 http://one:2377", TIMED_OUT, &[]).await?;
     swarm.keeps_containers(swarm.on_both("ufw reload")).await?;
@@ -79,5 +80,7 @@ pub(crate) async fn firewalld(swarm: &Swarm) -> Outcome<()> {
     swarm.recover().await?;
     swarm.keeps_containers(swarm.on_both("firewall-cmd --reload")).await?;
     swarm.keeps_containers(swarm.on_both("systemctl restart firewalld")).await?;
-    swarm.doctor_is_content().await
+    swarm.doctor_is_content().await?;
+    swarm.on_both("systemctl disable --now firewalld; systemctl restart docker").await?;
+    swarm.recover().await
 }

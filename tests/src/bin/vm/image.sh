@@ -1,14 +1,18 @@
 #!/bin/sh
 # Builds the disk of a Debian 13 server with Docker Engine in the current directory: disk.img, kernel, initrd, and the
-# SSH key of root. The argument is the file system of the PostgreSQL image, which is copied to the disk.
+# SSH key of root. It also unpacks Debian 13's QEMU, which emulates much faster than that of Debian 12.
+# The argument is the file system of the PostgreSQL image, which is copied to the disk.
 # shellcheck disable=SC2016 # apt and mmdebstrap expand the quoted variables.
 set -eu
 
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+mmdebstrap --variant=extract --keyring=$keyring --include=qemu-system-x86 trixie qemu "deb $mirror trixie main"
+
 packages=linux-image-cloud-amd64,tiny-initramfs,systemd-sysv,udev,dbus,systemd-resolved,openssh-server,iproute2,procps
 packages=$packages,apparmor,ufw,firewalld,nftables,docker.io,docker-cli,restic,ca-certificates,e2fsprogs
 # The machines have no package repository. They keep Docker's package, so that they can reinstall it.
-mmdebstrap --variant=minbase --keyring=/usr/share/keyrings/debian-archive-keyring.gpg --include="$packages" \
+mmdebstrap --variant=minbase --keyring=$keyring --include="$packages" \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --customize-hook='cd "$1/srv" && APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -q download docker.io' \
     trixie root "deb $mirror trixie main"
@@ -22,9 +26,13 @@ rm -f root/etc/hostname
 : >root/etc/machine-id
 chroot root systemctl --quiet enable systemd-networkd systemd-resolved
 chroot root systemctl --quiet disable firewalld
-# Under emulation, these jobs and the AppArmor profiles of desktop programs would take most of the CPU after a boot.
+# Under emulation, these jobs, login sessions and the AppArmor profiles of desktop programs would take most of the CPU.
 chroot root systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer \
-    e2scrub_reap.service fstrim.timer getty-static.service getty@.service serial-getty@.service
+    e2scrub_reap.service fstrim.timer getty-static.service getty@.service serial-getty@.service modprobe@.service \
+    systemd-logind.service systemd-binfmt.service systemd-pstore.service dev-hugepages.mount sys-fs-fuse-connections.mount \
+    sys-kernel-config.mount sys-kernel-debug.mount sys-kernel-tracing.mount
+find root/usr/lib/systemd/system-generators -type f ! -name systemd-fstab-generator -delete
+printf 'UsePAM no\nPrintLastLog no\n' >root/etc/ssh/sshd_config.d/fast.conf
 find root/etc/apparmor.d -maxdepth 1 -type f -delete
 
 ssh-keygen -q -t ed25519 -N '' -f key

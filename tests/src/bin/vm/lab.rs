@@ -169,10 +169,13 @@ impl Lab {
         // The host never loses power, so the disk keeps what the machine has written without flushes on the host.
         let qemu = format!(
             "[ -p {name}.monitor.in ] || mkfifo {name}.monitor.in {name}.monitor.out
-             qemu-system-x86_64 -accel tcg -cpu Westmere -m 1G -nodefaults -display none -daemonize -rtc base={clock} \
+             root={image}/qemu/usr; libraries=$root/lib/x86_64-linux-gnu
+             $libraries/ld-linux-x86-64.so.2 --library-path $libraries $root/bin/qemu-system-x86_64 \
+                 -L $root/share/qemu -L $root/share/seabios -accel tcg -cpu Westmere -m 1G -nodefaults \
+                 -display none -daemonize -rtc base={clock} \
                  -pidfile $PWD/{name}.pid -serial file:$PWD/{name}.console -monitor pipe:$PWD/{name}.monitor \
                  -kernel {image}/kernel -initrd {image}/initrd -device virtio-rng-pci \
-                 -append 'root=/dev/vda console=ttyS0 mitigations=off systemd.hostname={name}' \
+                 -append 'root=/dev/vda console=ttyS0 quiet mitigations=off norandmaps systemd.hostname={name}' \
                  -drive file=$PWD/{name}.img,format=raw,if=virtio,cache=unsafe \
                  -netdev tap,id=lan,ifname=tap-{name},script=no,downscript=no \
                  -device virtio-net-pci,netdev=lan,romfile=,mac={mac}"

@@ -49,11 +49,12 @@ const EVENTS: &[Event] = &[
     ("reboot-manager", |swarm| power::reboot_manager(swarm).boxed_local()),
     ("reboot-all", |swarm| power::reboot_all(swarm).boxed_local()),
     ("boot-in-the-past", |swarm| power::boot_in_the_past(swarm).boxed_local()),
+    ("ufw", |swarm| firewalls::ufw(swarm).boxed_local()),
+    ("firewalld", |swarm| firewalls::firewalld(swarm).boxed_local()),
+    // These come late, because `doctor` rightly reports a service whose tasks have failed repeatedly.
     ("reset-worker", |swarm| power::reset_worker(swarm).boxed_local()),
     ("reset-all-after-move", |swarm| power::reset_all_after_move(swarm).boxed_local()),
     ("reset-manager-after-restore", |swarm| power::reset_manager_after_restore(swarm).boxed_local()),
-    ("ufw", |swarm| firewalls::ufw(swarm).boxed_local()),
-    ("firewalld", |swarm| firewalls::firewalld(swarm).boxed_local()),
     ("uninstall", |swarm| software::uninstall(swarm).boxed_local()),
 ];
 

@@ -8,8 +8,7 @@ services:
       placement: {constraints: [node.labels.db==yes]}
   web:
     image: localhost/swarmlite-postgres:1
-    entrypoint: [/bin/busybox, httpd, -f, -h, /www]
-    stop_signal: SIGKILL
+    entrypoint: [/bin/sh, -c, "trap 'exit 0' TERM; /bin/busybox httpd -f -h /www & wait"]
     ports: ["8080:80"]
     secrets: [greeting]
     configs: [{source: check, target: /www/cgi-bin/check, mode: 0755}]
