@@ -4,12 +4,15 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use swarmlite_tests::Outcome;
+use swarmlite_tests::cluster::log_step;
 use tokio::process::Command;
 
 /// The time limit of a command, and of a wait. An emulated machine is about twenty times slower than a real one.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The pause between two checks. Each SSH login takes CPU time from the machine under test.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How often a long wait prints its reason.
+const REPORT_INTERVAL: Duration = Duration::from_secs(120);
 
 /// A place to run commands.
 #[derive(Clone)]
@@ -22,10 +25,14 @@ pub(crate) struct Shell {
 
 /// Calls `check` until it succeeds.
 pub(crate) async fn until<T>(condition: &str, mut check: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
-    let started = Instant::now();
+    let (started, mut next_report) = (Instant::now(), REPORT_INTERVAL);
     loop {
         match check().await {
             Err(error) if started.elapsed() > TIMEOUT => return Err(format!("{condition}: timed out: {error}")),
+            Err(error) if started.elapsed() > next_report => {
+                log_step(&format!("still waiting until {condition}: {error}"));
+                next_report += REPORT_INTERVAL;
+            }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             done => return done,
         }

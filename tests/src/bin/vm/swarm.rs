@@ -58,14 +58,14 @@ impl Swarm {
              swarmlite stack deploy --resolve-image never -c shop.yml shop"
         );
         self.laptop.run(&script).await?;
-        self.wait_until_serving().await?;
-        self.database.query("CREATE TABLE numbers (number bigint PRIMARY KEY)").await.map(drop)
+        self.wait_until_serving().await
     }
 
     /// Empties the table, and starts to commit rows.
     pub(crate) async fn restart_writer(&mut self) -> Outcome<()> {
         self.writer = None;
-        until("the table is empty", async || self.database.query("TRUNCATE numbers").await).await?;
+        let empty = "CREATE TABLE IF NOT EXISTS numbers (number bigint PRIMARY KEY); TRUNCATE numbers";
+        until("the table is empty", async || self.database.query(empty).await).await?;
         self.writer = Some(self.database.start_writer_with_interval(COMMIT_INTERVAL));
         self.writer()?.wait_for_commit().await.map(drop)
     }
