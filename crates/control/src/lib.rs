@@ -27,6 +27,7 @@ pub mod backup_health;
 pub mod backup_settings;
 pub mod canary;
 pub mod change;
+pub mod doctor;
 pub mod driver;
 pub mod dry_run;
 mod http_routes;

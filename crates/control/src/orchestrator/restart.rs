@@ -31,6 +31,10 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             slot.sort();
             continue;
         }
+        // A task whose node has returned is about to be kept or stopped for good.
+        if failover::returned_node(context.snapshot, slot).is_some() {
+            continue;
+        }
         let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)) else { continue };
         let repeated = paused_update::task_to_repeat(context, slot);
         let newest = repeated.unwrap_or(newest);

@@ -62,7 +62,7 @@ pub(super) fn by_reason(nodes: &[(String, String)], named_max: usize) -> String 
 }
 
 /// Joins items with a conjunction, as in `a, b and c`. Lists at most `named_max` items.
-pub(super) fn join_list(items: &[String], conjunction: &str, named_max: usize) -> String {
+pub(crate) fn join_list(items: &[String], conjunction: &str, named_max: usize) -> String {
     let more = items.len().saturating_sub(named_max);
     match items {
         _ if more > 0 => format!("{} {conjunction} {more} more", items[..named_max].join(", ")),
@@ -73,7 +73,7 @@ pub(super) fn join_list(items: &[String], conjunction: &str, named_max: usize) -
 }
 
 /// Formats a duration, such as `350 ms`, `4 s`, `12 min` or `23 h`. Rounds up to the unit.
-pub(super) fn format_duration(time: Duration) -> String {
+pub(crate) fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     match seconds {
         0 | 1 if time < Duration::from_secs(1) => format!("{} ms", time.as_millis()),

@@ -5,8 +5,7 @@
 
 mod autoscale;
 pub mod connectivity;
-pub mod doctor;
-mod format;
+pub(crate) mod format;
 mod network_path;
 mod resolve;
 mod route_health;

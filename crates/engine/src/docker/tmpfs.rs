@@ -2,7 +2,7 @@
 //! space has one subdirectory per owner. An owner is the task or other object that the files belong to.
 //!
 //! ```text
-//! <run dir>/<space>/          a dedicated tmpfs (nodev, noexec, nosuid), 0700
+//! <run dir>/<space>/          a dedicated tmpfs (nodev, nosuid), 0700
 //!   <owner>/                  0700
 //!     note                    metadata, not visible to containers
 //!     secrets/…               mounted at /run/secrets, 0755
@@ -27,6 +27,9 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The flags of a space's tmpfs. They exclude `noexec`, because a config may be a script, and containers inherit the
+/// flags on recent engines.
+const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 /// Linux's `TMPFS_MAGIC` and `RAMFS_MAGIC` (magic.h).
 const MEMORY_FS_MAGIC: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
@@ -107,6 +110,10 @@ impl TmpfsFiles {
         })?;
         let device = |path: &Path| fs::metadata(path).map(|m| m.dev()).map_err(io_error("stat", path));
         if device(&dir)? != device(&self.base)? && is_in_memory(&dir)? {
+            // Release 0.2.0 mounted it with `noexec`. If the remount fails, only executable files are affected.
+            if rustix::fs::statvfs(&dir).is_ok_and(|fs| fs.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC)) {
+                let _kept = rustix::mount::mount_remount(&dir, MountFlags::BIND | MOUNT_FLAGS, "");
+            }
             return Ok(());
         }
         match mount(&dir) {
@@ -154,8 +161,7 @@ fn with_host_ids(file: &HostFile, root: ContainerRoot) -> HostFile {
 
 /// Mounts a tmpfs, with `noswap` if the kernel supports it (Linux 6.4).
 fn mount(dir: &Path) -> io::Result<()> {
-    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    let with = |options: &std::ffi::CStr| rustix::mount::mount("swarmlite", dir, "tmpfs", flags, options);
+    let with = |options: &std::ffi::CStr| rustix::mount::mount("swarmlite", dir, "tmpfs", MOUNT_FLAGS, options);
     Ok(with(c"mode=0700,noswap").or_else(|_| with(c"mode=0700"))?)
 }
 

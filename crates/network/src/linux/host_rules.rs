@@ -62,9 +62,12 @@ impl HostRuleManager {
     /// missing would otherwise stay untranslated for as long as its client keeps sending.
     async fn restore(&self, manager: &mut RuleManager<HostRules>, rules: HostRules) -> Result<(), NamespaceError> {
         tracing::info!("another process removed Swarmlite's nftables tables; restoring them");
-        self.table_lost.notify_one();
         *manager = new_manager();
-        manager.apply(rules).await.map(drop)
+        let applied = manager.apply(rules).await.map(drop);
+        // The new manager notices only later changes, so the firewall must be read after this point.
+        self.is_firewall_changed.store(true, Ordering::Relaxed);
+        self.table_lost.notify_one();
+        applied
     }
 
     /// Restores the tables whenever another process removes them, until the future is dropped.

@@ -74,10 +74,9 @@ async fn attack_24_files_are_in_memory_with_strict_modes() {
     assert!(!dir.join("new").exists());
     if rustix::process::getuid().is_root() {
         let options = rustix::fs::statvfs(run.base.join("n1")).unwrap().f_flag;
-        let required_flags = rustix::fs::StatVfsMountFlags::NOSUID
-            | rustix::fs::StatVfsMountFlags::NODEV
-            | rustix::fs::StatVfsMountFlags::NOEXEC;
+        let required_flags = rustix::fs::StatVfsMountFlags::NOSUID | rustix::fs::StatVfsMountFlags::NODEV;
         assert!(options.contains(required_flags), "{options:?}");
+        assert!(!options.contains(rustix::fs::StatVfsMountFlags::NOEXEC), "a config may be a script");
     }
 }
 

@@ -9,13 +9,13 @@ mod tests;
 
 pub use finding::{Finding, MissingRules, Severity};
 
-use super::connectivity::{self, ConnectivityReport, FaultKind, ProbePlan, ProbeResponse};
-use super::format::format_duration;
-use super::route_list::{self, RouteStatus};
 use crate::alerts::AlertInputs;
 use crate::http_routes::routing;
 use crate::plural::pluralize;
 use crate::volume_location::node_name;
+use crate::why::connectivity::{self, ConnectivityReport, FaultKind, ProbePlan, ProbeResponse};
+use crate::why::format::format_duration;
+use crate::why::route_list::{self, RouteStatus};
 use model::{HostFacts, Node, NodeId, SystemFacts, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
