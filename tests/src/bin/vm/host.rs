@@ -56,7 +56,12 @@ pub(crate) async fn new_address(swarm: &Swarm) -> Outcome<()> {
         let (old, new) = if moved.contains(&machine) { (usual, second) } else { (second, usual) };
         let change = async {
             swarm.lab.lease(moved)?;
-            swarm.laptop.clone().over_ssh(&old).detach("networkctl renew $(ls /sys/class/net | grep ^en)").await?;
+            swarm
+                .laptop
+                .clone()
+                .over_ssh(&old)
+                .detach("networkctl reconfigure $(ls /sys/class/net | grep ^en)")
+                .await?;
             let inspect = format!("swarmlite node inspect --format '{{{{.Status.Addr}}}}.' {}", machine.name());
             swarm.laptop.until_prints(&inspect, &[&format!("{new}.")]).await.map(drop)
         };
