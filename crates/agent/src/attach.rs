@@ -64,6 +64,9 @@ pub struct NodeNetworks {
     /// Whether the engine is currently unreachable. This node's containers may then have stopped, so traffic should go
     /// to other nodes if possible.
     pub engine_lost: watch::Sender<bool>,
+    /// Whether another program has removed the engine's firewall rules. Containers may then start, but cannot reach
+    /// other hosts.
+    pub engine_rules_lost: watch::Sender<bool>,
     /// See [`DesiredNetworks::mapped_hosts_dir`].
     pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
     /// The reason why containers cannot join swarm networks, and how to fix it.

@@ -32,6 +32,7 @@ pub(crate) struct StartFaults {
 #[derive(Debug, Default)]
 struct History {
     is_engine_down: bool,
+    are_engine_rules_lost: bool,
     /// For each known cause, the number of failures and the time of the last one.
     known: BTreeMap<StartFault, (u32, Instant)>,
     /// For each service that failed for an unknown cause, the spec version and the time of its last failure.
@@ -57,8 +58,9 @@ impl History {
     }
 
     fn report(&self, now: Instant) -> Option<StartFailures> {
-        if self.is_engine_down {
-            return Some(StartFailures { cause: StartFault::EngineDown, ..StartFailures::default() });
+        if self.is_engine_down || self.are_engine_rules_lost {
+            let cause = if self.is_engine_down { StartFault::EngineDown } else { StartFault::Firewall };
+            return Some(StartFailures { cause, ..StartFailures::default() });
         }
         let confirmed = self.known.iter().filter(|(fault, (count, _))| is_lasting(**fault) || *count >= FAILURES_MIN);
         let first = confirmed.map(|(fault, (_, at))| (now.duration_since(*at) >= TRIAL_AFTER, *fault)).min();
@@ -113,9 +115,20 @@ impl StartFaults {
     }
 }
 
-/// Keeps the report up to date as time passes and the engine stops and starts. Never returns.
+/// Keeps the report up to date as time passes and the engine's state changes. Never returns.
 pub(crate) async fn maintain(context: Arc<AgentContext>) {
-    let (faults, engine_lost) = (&context.start_faults, &context.networks.node.engine_lost);
+    let (faults, node) = (&context.start_faults, &context.networks.node);
+    tokio::join!(follow_engine(faults, &node.engine_lost), follow_engine_rules(faults, &node.engine_rules_lost));
+}
+
+async fn follow_engine_rules(faults: &StartFaults, rules_lost: &watch::Sender<bool>) {
+    for are_lost in [true, false].into_iter().cycle() {
+        until(rules_lost, are_lost).await;
+        faults.change(|history, _| history.are_engine_rules_lost = are_lost);
+    }
+}
+
+async fn follow_engine(faults: &StartFaults, engine_lost: &watch::Sender<bool>) {
     loop {
         if timeout(CHECK_INTERVAL, until(engine_lost, true)).await.is_err() {
             faults.change(|_, _| {});
@@ -126,7 +139,9 @@ pub(crate) async fn maintain(context: Arc<AgentContext>) {
             until(engine_lost, false).await;
         }
         // A restart of the engine repairs most faults. If it did not, the next failures show that.
-        faults.change(|history, _| *history = History::default());
+        faults.change(|history, _| {
+            *history = History { are_engine_rules_lost: history.are_engine_rules_lost, ..History::default() };
+        });
     }
 }
 

@@ -25,3 +25,15 @@ async fn missing_chains_are_reported_until_the_engine_restarts() {
     fixture.engine.faults().start_engine();
     fixture.until("the report is withdrawn", |f| reported(f).is_none()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_engine_rules_are_reported_although_tasks_start() {
+    let fixture = Fixture::started(1).await;
+    fixture.networks.engine_rules_lost.send_replace(true);
+    fixture.until("the fault is reported", |f| reported(f) == Some(StartFault::Firewall)).await;
+    fixture.manager().assign(1, vec![task(1, "web:1")]);
+    fixture.until_state(1, TaskState::Running).await;
+    assert_eq!(reported(&fixture), Some(StartFault::Firewall));
+    fixture.networks.engine_rules_lost.send_replace(false);
+    fixture.until("the report is withdrawn", |f| reported(f).is_none()).await;
+}

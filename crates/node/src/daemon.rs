@@ -138,6 +138,10 @@ pub async fn run_with_socket(
         EngineChoice::Docker { host, data_path, proxy, .. } => {
             let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
             proxy::supervise(&networks, proxy.clone(), &tasks);
+            tasks.spawn(
+                "watch the engine's firewall rules",
+                crate::member::host_facts::watch_engine_rules(networks.clone()),
+            );
             networks
         }
         EngineChoice::Embedded => Arc::default(),

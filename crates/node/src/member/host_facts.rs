@@ -1,4 +1,4 @@
-//! Collects the facts about this node's host for `doctor`, without changing anything.
+//! Collects the facts about this node's host for `doctor` and for the node's status, without changing anything.
 //!
 //! Firewall rules are read from the kernel with `iptables` and `nft`, because `ufw` and `firewall-cmd` take seconds to
 //! start on a small server. A simulated node runs no program and reads no file.
@@ -14,12 +14,15 @@ use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 /// The time limit for a program, and for the search for Docker's process. At most two of these steps run in sequence.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often Docker's firewall rules are checked.
+const ENGINE_RULES_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of reported addresses.
 const ADDRESSES_MAX: usize = 32;
 
@@ -64,6 +67,39 @@ pub(crate) async fn collect(
     HostFacts { addresses, lost_address: (was_local && !is_local).then_some(advertised), system }
 }
 
+/// Keeps [`NodeNetworks::engine_rules_lost`] up to date. Never returns.
+///
+/// Rules count as lost only if they were present before, because Docker may use another iptables backend than the host.
+pub(crate) async fn watch_engine_rules(networks: Arc<NodeNetworks>) {
+    let (mut engine_lost, mut were_present) = (networks.engine_lost.subscribe(), false);
+    loop {
+        let rules = if *engine_lost.borrow_and_update() { None } else { current_engine_rules().await.ok() };
+        // Docker replaces its rules when it starts, so ignore a result that overlaps a restart.
+        if let Some(rules) = rules.filter(|_| engine_lost.has_changed().is_ok_and(|has_changed| !has_changed)) {
+            were_present |= rules == EngineRules::Present;
+            let are_lost = were_present && rules == EngineRules::Missing;
+            networks.engine_rules_lost.send_if_modified(|old| std::mem::replace(old, are_lost) != are_lost);
+        }
+        let _ = timeout(ENGINE_RULES_INTERVAL, engine_lost.changed()).await;
+    }
+}
+
+async fn current_engine_rules() -> Result<EngineRules, String> {
+    // List only Docker's chain, because a table can be large. This fails if the chain is missing.
+    let [filter, nat] = ["filter", "nat"].map(|table| ["-w", "5", "-t", table, "-S", "DOCKER"]);
+    if has_engine_rules(&run("iptables", &filter).await, &run("iptables", &nat).await, &Ok(None)) {
+        return Ok(EngineRules::Present);
+    }
+    let [filter, nat, tables] = list_rules().await;
+    read_engine_rules(&filter, &nat, &tables).await
+}
+
+/// Returns the filter and NAT tables of iptables, and the names of the nftables tables.
+async fn list_rules() -> [Output; 3] {
+    let (filter, nat) = (run("iptables", &["-w", "5", "-S"]), run("iptables", &["-w", "5", "-t", "nat", "-S"]));
+    tokio::join!(filter, nat, run("nft", &["list", "tables"])).into()
+}
+
 async fn run(program: &str, args: &[&str]) -> Output {
     let mut command = Command::new(program);
     command.args(args).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
@@ -96,12 +132,7 @@ async fn read_rules(
     let ipv6_filter = async {
         if membership.advertise_addr.is_ipv6() { Some(run("ip6tables", &["-w", "5", "-S"]).await) } else { None }
     };
-    let (filter, ipv6_filter, nat, tables) = tokio::join!(
-        run("iptables", &["-w", "5", "-S"]),
-        ipv6_filter,
-        run("iptables", &["-w", "5", "-t", "nat", "-S"]),
-        run("nft", &["list", "tables"]),
-    );
+    let ([filter, nat, tables], ipv6_filter) = tokio::join!(list_rules(), ipv6_filter);
     let listings = [&filter, ipv6_filter.as_ref().unwrap_or(&filter), &tables];
     tokio::join!(read_firewall(membership, listings, interface), read_engine_rules(&filter, &nat, &tables))
 }
