@@ -35,10 +35,12 @@ const JUMP: &str = "-A FORWARD -j SWARMLITE";
 /// The file that lists the tables of `iptables-legacy`.
 const LEGACY_TABLES: &str = "/proc/thread-self/net/ip_tables_names";
 
-/// firewalld's nftables table, its command, and the zone that accepts all traffic.
+/// firewalld's nftables table, and the zone that accepts all traffic.
 const FIREWALLD_TABLE: &str = "firewalld";
-const FIREWALLD: &str = "firewall-cmd";
-const ZONE: &str = "--zone=trusted";
+const ZONE: &str = "trusted";
+/// The D-Bus service, object and interface of firewalld's zones.
+const FIREWALLD_ZONES: [&str; 3] =
+    ["org.fedoraproject.FirewallD1", "/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone"];
 
 /// Reads the state of Swarmlite's firewall rules.
 pub(super) async fn read_state() -> FirewallState {
@@ -59,7 +61,24 @@ pub(super) async fn is_closed_by_legacy_rules() -> bool {
 async fn is_in_zone() -> Option<bool> {
     let exists = Namespace::at(super::HOST_NAMESPACE).has_table(Family::Inet, FIREWALLD_TABLE).await;
     exists.is_ok_and(|exists| exists).then_some(())?;
-    Some(run(FIREWALLD, &[ZONE, &format!("--query-interface={CONTAINER_LINKS}+")], "").await.is_ok())
+    Some(call_firewalld("query").await == Ok(true))
+}
+
+/// Queries, adds or removes the assignment of Swarmlite's interfaces to the zone. A query returns whether it exists.
+///
+/// This prefers systemd's D-Bus client, because `firewall-cmd` takes seconds to start on a small server.
+async fn call_firewalld(verb: &str) -> Result<bool, String> {
+    let (links, method) = (format!("{CONTAINER_LINKS}+"), format!("{verb}Interface"));
+    let call =
+        [&["--auto-start=no", "call"][..], &FIREWALLD_ZONES[..], &[method.as_str(), "ss", ZONE, links.as_str()][..]]
+            .concat();
+    let answer = match run("busctl", &call, "").await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            run("firewall-cmd", &["--zone", ZONE, &format!("--{verb}-interface"), &links], "").await.map(|_| true)
+        }
+        output => output.map(|output| output.stdout.trim_ascii() == b"b true"),
+    };
+    answer.map_err(|error| error.to_string())
 }
 
 async fn set_zone(desired: FirewallState) {
@@ -68,7 +87,7 @@ async fn set_zone(desired: FirewallState) {
         (FirewallState::Untouched, Some(true)) => "remove",
         _ => return,
     };
-    if let Err(error) = run(FIREWALLD, &[ZONE, &format!("--{verb}-interface={CONTAINER_LINKS}+")], "").await {
+    if let Err(error) = call_firewalld(verb).await {
         tracing::warn!("failed to update the firewalld zone, so firewalld may block published ports: {error}");
     }
 }
