@@ -28,8 +28,10 @@ pub(crate) async fn full_disk(swarm: &Swarm) -> Outcome<()> {
 /// Runs a process that allocates memory until the kernel kills it. The kernel must spare Swarmlite.
 pub(crate) async fn out_of_memory(swarm: &Swarm) -> Outcome<()> {
     let pids = "$(systemctl show --property MainPID swarmlite swarmlite-network)";
+    // By default, the kernel first evicts and rereads the programs' code, which takes many minutes under emulation.
+    let limit = "/sys/kernel/mm/lru_gen/min_ttl_ms";
     let exhaust = format!(
-        "before={pids}; if choom --adjust 0 tail /dev/zero; then false; fi
+        "before={pids}; echo 5000 >{limit}; if choom --adjust 0 tail /dev/zero; then false; fi; echo 0 >{limit}
          dmesg | grep 'Out of memory: Killed process .* (tail)'; [ \"{pids}\" = \"$before\" ]"
     );
     swarm.keeps_containers(swarm.on_both(&exhaust)).await

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the disk of a Debian 13 server with Docker Engine in the current directory: disk.img, kernel, initrd, and the
-# SSH key of root. It also unpacks Debian 13's QEMU, which emulates much faster than that of Debian 12.
+# SSH key of root. It also unpacks Debian 13's QEMU, so that every host uses the same emulator.
 # The argument is the file system of the PostgreSQL image, which is copied to the disk.
 # shellcheck disable=SC2016 # apt and mmdebstrap expand the quoted variables.
 set -eu
@@ -26,7 +26,8 @@ rm -f root/etc/hostname
 : >root/etc/machine-id
 chroot root systemctl --quiet enable systemd-networkd systemd-resolved
 chroot root systemctl --quiet disable firewalld
-# Under emulation, these jobs, login sessions and the AppArmor profiles of desktop programs would take most of the CPU.
+# Under emulation, most of the CPU time would go to these jobs, login sessions, the AppArmor profiles of desktop
+# programs, unused devices and compressed modules.
 chroot root systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer \
     e2scrub_reap.service fstrim.timer getty-static.service getty@.service serial-getty@.service modprobe@.service \
     systemd-logind.service systemd-binfmt.service systemd-pstore.service dev-hugepages.mount sys-fs-fuse-connections.mount \
@@ -34,6 +35,11 @@ chroot root systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer dpkg-
 find root/usr/lib/systemd/system-generators -type f ! -name systemd-fstab-generator -delete
 printf 'UsePAM no\nPrintLastLog no\n' >root/etc/ssh/sshd_config.d/fast.conf
 find root/etc/apparmor.d -maxdepth 1 -type f -delete
+mkdir root/etc/systemd/system/systemd-udev-trigger.service.d
+printf '[Service]\nExecStart=\nExecStart=udevadm trigger --action=add -s virtio -s block -s net -s rtc\n' \
+    >root/etc/systemd/system/systemd-udev-trigger.service.d/fast.conf
+find root/usr/lib/modules -name '*.ko.xz' -exec xz --decompress {} +
+chroot root depmod "$(ls root/lib/modules)"
 
 ssh-keygen -q -t ed25519 -N '' -f key
 install -D -m 600 key.pub root/root/.ssh/authorized_keys

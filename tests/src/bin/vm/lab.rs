@@ -14,6 +14,8 @@ const NAMESPACE: &str = "swarmlite-vm";
 const SUBNET: &str = "192.168.77";
 /// The difference between a machine's two addresses.
 const SECOND_LEASE: u8 = 10;
+/// Kernel parameters that turn off work which is slow under emulation, and which Swarmlite cannot observe.
+const FAST_KERNEL: &str = "mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests tsc=reliable nowatchdog";
 const IMAGE_SCRIPT: &str = include_str!("image.sh");
 /// The host name of the stack's route. It resolves to the manager.
 pub(crate) const SITE: &str = "shop.test";
@@ -171,11 +173,11 @@ impl Lab {
             "[ -p {name}.monitor.in ] || mkfifo {name}.monitor.in {name}.monitor.out
              root={image}/qemu/usr; libraries=$root/lib/x86_64-linux-gnu
              $libraries/ld-linux-x86-64.so.2 --library-path $libraries $root/bin/qemu-system-x86_64 \
-                 -L $root/share/qemu -L $root/share/seabios -accel tcg -cpu Westmere -m 1G -nodefaults \
+                 -L $root/share/qemu -L $root/share/seabios -accel tcg -cpu Westmere -smp 2 -m 1G -nodefaults \
                  -display none -daemonize -rtc base={clock} \
                  -pidfile $PWD/{name}.pid -serial file:$PWD/{name}.console -monitor pipe:$PWD/{name}.monitor \
                  -kernel {image}/kernel -initrd {image}/initrd -device virtio-rng-pci \
-                 -append 'root=/dev/vda console=ttyS0 quiet mitigations=off norandmaps systemd.hostname={name}' \
+                 -append 'root=/dev/vda console=ttyS0 quiet {FAST_KERNEL} systemd.hostname={name}' \
                  -drive file=$PWD/{name}.img,format=raw,if=virtio,cache=unsafe \
                  -netdev tap,id=lan,ifname=tap-{name},script=no,downscript=no \
                  -device virtio-net-pci,netdev=lan,romfile=,mac={mac}"

@@ -10,6 +10,7 @@ services:
     image: localhost/swarmlite-postgres:1
     # With this engine, release 0.2.0 cannot execute a config in place.
     entrypoint: [/bin/sh, -c, "trap 'exit 0' TERM; /bin/busybox cp -r /www /tmp; /bin/busybox httpd -f -h /tmp/www & wait"]
+    hostname: "{{.Node.Hostname}}"
     ports: ["8080:80"]
     secrets: [greeting]
     configs: [{source: check, target: /www/cgi-bin/check, mode: 0755}]

@@ -1,7 +1,7 @@
 //! Events that restart, upgrade or remove Swarmlite and Docker.
 
 use crate::lab::{ALL, Machine};
-use crate::swarm::{Swarm, VOLUME};
+use crate::swarm::{GREETING, Swarm, VOLUME};
 use swarmlite_tests::Outcome;
 
 /// Debian's package restarts Docker only if the administrator has agreed to that.
@@ -32,11 +32,14 @@ pub(crate) async fn restart_swarmlite(swarm: &Swarm) -> Outcome<()> {
     swarm.keeps_containers(swarm.on_both("systemctl kill --signal KILL --kill-whom main swarmlite")).await
 }
 
+/// Also checks that the new tasks can execute a config.
 pub(crate) async fn restart_docker(swarm: &Swarm) -> Outcome<()> {
     swarm.on_both("systemctl restart docker").await?;
     swarm.recover().await?;
     reinstall_docker(swarm).await?;
-    swarm.recover().await
+    swarm.recover().await?;
+    let execute = "docker exec $(docker ps --quiet --filter name=shop_web) /www/cgi-bin/check";
+    swarm.on_both(&format!("{execute} | grep '{GREETING}'")).await
 }
 
 pub(crate) async fn restart_docker_with_live_restore(swarm: &Swarm) -> Outcome<()> {

@@ -3,6 +3,7 @@
 use crate::lab::{ALL, Lab, Machine, SITE};
 use crate::shell::{Shell, until};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use swarmlite_tests::Outcome;
@@ -10,12 +11,16 @@ use swarmlite_tests::postgres::{Database, RowWriter};
 
 /// The database's volume.
 pub(crate) const VOLUME: &str = "shop_data";
-/// The web server's page. It needs the task's secret, and reaches the database by name through the overlay network.
-const PAGE_SCRIPT: &str = "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'
-/bin/busybox nc -w 5 db 5432 </dev/null && /bin/busybox cat /run/secrets/greeting\n";
-const GREETING: &str = "hello from the swarm";
+/// The web server's page, which names its node. It needs the task's secret, and reaches the database by name through the
+/// overlay network.
+const PAGE_SCRIPT: &str =
+    "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'; read -r node </proc/sys/kernel/hostname
+/bin/busybox nc -w 5 db 5432 </dev/null && read -r text </run/secrets/greeting && echo \"$text on $node\"\n";
+pub(crate) const GREETING: &str = "hello from the swarm";
+/// The number of requests within which a balancer must have used both web tasks.
+const REQUESTS_MAX: usize = 20;
 /// The pause between two commits, which leaves an emulated machine time for other work.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(250);
+const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The lab with Swarmlite on it. The laptop has the packages in `old/` and `new/`.
 pub(crate) struct Swarm {
@@ -27,7 +32,7 @@ pub(crate) struct Swarm {
 
 /// Returns a command that prints the web server's page at an address.
 pub(crate) fn fetch_page(address: &str) -> String {
-    format!("curl --silent --show-error --max-time 15 http://{address}/cgi-bin/check")
+    format!("curl --silent --show-error --connect-timeout 4 --max-time 15 http://{address}/cgi-bin/check")
 }
 
 // === impl Swarm ===
@@ -77,15 +82,25 @@ impl Swarm {
     /// Waits until the route and the published port of each node respond, and all nodes and tasks are reported as up.
     pub(crate) async fn wait_until_serving(&self) -> Outcome<()> {
         until("the stack serves requests", async || {
-            // Each published port balances over two tasks, so two requests reach both.
-            for address in [SITE, "one:8080", "one:8080", "two:8080", "two:8080"] {
-                self.laptop.expect(&fetch_page(address), 0, &[GREETING]).await?;
-            }
             let list = "swarmlite node ls --format '{{.Hostname}} {{.Status}}'
                         swarmlite service ls --format '{{.Name}} {{.Replicas}}'";
-            self.laptop.expect(list, 0, &["one Ready", "two Ready", "shop_db 1/1", "shop_web 2/2"]).await.map(drop)
+            self.laptop.expect(list, 0, &["one Ready", "two Ready", "shop_db 1/1", "shop_web 2/2"]).await?;
+            futures::future::try_join_all([SITE, "one:8080", "two:8080"].map(|at| self.reach_both_tasks(at))).await
         })
         .await
+        .map(drop)
+    }
+
+    /// Requests the page until both web tasks have served it. The balancers choose at random. No request may fail.
+    async fn reach_both_tasks(&self, address: &str) -> Outcome<()> {
+        let mut pages = BTreeSet::new();
+        for _ in 0..REQUESTS_MAX {
+            pages.insert(self.laptop.expect(&fetch_page(address), 0, &[GREETING]).await?);
+            if pages.len() == ALL.len() {
+                return Ok(());
+            }
+        }
+        Err(format!("{address} reaches only one task: {pages:?}"))
     }
 
     /// Waits until everything works without help, and checks that the database has every acknowledged row.
@@ -98,7 +113,9 @@ impl Swarm {
     /// Returns the ID and start time of every running container.
     pub(crate) async fn containers(&self) -> Outcome<String> {
         let list = "docker ps -q | xargs -r docker inspect --format '{{.Name}} {{.State.StartedAt}}' | sort";
-        Ok([self.lab.on(Machine::Manager).run(list).await?, self.lab.on(Machine::Worker).run(list).await?].join("\n"))
+        let [manager, worker] = ALL.map(|machine| self.lab.on(machine));
+        let (first, second) = futures::try_join!(manager.run(list), worker.run(list))?;
+        Ok(format!("{first}\n{second}"))
     }
 
     /// Causes an event after which the swarm must work again without having restarted a container.
