@@ -4,9 +4,8 @@ use crate::lab::{ALL, Machine};
 use crate::swarm::{GREETING, Swarm, VOLUME};
 use swarmlite_tests::Outcome;
 
-/// Debian's package restarts Docker only if the administrator has agreed to that.
-const REINSTALL_DOCKER: &str = "echo 'docker.io docker.io/restart boolean true' | debconf-set-selections
-    DEBIAN_FRONTEND=noninteractive dpkg --install /srv/docker.io_*.deb";
+/// Debian 13's package never restarts Docker. It leaves that to the administrator or to `needrestart`.
+const REINSTALL_DOCKER: &str = "dpkg --install /srv/docker.io_*.deb; systemctl restart docker";
 
 pub(crate) async fn upgrade(swarm: &Swarm) -> Outcome<()> {
     swarm.use_cli("new").await?;
@@ -36,7 +35,7 @@ pub(crate) async fn restart_swarmlite(swarm: &Swarm) -> Outcome<()> {
 pub(crate) async fn restart_docker(swarm: &Swarm) -> Outcome<()> {
     swarm.on_both("systemctl restart docker").await?;
     swarm.recover().await?;
-    reinstall_docker(swarm).await?;
+    swarm.on_both(REINSTALL_DOCKER).await?;
     swarm.recover().await?;
     let execute = "docker exec $(docker ps --quiet --filter name=shop_web) /www/cgi-bin/check";
     swarm.on_both(&format!("{execute} | grep '{GREETING}'")).await
@@ -45,13 +44,8 @@ pub(crate) async fn restart_docker(swarm: &Swarm) -> Outcome<()> {
 pub(crate) async fn restart_docker_with_live_restore(swarm: &Swarm) -> Outcome<()> {
     set_live_restore(swarm, true).await?;
     swarm.keeps_containers(swarm.on_both("systemctl restart docker")).await?;
-    swarm.keeps_containers(reinstall_docker(swarm)).await?;
+    swarm.keeps_containers(swarm.on_both(REINSTALL_DOCKER)).await?;
     set_live_restore(swarm, false).await
-}
-
-async fn reinstall_docker(swarm: &Swarm) -> Outcome<()> {
-    let pid = "$(systemctl show --property MainPID --value docker)";
-    swarm.on_both(&format!("before={pid}; {REINSTALL_DOCKER}; [ {pid} != $before ]")).await
 }
 
 async fn set_live_restore(swarm: &Swarm, is_on: bool) -> Outcome<()> {
