@@ -334,6 +334,9 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     host.running_container()?;
 
     log_step("apt purge: nothing is left");
+    // This container stands in for a volume keeper, which has none of a task's labels.
+    let keeper = "--label com.swarmlite.keeper-of=node --stop-signal KILL";
+    host.sh(&format!("docker run --detach {keeper} {IMAGE} sleep 100000"))?;
     host.sh(&format!("{SET_DOCKER_HOST}; apt-get purge -y -q swarmlite"))?;
     assert_eq!(host.sh("docker ps --all --format '{{.Names}}'; pgrep -x swarmlite || true")?, "copy\n");
     let left =
