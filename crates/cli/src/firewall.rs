@@ -2,6 +2,7 @@
 //!
 //! The commands only add rules. They never enable, disable or reload a firewall, and they are safe to repeat.
 
+use node::Protocol;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -10,13 +11,6 @@ use std::net::IpAddr;
 pub(crate) enum Firewall {
     Ufw,
     Firewalld,
-}
-
-/// A transport protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Protocol {
-    Tcp,
-    Udp,
 }
 
 /// A rule that allows incoming traffic to a port.
@@ -63,18 +57,9 @@ impl fmt::Display for Firewall {
     }
 }
 
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Protocol::Tcp => "tcp",
-            Protocol::Udp => "udp",
-        })
-    }
-}
-
 impl Rule {
     fn ufw_command(&self) -> String {
-        let Rule { port, protocol, source } = self;
+        let (port, protocol, source) = (self.port, self.protocol.as_str(), self.source);
         match source {
             Some(source) => format!("ufw allow from {source} to any port {port} proto {protocol}"),
             None => format!("ufw allow {port}/{protocol}"),
@@ -82,7 +67,7 @@ impl Rule {
     }
 
     fn firewalld_option(&self) -> String {
-        let Rule { port, protocol, source } = self;
+        let (port, protocol, source) = (self.port, self.protocol.as_str(), self.source);
         let Some(source) = source else { return format!(" --add-port={port}/{protocol}") };
         let family = if source.is_ipv6() { "ipv6" } else { "ipv4" };
         format!(

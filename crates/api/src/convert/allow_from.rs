@@ -117,7 +117,7 @@ fn apply_entry(
             }
         }
         if *total == before {
-            let protocol = entry.protocol.map(|protocol| format!("/{}", super::protocol(protocol))).unwrap_or_default();
+            let protocol = entry.protocol.map(|protocol| format!("/{}", protocol.as_str())).unwrap_or_default();
             return Err(format!(
                 "the service does not publish port {number}{protocol}; publish it with this fixed number, or remove \
                  the entry from the label"

@@ -37,7 +37,7 @@ pub(crate) use labels::check_update_label;
 pub(crate) use network::{ignored_attachment_options, ignored_options, network, network_spec, predefined};
 pub(crate) use node::{availability, node, node_in, node_spec};
 pub(crate) use plugin::matches_runtime;
-pub(crate) use ports::{port, reconcile_update, unbound_port_warning};
+pub(crate) use ports::{port, port_exposure_warning, reconcile_update};
 pub(crate) use secret::{dependency, templating};
 pub(crate) use service_in::service_spec;
 pub(crate) use service_out::{insert_defaults, service};
@@ -51,7 +51,7 @@ pub(crate) use volume::{
 pub(crate) use watch::{ChangeSet, watch_update};
 
 use docker_api::{GoTime, ObjectVersion};
-use model::{Protocol, Timestamp};
+use model::Timestamp;
 
 pub(crate) fn time(t: Timestamp) -> GoTime {
     GoTime::from_unix_ns(t.0)
@@ -59,13 +59,4 @@ pub(crate) fn time(t: Timestamp) -> GoTime {
 
 fn version(index: u64) -> ObjectVersion {
     ObjectVersion { index }
-}
-
-fn protocol(p: Protocol) -> String {
-    match p {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    }
-    .to_owned()
 }

@@ -155,7 +155,7 @@ impl<'a> CurrentPorts<'a> {
 }
 
 /// Returns a warning if `new` frees a port of `service` from its host addresses or from its source addresses.
-pub(crate) fn unbound_port_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
+pub(crate) fn port_exposure_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
     let warnings = [host_ip_warning(service, new), opened_port_warning(&service.spec, new)];
     warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
 }

@@ -4,7 +4,7 @@ use super::mount::mount_out;
 use super::placement::{placement_out, resources_out};
 use super::plugin::plugin_out;
 use super::privileges::privileges_out;
-use super::{protocol, time, version};
+use super::{time, version};
 use docker_api::{
     ContainerSpec, DnsConfig, Endpoint, EndpointSpec, EndpointVirtualIp, GlobalService, GoDuration, HealthConfig,
     JobStatus, PortConfig, Ratio, ReplicatedJob, ReplicatedService, RestartPolicy, Service, ServiceMode, ServiceSpec,
@@ -243,7 +243,7 @@ fn port(p: &model::PortConfig) -> PortConfig {
     };
     PortConfig {
         name: p.name.clone(),
-        protocol: protocol(p.protocol),
+        protocol: p.protocol.as_str().to_owned(),
         target_port: p.target_port.into(),
         published_port: p.published_port.into(),
         publish_mode: mode.into(),

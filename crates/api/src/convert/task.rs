@@ -3,7 +3,7 @@
 use super::network::{attachment, predefined_attachments};
 use super::placement::assigned_resources;
 use super::service_out::task_spec;
-use super::{protocol, time, version};
+use super::{time, version};
 use docker_api::{ContainerStatus, PortConfig, PortStatus, Task, TaskSpec, TaskStatus};
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -43,7 +43,7 @@ fn status(s: &model::TaskStatus, requested: &[model::PortConfig]) -> TaskStatus 
     };
     let container = s.container.as_ref();
     let port = |p: &model::PortStatus| PortConfig {
-        protocol: protocol(p.protocol),
+        protocol: p.protocol.as_str().to_owned(),
         target_port: p.target_port.into(),
         published_port: p.published_port.into(),
         publish_mode: "host".into(),

@@ -1,6 +1,5 @@
 //! Builds the summaries that `GET /swarmlite/watch` streams.
 
-use super::protocol;
 use crate::swarm::{RaftView, Reachability};
 use control::why::RouteHealth;
 use docker_api::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
@@ -124,7 +123,7 @@ fn image(spec: &model::TaskSpec) -> &str {
 
 fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> ServiceSummary {
     let progress = job_progress(state, s);
-    let port = |p: &PortConfig| format!("{}:{}/{}", p.published_port, p.target_port, protocol(p.protocol));
+    let port = |p: &PortConfig| format!("{}:{}/{}", p.published_port, p.target_port, p.protocol.as_str());
     ServiceSummary {
         id: s.id.to_string(),
         name: s.spec.name.to_string(),

@@ -50,7 +50,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             convert::reconcile_update(&mut reconciled, service, rollback);
             let mut spec = convert::service_spec(state, reconciled, auth)?;
             let applied = if rollback { service.previous_spec.as_ref() } else { Some(&spec) };
-            port_warning = applied.and_then(|applied| convert::unbound_port_warning(service, applied));
+            port_warning = applied.and_then(|applied| convert::port_exposure_warning(service, applied));
             if let Some(requested) = &sent.task_template.container_spec {
                 image::keep_unchanged(&mut spec.task, &requested.image, &service.spec.task);
             }

@@ -33,12 +33,7 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
 }
 
 fn port_name(port: u16, protocol: Protocol) -> String {
-    let protocol = match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    };
-    format!("{port}/{protocol}")
+    format!("{port}/{}", protocol.as_str())
 }
 
 fn list_ports(rules: &Rules) -> String {

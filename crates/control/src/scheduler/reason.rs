@@ -4,7 +4,7 @@ use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obst
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::{ClusterView, Filter};
 use crate::plural::pluralize;
-use model::{Availability, Constraint, Node, NodeId, NodeState, Platform, Protocol};
+use model::{Availability, Constraint, Node, NodeId, NodeState, Platform};
 
 /// A node that cannot take a task, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,8 +96,7 @@ fn reason(
         }
         Filter::HostPorts => {
             let taken = request.ports.iter().filter(|p| view.usage.has_port(p));
-            let taken: Vec<String> =
-                taken.map(|(protocol, port)| format!("{port}/{}", protocol_name(*protocol))).collect();
+            let taken: Vec<String> = taken.map(|(protocol, port)| format!("{port}/{}", protocol.as_str())).collect();
             format!("port {} in use", taken.join(", "))
         }
         Filter::MaxReplicas => {
@@ -169,14 +168,6 @@ fn platform(platform: &Platform) -> String {
         ("", arch) => arch.into(),
         (os, "") => os.into(),
         (os, arch) => format!("{os}/{arch}"),
-    }
-}
-
-fn protocol_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
     }
 }
 

@@ -12,7 +12,7 @@ use bollard::models::{
     ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig, NetworkingConfig, PortBinding, PortMap,
     ResourcesUlimits, RestartPolicy, RestartPolicyNameEnum,
 };
-use model::{Healthcheck, Mount, MountKind, PortConfig, Protocol};
+use model::{Healthcheck, Mount, MountKind, PortConfig};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -160,17 +160,12 @@ fn health_config(check: &Healthcheck) -> HealthConfig {
 fn ports(ports: &[PortConfig]) -> (Option<Vec<String>>, Option<PortMap>) {
     let mut bindings: BTreeMap<String, Option<Vec<PortBinding>>> = BTreeMap::new();
     for port in ports {
-        let protocol = match port.protocol {
-            Protocol::Tcp => "tcp",
-            Protocol::Udp => "udp",
-            Protocol::Sctp => "sctp",
-        };
         // An empty host port lets the engine choose.
         let host_port = if port.published_port == 0 { String::new() } else { port.published_port.to_string() };
         let host_ips =
             port.host_ips.iter().map(|ip| Some(ip.to_string())).chain(port.host_ips.is_empty().then_some(None));
         bindings
-            .entry(format!("{}/{protocol}", port.target_port))
+            .entry(format!("{}/{}", port.target_port, port.protocol.as_str()))
             .or_default()
             .get_or_insert_with(Vec::new)
             .extend(host_ips.map(|host_ip| PortBinding { host_ip, host_port: Some(host_port.clone()) }));

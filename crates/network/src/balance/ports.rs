@@ -281,7 +281,7 @@ impl Chain {
     }
 
     fn write_rules(&self, name: &Port, marking: &str, text: &mut String) {
-        let (protocol, backends) = (keyword(name.0), &self.backends.active);
+        let (protocol, backends) = (name.0.as_str(), &self.backends.active);
         let rule = format!("add rule ip swarmlite_mesh {} meta l4proto {protocol}", chain_name(name));
         let target = match (self.targets.len(), self.targets.first_key_value()) {
             (1, Some((_, target))) => format!(" : {target}"),
@@ -310,7 +310,7 @@ fn write_elements<'a>(text: &mut String, verb: &str, all: impl Iterator<Item = &
     let (bound, unbound): (Vec<&Element>, Vec<&Element>) = all.partition(|(address, ..)| address.is_some());
     let key = |(address, (protocol, port), _): &Element| {
         let address = address.map(|address| format!("{address} . ")).unwrap_or_default();
-        format!("{address}{} . {port}", keyword(*protocol))
+        format!("{address}{} . {port}", protocol.as_str())
     };
     let with_verdict = |element: &Element| match verb {
         "add" => format!("{} : goto {}", key(element), chain_name(&element.2)),
@@ -331,13 +331,5 @@ fn filter_name(chain: &Port) -> String {
 }
 
 fn chain_name((protocol, port): &Port) -> String {
-    format!("{}_{port}", keyword(*protocol))
-}
-
-fn keyword(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    }
+    format!("{}_{port}", protocol.as_str())
 }

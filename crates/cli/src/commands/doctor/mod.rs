@@ -8,10 +8,11 @@ use crate::client::{ClientError, decode};
 use crate::commands::network::check;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::firewall::{Firewall, Protocol, Rule};
+use crate::firewall::{Firewall, Rule};
 use crate::format::{count, json};
 use clap::Args;
 use docker_api::{DoctorFinding, DoctorReport, FirewallChange, FirewallRule};
+use node::Protocol;
 use std::ops::RangeInclusive;
 
 /// Arguments of `doctor`.
@@ -32,11 +33,7 @@ const CLOCK_SLACK_SECONDS: u64 = 60;
 
 /// Runs all checks. Exits with status 1 if it finds a problem.
 pub(crate) async fn run(ctx: &Context, args: DoctorArgs) -> Result<(), CliError> {
-    let is_json = match args.format.as_deref() {
-        None | Some("") => false,
-        Some("json") => true,
-        Some(other) => return Err(CliError::text(format!("unknown format {other:?}: only 'json' is supported"))),
-    };
+    let is_json = check::is_json_format(args.format.as_deref())?;
     let report = examine(ctx)
         .await
         .unwrap_or_else(|error| DoctorReport { findings: vec![daemon_problem(&error)], ..DoctorReport::default() });
@@ -112,7 +109,7 @@ fn clock_difference(manager: u64, own: RangeInclusive<u64>) -> Option<DoctorFind
 fn firewall_commands(change: &FirewallChange) -> Option<Vec<String>> {
     let firewall = [Firewall::Ufw, Firewall::Firewalld].into_iter().find(|own| own.to_string() == change.kind)?;
     let parse = |rule: &FirewallRule| {
-        let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|own| own.to_string() == rule.protocol)?;
+        let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|own| own.as_str() == rule.protocol)?;
         let source = if rule.source.is_empty() { None } else { Some(rule.source.parse().ok()?) };
         Some(Rule { port: rule.port, protocol, source })
     };

@@ -23,13 +23,17 @@ const MAX_ROWS: usize = 15;
 /// The limit on listed problems.
 const MAX_FAULTS: usize = 20;
 
+/// Parses a `--format` flag whose only value is `json`.
+pub(crate) fn is_json_format(format: Option<&str>) -> Result<bool, CliError> {
+    match format.unwrap_or_default() {
+        format @ ("" | "json") => Ok(format == "json"),
+        other => Err(CliError::text(format!("unknown format {other:?}: only 'json' is supported"))),
+    }
+}
+
 /// Runs the connectivity check. Exits with status 1 if it finds a problem.
 pub(crate) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> {
-    let is_json = match args.format.as_deref() {
-        None | Some("") => false,
-        Some("json") => true,
-        Some(other) => return Err(CliError::text(format!("unknown format {other:?}: only 'json' is supported"))),
-    };
+    let is_json = is_json_format(args.format.as_deref())?;
     let has_named_nodes = !args.nodes.is_empty();
     let path = "/swarmlite/networks/check";
     let raw = ctx.client.post(path, &[], &NetworkCheckRequest { nodes: args.nodes }).await?;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::NetworkEndpoint;
 use model::{
-    AppArmor, ContainerSpec, Device, DnsConfig, Gpus, HostAccess, Limits, LogDriver, Privileges, PublishMode, SeLinux,
-    Seccomp, Ulimit,
+    AppArmor, ContainerSpec, Device, DnsConfig, Gpus, HostAccess, Limits, LogDriver, Privileges, Protocol, PublishMode,
+    SeLinux, Seccomp, Ulimit,
 };
 use serde_json::json;
 

@@ -6,23 +6,22 @@ use crate::commands::node::add_plan::Target;
 use crate::commands::node::facts::Facts;
 use crate::commands::node::machine::{MAX_PARALLEL, Machine, SSH_LABEL, parallel_logins, run_all};
 use crate::commands::node::{address, upgrade};
+use crate::commands::swarm_policy::ROUTE_NODES;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::firewall::{Firewall, Protocol, Rule};
+use crate::firewall::{Firewall, Rule};
 use crate::format::count;
 use crate::ssh::Destination;
 use crate::terminal::stdin_is_terminal;
 use clap::ValueEnum;
 use docker_api::{ClusterInfo, Node};
-use node::{DATA_PATH_PORT, GOSSIP_PORT};
+use node::{DATA_PATH_PORT, GOSSIP_PORT, Protocol, encrypted_port};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 const INSPECT: &str = include_str!("../scripts/firewall.sh");
 /// Runs the commands on standard input, which can be too long for an argument, and stops at the first that fails.
 const RUN_COMMANDS: &str = r#"commands=$(cat); eval "$commands""#;
-/// The swarm label that holds the value of `--route-nodes`.
-const ROUTE_NODES_LABEL: &str = "swarmlite.route.nodes";
 const BYPASS_WARNING: &str = "\
     Warning: published ports bypass ufw and firewalld, so any IPv4 client that reaches a node can connect to them. To \
     restrict a port to source addresses, give its service a label such as \
@@ -82,7 +81,7 @@ impl Plan {
         let Some(first) = states.first() else { return Ok(plan) };
         let (nodes, cluster) = read_swarm(ctx, jobs, target).await?;
         let route_nodes = cluster.as_ref().map_or(args.route_nodes.as_str(), |cluster| {
-            cluster.spec.labels.get(ROUTE_NODES_LABEL).map_or("off", String::as_str)
+            cluster.spec.labels.get(ROUTE_NODES).map_or("off", String::as_str)
         });
         let data_path = cluster.as_ref().and_then(|cluster| u16::try_from(cluster.data_path_port).ok());
         let data_path = data_path.filter(|port| *port != 0).unwrap_or(first.port("data-path-port", DATA_PATH_PORT));
@@ -281,8 +280,7 @@ impl Ports {
             (self.control, Protocol::Tcp),
             (self.gossip, Protocol::Udp),
             (self.data_path, Protocol::Udp),
-            // Encrypted networks.
-            (self.data_path.saturating_add(1), Protocol::Udp),
+            (encrypted_port(self.data_path), Protocol::Udp),
         ];
         peers.flat_map(|peer| ports.map(|(port, protocol)| Rule { port, protocol, source: Some(*peer) })).collect()
     }
@@ -292,6 +290,7 @@ impl Ports {
         match rule.protocol {
             Protocol::Tcp => is_manager && rule.port == self.control,
             Protocol::Udp => rule.port == self.gossip || rule.port == self.data_path,
+            Protocol::Sctp => false,
         }
     }
 }

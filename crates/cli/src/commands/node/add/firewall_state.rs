@@ -204,8 +204,7 @@ impl Opening {
 
     /// Returns whether `rule` is unnecessary for traffic that arrives on `interface` for the address `local`.
     fn allows(&self, rule: &Rule, interface: Option<&str>, local: Option<IpAddr>) -> bool {
-        let protocol = rule.protocol.to_string();
-        let has_port = self.protocol.as_deref().is_none_or(|own| own == protocol)
+        let has_port = self.protocol.as_deref().is_none_or(|own| own == rule.protocol.as_str())
             && self.ports.as_deref().is_none_or(|ports| ports.split(',').any(|range| is_in_range(range, rule.port)));
         let has_interface = self.interface.as_deref().is_none_or(|pattern| is_interface(pattern, interface));
         let has_addresses = match rule.source {
@@ -247,7 +246,7 @@ fn contains(subnet: &str, address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::firewall::Protocol;
+    use node::Protocol;
 
     /// Returns what a machine at 10.0.0.1 on `eth1` lacks, of 4789/udp from `peer` and 80/tcp from everywhere.
     fn missing(output: &str, peer: &str) -> Vec<String> {
