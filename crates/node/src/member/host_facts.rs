@@ -23,6 +23,9 @@ use tokio::time::timeout;
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often Docker's firewall rules are checked.
 const ENGINE_RULES_INTERVAL: Duration = Duration::from_secs(30);
+/// Missing rules are reported only if they are still missing after this time. A reload of firewalld can remove them,
+/// and Docker then restores them.
+const ENGINE_RULES_GRACE: Duration = Duration::from_secs(5);
 /// The maximum number of reported addresses.
 const ADDRESSES_MAX: usize = 32;
 
@@ -71,16 +74,22 @@ pub(crate) async fn collect(
 ///
 /// Rules count as lost only if they were present before, because Docker may use another iptables backend than the host.
 pub(crate) async fn watch_engine_rules(networks: Arc<NodeNetworks>) {
-    let (mut engine_lost, mut were_present) = (networks.engine_lost.subscribe(), false);
+    let (mut engine_lost, mut were_present, mut were_missing) = (networks.engine_lost.subscribe(), false, false);
     loop {
+        let mut pause = ENGINE_RULES_INTERVAL;
         let rules = if *engine_lost.borrow_and_update() { None } else { current_engine_rules().await.ok() };
         // Docker replaces its rules when it starts, so ignore a result that overlaps a restart.
         if let Some(rules) = rules.filter(|_| engine_lost.has_changed().is_ok_and(|has_changed| !has_changed)) {
             were_present |= rules == EngineRules::Present;
-            let are_lost = were_present && rules == EngineRules::Missing;
+            let are_missing = were_present && rules == EngineRules::Missing;
+            let are_lost = are_missing && were_missing;
+            if are_missing && !were_missing {
+                pause = ENGINE_RULES_GRACE;
+            }
+            were_missing = are_missing;
             networks.engine_rules_lost.send_if_modified(|old| std::mem::replace(old, are_lost) != are_lost);
         }
-        let _ = timeout(ENGINE_RULES_INTERVAL, engine_lost.changed()).await;
+        let _ = timeout(pause, engine_lost.changed()).await;
     }
 }
 

@@ -461,4 +461,15 @@ root@two: ufw is active and needs these rules:
         assert_eq!(String::from_utf8_lossy(&output.stdout), "'ufw status' did not finish within 120 s\n");
         assert_eq!(output.status.code(), Some(1));
     }
+
+    #[tokio::test]
+    async fn busy_or_failed_firewalld_is_not_taken_for_inactive() {
+        for (code, is_running) in [(251, true), (252, false), (254, true)] {
+            let fakes = r#"set -eu; fail() { echo "$*"; exit 1; }; command() { [ "$2" = firewall-cmd ]; }"#;
+            let script = format!("{fakes}; timeout() {{ return {code}; }}\n{INSPECT}");
+            let output = tokio::process::Command::new("sh").args(["-c", script.as_str()]).output().await.unwrap();
+            let is_reported = output.stdout.starts_with(b"firewalld runs, but 'firewall-cmd --state' failed");
+            assert_eq!((is_reported, output.status.success()), (is_running, !is_running), "{code}");
+        }
+    }
 }

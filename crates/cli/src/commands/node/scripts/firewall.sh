@@ -6,7 +6,11 @@
 ask() {
     command -v "$1" >/dev/null || return 1
     state=$(timeout 120 "$@" 2>/dev/null) && return
-    [ $? != 124 ] || fail "'$*' did not finish within 120 s"
+    case $? in
+        124) fail "'$*' did not finish within 120 s" ;;
+        # firewalld runs, but has failed to load its configuration (251), or is too busy to answer (254).
+        251 | 254) fail "firewalld runs, but '$*' failed: see 'journalctl -u firewalld'" ;;
+    esac
     return 1
 }
 
