@@ -9,6 +9,9 @@ use swarmlite_tests::{Outcome, postgres};
 const ADD: &str = "swarmlite node add --package new/*.deb";
 /// The exit code of `curl` after a timeout.
 const TIMED_OUT: i32 = 28;
+/// Calls a method of firewalld. `firewall-cmd` gives up after 25 s, which is too short for an emulated start or reload.
+const CALL_FIREWALLD: &str = "busctl --timeout=500 call org.fedoraproject.FirewallD1 /org/fedoraproject/FirewallD1 \
+                              org.fedoraproject.FirewallD1";
 
 /// The restart flushes all rules. Swarmlite restores its own, but only a restart of Docker restores Docker's.
 pub(crate) async fn restart_nftables(swarm: &Swarm) -> Outcome<()> {
@@ -74,13 +77,19 @@ pub(crate) async fn ufw(swarm: &Swarm) -> Outcome<()> {
 
 /// Starts firewalld under a running swarm, opens its ports, and reloads and restarts it.
 pub(crate) async fn firewalld(swarm: &Swarm) -> Outcome<()> {
+    // The unit runs `firewall-cmd` to wait for the start, and stops firewalld if that times out.
+    let patience = r"dir=/etc/systemd/system/firewalld.service.d; mkdir -p $dir
+        printf '[Service]\nExecStartPost=\nTimeoutStartSec=500\n' >$dir/slow.conf";
+    let wait = format!("{CALL_FIREWALLD} getDefaultZone");
+    swarm.on_both(&format!("{patience}; systemctl enable firewalld; systemctl start firewalld; {wait}")).await?;
     // Docker registers its interfaces with firewalld only if firewalld runs when Docker starts.
-    swarm.on_both("systemctl enable --now firewalld; systemctl restart docker").await?;
+    swarm.on_both("systemctl restart docker").await?;
     swarm.doctor_names("firewall", &["one", "firewall-cmd"]).await?;
+    swarm.correct_clocks().await?;
     swarm.laptop.run(&format!("{ADD} --firewall add root@one root@two")).await?;
     swarm.recover().await?;
-    swarm.keeps_containers(swarm.on_both("firewall-cmd --reload")).await?;
-    swarm.keeps_containers(swarm.on_both("systemctl restart firewalld")).await?;
+    swarm.keeps_containers(swarm.on_both(&format!("{CALL_FIREWALLD} reload"))).await?;
+    swarm.keeps_containers(swarm.on_both(&format!("systemctl restart firewalld; {wait}"))).await?;
     swarm.doctor_is_content().await?;
     swarm.on_both("systemctl disable --now firewalld; systemctl restart docker").await?;
     swarm.recover().await
