@@ -90,7 +90,7 @@ impl Lab {
     /// Creates the network, and boots two machines that have only Docker Engine and the PostgreSQL image.
     pub(crate) async fn start(&self) -> Outcome<()> {
         self.stop()?;
-        self.host(&format!("rm -rf ./*; ip netns add {NAMESPACE}; mkdir bin; cp \"$1\"/key ."))?;
+        self.host(&format!("find . -mindepth 1 -delete; ip netns add {NAMESPACE}; mkdir bin; cp \"$1\"/key ."))?;
         self.write_ssh_settings()?;
         self.lease(&[])?;
         let taps = ALL.map(|machine| {
