@@ -219,6 +219,13 @@ fn invalid_flags_are_rejected_locally() {
 }
 
 #[test]
+fn repeated_source_restriction_is_rejected() {
+    let [first, second] = ["swarmlite.publish.allow-from=83=10.0.0.1", "swarmlite.publish.allow-from=84=10.0.0.1"];
+    let error = updated(&base_spec(), &["--label-add", first, "--label-add", second]).unwrap_err();
+    assert!(error.starts_with("label swarmlite.publish.allow-from is given more than once"), "{error}");
+}
+
+#[test]
 fn untagged_images_default_to_latest() {
     for (image, want) in [
         ("nginx", "nginx:latest"),
