@@ -141,6 +141,6 @@ fn published_ports(case: &Case<'_>, protected: &[String]) -> Option<Finding> {
     let ports = join_list(&ports.into_iter().collect::<Vec<_>>(), "and", NAMED_MAX);
     let message = format!("published ports bypass the firewall of {}: {ports}", join_list(protected, "and", NAMED_MAX));
     let remedy = "If a port is not meant for everyone, stop publishing it, or restrict it with the service label \
-                  `swarmlite.publish.allow-from=PORT=CIDR`.";
+                  `swarmlite.publish.allow-from=PORT=CIDR`. The label requires ingress mode.";
     Some(Severity::Advice.finding("published-ports", "", &message, remedy))
 }

@@ -68,8 +68,8 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
     match kind {
         Some(Kind::NodeDown | Kind::ManagerUnreachable) => format!(
             "Check that {subject} is on and reaches the managers, and run `systemctl status swarmlite docker` there. \
-             If an address has changed, see \"A changed address\" in the recovery guide. If the node is gone for \
-             good, remove it with `swarmlite node rm`."
+             If an address has changed, allow the new one in the other nodes' firewalls, and see \"A changed address\" \
+             in the recovery guide. If the node is gone for good, remove it with `swarmlite node rm`."
         ),
         Some(Kind::QuorumLost | Kind::QuorumAtRisk) => {
             "Bring the unreachable managers back, or demote them and promote other nodes.".to_owned()
