@@ -235,13 +235,17 @@ impl DockerEngine {
     }
 
     /// Returns whether another container started before container `id` exited and is still running. If so, `id` was not
-    /// stopped by an engine shutdown, which would have stopped the other container too.
-    async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
+    /// stopped by an engine shutdown, which would have stopped the other container too. `now` is the engine's time.
+    async fn is_outlived(&self, client: &Docker, id: &str, now: &str) -> bool {
         let state = async |id: &str| {
             let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
             self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await.ok()?.state
         };
         let Some(ended) = state(id).await.and_then(|state| state.finished_at) else { return false };
+        // After a boot with the clock in the past, every new container seems to have started before the exit.
+        if observe::is_later(&ended, now) {
+            return false;
+        }
         let call = client.list_containers(None::<query::ListContainersOptions>);
         let running = self.call_with_timeout("list containers", READ_TIMEOUT, call).await.unwrap_or_default();
         // The engine lists the newest container first. Reverse the list to inspect the oldest containers.
@@ -462,7 +466,7 @@ impl Engine for DockerEngine {
         }
         // The engine keeps only a few hundred events, so health check events may have evicted the `die` event. If the
         // container has no exit event left, use `is_outlived` to rule out an engine shutdown.
-        Ok(!ends.is_empty() || self.is_outlived(&client, id).await)
+        Ok(!ends.is_empty() || self.is_outlived(&client, id, info.system_time.as_deref().unwrap_or_default()).await)
     }
 
     async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, EngineError> {

@@ -154,6 +154,12 @@ pub(super) fn unix_seconds(rfc3339: &str) -> Option<String> {
     Some(format!("{}.{:09}", time.as_second(), time.subsec_nanosecond()))
 }
 
+/// Returns whether the first of two RFC 3339 times is the later one. Returns false if either is invalid.
+pub(super) fn is_later(first: &str, second: &str) -> bool {
+    let parse = |text: &str| text.parse::<jiff::Timestamp>().ok();
+    parse(first).zip(parse(second)).is_some_and(|(first, second)| first > second)
+}
+
 pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> BoxStream<'static, ContainerEvent> {
     let mut filters = super::label_filters(label);
     filters.insert("type", vec!["container".into()]);
@@ -271,5 +277,12 @@ mod tests {
         assert_eq!(unix_seconds("1970-01-01T00:00:01.000000002Z").as_deref(), Some("1.000000002"));
         assert_eq!(unix_seconds("1970-01-01T02:00:01.5+02:00").as_deref(), Some("1.500000000"));
         assert_eq!(unix_seconds("yesterday"), None);
+    }
+
+    #[test]
+    fn times_are_compared_across_zones() {
+        assert!(is_later("2027-01-01T01:00:00.5Z", "2027-01-01T02:00:00+02:00"));
+        assert!(!is_later("2027-01-01T01:00:00Z", "2027-01-01T00:00:00-02:00"));
+        assert!(!is_later("2027-01-01T01:00:00Z", ""));
     }
 }
