@@ -5,6 +5,8 @@ use crate::swarm::Swarm;
 use swarmlite_tests::Outcome;
 
 const DAY: i64 = 24 * 60 * 60;
+/// The available memory, including the page cache, below which a machine counts as exhausted.
+const MEMORY_LEFT_KIB: u32 = 50_000;
 
 pub(crate) async fn restart_networkd(swarm: &Swarm) -> Outcome<()> {
     swarm.keeps_containers(swarm.on_both("systemctl restart systemd-networkd systemd-resolved")).await
@@ -25,13 +27,18 @@ pub(crate) async fn full_disk(swarm: &Swarm) -> Outcome<()> {
     swarm.doctor_is_content().await
 }
 
-/// Runs a process that allocates memory until the kernel kills it. The kernel must spare Swarmlite.
+/// Runs a process that allocates all memory, and calls the OOM killer, which must spare Swarmlite and the tasks.
 pub(crate) async fn out_of_memory(swarm: &Swarm) -> Outcome<()> {
     let pids = "$(systemctl show --property MainPID swarmlite swarmlite-network)";
-    // By default, the kernel first evicts and rereads the programs' code, which takes many minutes under emulation.
-    let limit = "/sys/kernel/mm/lru_gen/min_ttl_ms";
+    // By itself, the kernel first evicts and rereads the programs' code, which does not end under emulation. The loop
+    // starts no program, so that it still runs when memory is short.
     let exhaust = format!(
-        "before={pids}; echo 5000 >{limit}; if choom --adjust 0 tail /dev/zero; then false; fi; echo 0 >{limit}
+        "before={pids}; mkfifo /run/pause; exec 3<>/run/pause; rm /run/pause
+         choom --adjust 0 tail /dev/zero &
+         until {{ read _; read _; read _ left _; }} </proc/meminfo; [ $left -lt {MEMORY_LEFT_KIB} ]; do
+             read -t 0.1 -u 3 || true
+         done
+         echo f >/proc/sysrq-trigger; if wait $!; then false; fi
          dmesg | grep 'Out of memory: Killed process .* (tail)'; [ \"{pids}\" = \"$before\" ]"
     );
     swarm.keeps_containers(swarm.on_both(&exhaust)).await

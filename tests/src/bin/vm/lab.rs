@@ -173,7 +173,7 @@ impl Lab {
             "[ -p {name}.monitor.in ] || mkfifo {name}.monitor.in {name}.monitor.out
              root={image}/qemu/usr; libraries=$root/lib/x86_64-linux-gnu
              $libraries/ld-linux-x86-64.so.2 --library-path $libraries $root/bin/qemu-system-x86_64 \
-                 -L $root/share/qemu -L $root/share/seabios -accel tcg -cpu Westmere -smp 2 -m 1G -nodefaults \
+                 -L $root/share/qemu -L $root/share/seabios -accel tcg -cpu Westmere -m 1G -nodefaults \
                  -display none -daemonize -rtc base={clock} \
                  -pidfile $PWD/{name}.pid -serial file:$PWD/{name}.console -monitor pipe:$PWD/{name}.monitor \
                  -kernel {image}/kernel -initrd {image}/initrd -device virtio-rng-pci \

@@ -17,7 +17,7 @@ const PAGE_SCRIPT: &str =
     "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'; read -r node </proc/sys/kernel/hostname
 /bin/busybox nc -w 5 db 5432 </dev/null && read -r text </run/secrets/greeting && echo \"$text on $node\"\n";
 pub(crate) const GREETING: &str = "hello from the swarm";
-/// The number of requests within which a balancer must have used both web tasks.
+/// The number of requests within which a published port must have used both web tasks.
 const REQUESTS_MAX: usize = 20;
 /// The pause between two commits, which leaves an emulated machine time for other work.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -85,13 +85,15 @@ impl Swarm {
             let list = "swarmlite node ls --format '{{.Hostname}} {{.Status}}'
                         swarmlite service ls --format '{{.Name}} {{.Replicas}}'";
             self.laptop.expect(list, 0, &["one Ready", "two Ready", "shop_db 1/1", "shop_web 2/2"]).await?;
-            futures::future::try_join_all([SITE, "one:8080", "two:8080"].map(|at| self.reach_both_tasks(at))).await
+            // The route prefers the task on its own node.
+            self.laptop.expect(&fetch_page(SITE), 0, &[GREETING]).await?;
+            futures::try_join!(self.reach_both_tasks("one:8080"), self.reach_both_tasks("two:8080"))
         })
         .await
         .map(drop)
     }
 
-    /// Requests the page until both web tasks have served it. The balancers choose at random. No request may fail.
+    /// Requests the page until both web tasks have served it. The mesh chooses at random. No request may fail.
     async fn reach_both_tasks(&self, address: &str) -> Outcome<()> {
         let mut pages = BTreeSet::new();
         for _ in 0..REQUESTS_MAX {
