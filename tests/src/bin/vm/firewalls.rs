@@ -75,7 +75,7 @@ pub(crate) async fn ufw(swarm: &Swarm) -> Outcome<()> {
     swarm.keeps_containers(swarm.on_both("ufw disable")).await
 }
 
-/// Starts firewalld under a running swarm, opens its ports, and reloads and restarts it.
+/// Starts firewalld under a running swarm, opens its ports, and reloads, restarts and stops it.
 pub(crate) async fn firewalld(swarm: &Swarm) -> Outcome<()> {
     // The unit runs `firewall-cmd` to wait for the start, and stops firewalld if that times out.
     let patience = r"dir=/etc/systemd/system/firewalld.service.d; mkdir -p $dir
@@ -91,6 +91,5 @@ pub(crate) async fn firewalld(swarm: &Swarm) -> Outcome<()> {
     swarm.keeps_containers(swarm.on_both(&format!("{CALL_FIREWALLD} reload"))).await?;
     swarm.keeps_containers(swarm.on_both(&format!("systemctl restart firewalld; {wait}"))).await?;
     swarm.doctor_is_content().await?;
-    swarm.on_both("systemctl disable --now firewalld; systemctl restart docker").await?;
-    swarm.recover().await
+    swarm.keeps_containers(swarm.on_both("systemctl disable --now firewalld")).await
 }

@@ -4,7 +4,7 @@ use crate::lab::{ALL, Machine};
 use crate::swarm::{GREETING, Swarm, VOLUME};
 use swarmlite_tests::Outcome;
 
-/// Debian 13's package never restarts Docker. It leaves that to the administrator or to `needrestart`.
+/// Reinstalls and restarts Docker. Debian 13's package leaves the restart to the administrator or to `needrestart`.
 const REINSTALL_DOCKER: &str = "dpkg --install /srv/docker.io_*.deb; systemctl restart docker";
 
 pub(crate) async fn upgrade(swarm: &Swarm) -> Outcome<()> {
@@ -33,8 +33,6 @@ pub(crate) async fn restart_swarmlite(swarm: &Swarm) -> Outcome<()> {
 
 /// Also checks that the new tasks can execute a config.
 pub(crate) async fn restart_docker(swarm: &Swarm) -> Outcome<()> {
-    swarm.on_both("systemctl restart docker").await?;
-    swarm.recover().await?;
     swarm.on_both(REINSTALL_DOCKER).await?;
     swarm.recover().await?;
     let execute = "docker exec $(docker ps --quiet --filter name=shop_web) /www/cgi-bin/check";
@@ -43,7 +41,6 @@ pub(crate) async fn restart_docker(swarm: &Swarm) -> Outcome<()> {
 
 pub(crate) async fn restart_docker_with_live_restore(swarm: &Swarm) -> Outcome<()> {
     set_live_restore(swarm, true).await?;
-    swarm.keeps_containers(swarm.on_both("systemctl restart docker")).await?;
     swarm.keeps_containers(swarm.on_both(REINSTALL_DOCKER)).await?;
     set_live_restore(swarm, false).await
 }
