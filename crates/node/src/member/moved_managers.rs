@@ -53,7 +53,7 @@ impl Member {
     pub(super) async fn follow_moved_managers(self: Arc<Self>) {
         let mut session = self.session.clone();
         while session.wait_for(|session| !session.connected).await.is_ok() {
-            let (since, mut has_advised) = (Instant::now(), false);
+            let (mut since, mut has_advised) = (Instant::now(), false);
             loop {
                 tokio::time::sleep(SEARCH_INTERVAL).await;
                 if session.borrow().connected {
@@ -66,6 +66,10 @@ impl Member {
                     if let Some(addr) = addr.filter(|addr| *addr != known.addr) {
                         self.follow_manager(&known.node_id, addr).await;
                     }
+                }
+                // A node without an engine has ended its session itself.
+                if *self.context.networks.engine_lost.borrow() {
+                    since = Instant::now();
                 }
                 if !has_advised && since.elapsed() >= ADVISE_AFTER {
                     has_advised = true;
