@@ -541,6 +541,50 @@ fn restarted_leader_observes_a_full_period() {
     assert!(web.decision(&load).is_some());
 }
 
+// === Nodes that return (see also `scenarios/canary.txt`) ===
+
+fn set_all_nodes(world: &mut World, availability: Availability) {
+    world.node_ids().iter().for_each(|node| world.set_availability(node, availability));
+}
+
+/// Takes a node away for three seconds, and calls `meanwhile` before it returns.
+fn hiccup(web: &mut Fixture, node: &NodeId, can_replace: bool, meanwhile: impl FnOnce(&mut Fixture)) {
+    web.world.withholds_provisional_stops = true;
+    set_all_nodes(&mut web.world, if can_replace { Availability::Active } else { Availability::Pause });
+    web.world.node_down(node);
+    web.world.run_for(3 * SECOND);
+    meanwhile(web);
+    web.world.run();
+    web.world.node_up(node);
+    web.world.run_for(10 * SECOND);
+}
+
+// Promise: S47
+#[test]
+fn promotion_needs_a_running_canary_and_revives_no_old_task() {
+    for (index, can_replace) in (0..3).flat_map(|index| [(index, false), (index, true)]) {
+        let (mut web, mut load) = analyzed();
+        web.serve(&mut load, 0);
+        web.world.pass(60 * SECOND);
+        let (node, canaries) = (web.world.node_ids()[index].clone(), web.ids("v2"));
+        let lost: BTreeSet<_> = web.world.snapshot().tasks_on_node(&node).map(|task| task.id.clone()).collect();
+        let has_canary = can_replace || lost.is_disjoint(&canaries);
+        hiccup(&mut web, &node, can_replace, |web| {
+            assert_eq!((web.decision(&load).is_some(), web.promotion().is_ok()), (has_canary, has_canary));
+            web.decision(&load).iter().for_each(|tx| web.world.apply(tx).unwrap());
+        });
+        if has_canary {
+            assert!(web.world.active(&web.id).iter().all(|task| !lost.contains(&task.id)), "node {index}");
+        } else {
+            assert_eq!((web.images(), web.ids("v2")), ("v1 v1 v1 v2".into(), canaries));
+            web.world.apply(&web.decision(&load).unwrap()).unwrap();
+        }
+        set_all_nodes(&mut web.world, Availability::Active);
+        web.world.run_for(300 * SECOND);
+        assert_eq!((web.images(), web.state()), ("v2 v2 v2".into(), UpdateState::Completed), "node {index}");
+    }
+}
+
 // === Validation and explanations ===
 
 #[test]
