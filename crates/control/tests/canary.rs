@@ -585,6 +585,23 @@ fn promotion_needs_a_running_canary_and_revives_no_old_task() {
     }
 }
 
+#[test]
+fn canary_that_died_with_its_node_is_replaced() {
+    for (seconds, images, state) in
+        [(50, "v1 v1 v1 v2", UpdateState::Updating), (600, "v1 v1 v1", UpdateState::RollbackCompleted)]
+    {
+        let (mut web, _) = analyzed();
+        let canary = web.ids("v2").pop_first().unwrap();
+        let node = web.world.snapshot().task(&canary).unwrap().node_id.clone().unwrap();
+        hiccup(&mut web, &node, false, |_| {});
+        set_all_nodes(&mut web.world, Availability::Active);
+        web.world.run_for(seconds * SECOND);
+        web.world.set_status(&canary, TaskState::Failed);
+        web.world.run_for(60 * SECOND);
+        assert_eq!((web.images(), web.state()), (images.into(), state), "reported after {seconds} s");
+    }
+}
+
 // === Validation and explanations ===
 
 #[test]
