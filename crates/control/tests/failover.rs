@@ -147,6 +147,26 @@ fn task_that_is_reported_dead_late_is_replaced_without_attempts_left() {
 }
 
 #[test]
+fn task_that_is_reported_dead_late_does_not_fail_its_update() {
+    for (seconds, expected) in [(50, UpdateState::Updating), (600, UpdateState::Paused)] {
+        let mut world = world(1);
+        let update = UpdateConfig { monitor: Some(3600 * SECOND), ..UpdateConfig::default() };
+        let id = world.create_service_with("web", 1, image("v1"), |spec| spec.update = Some(update));
+        world.settle();
+        world.set_image(&id, "v2");
+        let kept = started(&mut world, &id);
+        hiccup(&mut world, &kept, |_| {});
+        world.run_for(seconds * SECOND);
+        world.set_status(&kept.id, TaskState::Failed);
+        let replacement = started(&mut world, &id);
+        assert_eq!(world.update_state(&id).unwrap().0, expected, "reported after {seconds} s");
+        world.set_status(&replacement.id, TaskState::Failed);
+        world.run_for(SECOND);
+        assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused, "the replacement's failure counts");
+    }
+}
+
+#[test]
 fn outdated_or_drained_task_is_stopped() {
     for is_drained in [false, true] {
         let mut world = world(1);

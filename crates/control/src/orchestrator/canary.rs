@@ -157,7 +157,7 @@ fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool 
 }
 
 /// Returns a failure message if an up-to-date canary has ended since the previous pass. A canary that may have
-/// died with its node does not count, however late the node reports that.
+/// died with its node does not count.
 fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<String> {
     let mut items = canaries.values().flat_map(Slot::present).filter(|i| !failover::may_have_been_kept_dead(&i.task));
     let failed = items.find(|i| i.is_wanted() && i.ended_on_its_own() && !i.is_dirty(context))?;

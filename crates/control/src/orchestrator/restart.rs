@@ -124,7 +124,7 @@ pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
         RestartCondition::OnFailure | RestartCondition::Any => {}
     }
     let max_attempts = policy.max_attempts.unwrap_or(0);
-    // A task that died with its node is replaced, however late the node reports that.
+    // A task that may have died with its node is always replaced.
     if max_attempts == 0 || !newest.ended_on_its_own() || failover::may_have_been_kept_dead(&newest.task) {
         return true;
     }

@@ -6,9 +6,9 @@
 use crate::canary::lifecycle;
 use crate::change::service::{begin_rollback, check_host_access, with_spec};
 use crate::orchestrator::restart::{may_restart, restart_delay};
+use crate::orchestrator::{data_versions, failover, rebalance, standby};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
-use crate::{orchestrator::data_versions, orchestrator::rebalance, orchestrator::standby};
 use model::{
     DependencyId, FailureAction, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder,
     UpdateState, limits,
@@ -201,7 +201,7 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
         // monitoring period. The update does not wait for the restarted task.
         let is_final = !newest.is_wanted() && !may_restart(slot, newest);
         if is_final || failures(context, slot) > 0 {
-            let failed = |i: &SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
+            let failed = |i: &SlotTask| has_failed(service, i);
             if has_delay_elapsed(context, slot, newest, config.delay) {
                 progress.retrying += usize::from(standby::is_taking_over(context, slot, failed));
             } else {
@@ -223,8 +223,8 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
 /// Returns true if the slot's update delay has passed. The delay begins when the slot's first new task starts running
 /// or fails to start. Later restarts do not begin a new delay.
 fn has_delay_elapsed(context: &mut ServiceContext<'_>, slot: &Slot, newest: &SlotTask, delay: Duration) -> bool {
-    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
-    context.has_elapsed(slot.present().find(of_update).unwrap_or(newest).since(), delay)
+    let first = slot.present().find(|i| has_failed(context.service, i));
+    context.has_elapsed(first.unwrap_or(newest).since(), delay)
 }
 
 /// Returns true if the slot is part of the update: it has had an outdated task, and it either accepts a new task or
@@ -261,25 +261,30 @@ fn failure<'a>(
     monitor: MonitorPeriod,
     old_is_running: bool,
 ) -> Option<&'a SlotTask> {
-    let ended = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
-    slot.present().find(ended).filter(|first| old_is_running || failed_while_monitored(service, first, monitor))?;
-    slot.present().rev().find(|i| failed_while_monitored(service, i, monitor))
+    let failed = |i: &&SlotTask| has_failed(service, i);
+    slot.present().find(failed).filter(|first| old_is_running || ended_while_monitored(first, monitor))?;
+    slot.present().rev().filter(failed).find(|i| ended_while_monitored(i, monitor))
 }
 
-/// Returns true if a task of this update ended before it ran or within its monitoring period.
-fn failed_while_monitored(service: &Service, item: &SlotTask, monitor: MonitorPeriod) -> bool {
+/// Returns true if a task of this update has ended on its own, unless it may have died with its node.
+fn has_failed(service: &Service, item: &SlotTask) -> bool {
+    let is_new = item.task.spec_version == service.spec_version;
+    is_new && item.ended_on_its_own() && !failover::may_have_been_kept_dead(&item.task)
+}
+
+/// Returns true if an ended task never ran, or ended within its monitoring period.
+fn ended_while_monitored(item: &SlotTask, monitor: MonitorPeriod) -> bool {
     let status = &item.task.status;
     let soon = |ran: Timestamp| {
         let age = status.at.since(ran);
         age <= monitor.each || monitor.last.is_some_and(|(began, longer)| status.at >= began && age <= longer)
     };
-    item.ended_on_its_own() && item.task.spec_version == service.spec_version && status.running_at.is_none_or(soon)
+    status.running_at.is_none_or(soon)
 }
 
 /// Returns the number of this update's tasks that have failed in the slot.
 fn failures(context: &ServiceContext<'_>, slot: &Slot) -> u32 {
-    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
-    u32::try_from(slot.present().filter(of_update).count()).unwrap_or(u32::MAX)
+    u32::try_from(slot.present().filter(|i| has_failed(context.service, i)).count()).unwrap_or(u32::MAX)
 }
 
 fn exceeds_failure_ratio(progress: &UpdateProgress, config: &UpdateConfig) -> bool {
