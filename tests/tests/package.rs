@@ -335,10 +335,13 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
 
     log_step("apt purge: nothing is left");
     // This container stands in for a volume keeper, which has none of a task's labels.
-    let keeper = "--label com.swarmlite.keeper-of=node --stop-signal KILL";
-    host.sh(&format!("docker run --detach {keeper} {IMAGE} sleep 100000"))?;
+    // The second one has only inherited the label, as after a `docker commit`.
+    for name in ["swarmlite-keeper.data.node", "keeper-copy"] {
+        let flags = "--label com.swarmlite.keeper-of=node --stop-signal KILL";
+        host.sh(&format!("docker run --detach --name {name} {flags} {IMAGE} sleep 100000"))?;
+    }
     host.sh(&format!("{SET_DOCKER_HOST}; apt-get purge -y -q swarmlite"))?;
-    assert_eq!(host.sh("docker ps --all --format '{{.Names}}'; pgrep -x swarmlite || true")?, "copy\n");
+    assert_eq!(host.sh("docker ps --all --format '{{.Names}}'; pgrep -x swarmlite || true")?, "keeper-copy\ncopy\n");
     let left =
         "ls -d /var/lib/swarmlite /etc/swarmlite /run/swarmlite* /etc/systemd/system/*swarmlite* 2>/dev/null || true";
     assert_eq!(host.sh(left)?, "");
