@@ -20,16 +20,24 @@ pub(crate) async fn restart_nftables(swarm: &Swarm) -> Outcome<()> {
     swarm.doctor_names("docker-chains", &["two", "systemctl restart docker"]).await?;
     let status = "two cannot start tasks: Docker's iptables chains are missing";
     swarm.laptop.until_prints("swarmlite node ls", &[status]).await?;
-    let create = format!(
-        "swarmlite service create --detach --name spread --no-resolve-image --replicas 2 --stop-signal SIGKILL \
-             --entrypoint /bin/busybox {} sleep 100000",
-        postgres::IMAGE
-    );
-    swarm.laptop.run(&create).await?;
+    let create = |name: &str, options: &str| {
+        format!(
+            "swarmlite service create --detach --name {name} --no-resolve-image {options} --stop-signal SIGKILL \
+                 --entrypoint /bin/busybox {} sleep 100000",
+            postgres::IMAGE
+        )
+    };
+    swarm.laptop.run(&create("spread", "--replicas 2")).await?;
     let tasks = "swarmlite service ps spread --format '{{.Node}} {{.CurrentState}}' | cut -d ' ' -f 1,2";
     swarm.laptop.until_prints(tasks, &["one Running\none Running"]).await?;
     swarm.laptop.until_prints("swarmlite alert ls", &["node-failing"]).await?;
-    swarm.laptop.run("swarmlite service rm spread").await?;
+    // A task that cannot run elsewhere is still tried there. Docker needs its chains to publish a port.
+    let failing = "--constraint node.hostname==two --publish mode=host,target=80,published=81 --restart-condition none";
+    swarm.laptop.run(&create("failing", failing)).await?;
+    let error = "swarmlite service ps failing --no-trunc --format '{{.Error}}'";
+    swarm.laptop.until_prints(error, &["iptables"]).await?;
+    swarm.laptop.until_prints("swarmlite node ls", &[status]).await?;
+    swarm.laptop.run("swarmlite service rm failing spread").await?;
     worker.run("systemctl restart docker").await?;
     swarm.recover().await?;
     swarm.doctor_is_content().await
