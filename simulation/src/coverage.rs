@@ -1,7 +1,7 @@
 //! Counts how often the control loops take each action, such as a rollback, during a simulation. A count of zero shows
 //! that the simulation did not test that action (see M3 in `docs/internals/specification.md`).
 
-use model::{Service, Task, TaskState, UpdateState};
+use model::{Service, Task, TaskCause, TaskState, UpdateState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Commit, Delta, Object, Snapshot};
@@ -146,19 +146,18 @@ fn observe_networking(before: &Service, after: &Service, hit: &mut impl FnMut(&'
 
 fn observe_task(before: Option<&Task>, after: &Task, hit: &mut impl FnMut(&'static str, bool)) {
     let reached = |state| after.status.state == state && before.is_none_or(|b| b.status.state != state);
-    let err = |text: &str| {
-        let has_error = |t: &Task| t.status.err.contains(text);
-        has_error(after) && !before.is_some_and(has_error)
-    };
+    let has_cause = |task: &Task, causes: &[TaskCause]| task.status.cause.is_some_and(|cause| causes.contains(&cause));
+    let got = |causes: &[TaskCause]| has_cause(after, causes) && !before.is_some_and(|b| has_cause(b, causes));
+    let waits_for_volume = |task: &Task| task.status.err.contains(" is on node ");
     let is_new = before.is_none();
     hit("job's task done", after.job_iteration.is_some() && reached(TaskState::Complete));
     hit("global task made", is_new && after.for_node.is_some() && after.job_iteration.is_none());
     hit("restart after failure", is_new && after.run_after.is_some() && after.failures == 1);
     hit("restart with a longer pause", is_new && after.run_after.is_some() && after.failures > 1);
-    hit("task leaves a node by its constraints", err("no longer meets constraints"));
-    hit("task finds no node", err("no suitable node"));
-    hit("task finds no address", err("no address left"));
-    hit("task waits for a volume", err(" is on node "));
+    hit("task leaves a node by its constraints", got(&[TaskCause::NodeUnsuitable]));
+    hit("task finds no node", got(&[TaskCause::NoCapacity, TaskCause::NoSuitableNode]));
+    hit("task finds no address", got(&[TaskCause::NoAddress]));
+    hit("task waits for a volume", waits_for_volume(after) && !before.is_some_and(waits_for_volume));
     hit("task orphaned", reached(TaskState::Orphaned));
 }
 

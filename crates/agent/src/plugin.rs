@@ -13,7 +13,7 @@ use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, PluginClaim};
 use crate::runner::TaskDirective;
 use crate::step::{ErrorOutcome, FailureCounts, RETRY};
 use engine::{EngineError, PluginSource, PluginState};
-use model::{PluginSpec, Task, TaskStatus, Timestamp};
+use model::{PluginSpec, Task, TaskCause, TaskStatus, Timestamp};
 use parking_lot::Mutex;
 use seams::RandExt as _;
 use std::collections::BTreeMap;
@@ -157,7 +157,7 @@ impl PluginRunner {
             }
             ErrorOutcome::Retry { after, note } => {
                 if let Some(err) = note.filter(|n| *n != self.status.err && !self.status.state.is_terminal()) {
-                    self.set_status(task, TaskStatus { err, ..self.status.clone() }).await;
+                    self.set_status(task, self.status.with_err(TaskCause::Other, err)).await;
                 }
                 self.pause(after + Duration::from_millis(self.context.env.rand.below(100))).await;
             }

@@ -17,10 +17,10 @@ use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::names;
 use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedContainer, StepInput, TaskGoal};
 use crate::validate;
-use engine::{ContainerPhase, ContainerState, ContainerSummary, EngineError};
+use engine::{Blame, ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::FileState;
 use interrupted::ExitTracker;
-use model::{ContainerStatus, Task, TaskId, TaskState, TaskStatus, TemplateContext, Timestamp};
+use model::{ContainerStatus, StartFault, Task, TaskCause, TaskId, TaskState, TaskStatus, TemplateContext, Timestamp};
 use readiness::Readiness;
 use seams::RandExt as _;
 use start::StartAttempts;
@@ -267,7 +267,7 @@ impl Runner {
                 () = &mut stopped, if permit.is_none() => return Ok(None),
                 done = &mut call => {
                     if reported {
-                        self.set_status(directive, TaskStatus { err: String::new(), ..self.status.clone() }).await;
+                        self.set_status(directive, self.status.without_err()).await;
                     }
                     return done.map(Some);
                 }
@@ -275,7 +275,7 @@ impl Runner {
                     if permit.take().is_none() {
                         reported = true;
                         let err = format!("the engine is still {activity} after {} s", SLOW_CALL_THRESHOLD.as_secs());
-                        self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
+                        self.set_status(directive, self.status.with_err(TaskCause::Other, err)).await;
                     }
                 }
             }
@@ -423,7 +423,9 @@ impl Runner {
             }
             ErrorOutcome::Retry { after, note } => {
                 if let Some(err) = note.filter(|n| *n != self.status.err && !self.status.state.is_terminal()) {
-                    self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
+                    let is_of_driver = error.blame() == Blame::Host(StartFault::NetworkDriver);
+                    let cause = if is_of_driver { TaskCause::NetworkDriver } else { TaskCause::Other };
+                    self.set_status(directive, self.status.with_err(cause, err)).await;
                 }
                 let jitter = Duration::from_millis(self.context.env.rand.below(100));
                 tokio::select! {

@@ -7,7 +7,7 @@
 
 use crate::validate;
 use engine::{ContainerPhase, ContainerState, EngineError, Health};
-use model::{ContainerStatus, PortConfig, PortStatus, Task, TaskState, TaskStatus, Timestamp, limits};
+use model::{ContainerStatus, PortConfig, PortStatus, Task, TaskCause, TaskState, TaskStatus, Timestamp, limits};
 use seams::Backoff;
 use std::time::Duration;
 
@@ -243,11 +243,11 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
     match container.phase {
         ContainerPhase::Exited => NextStep::SetStatus(exit_status(input, container, now)),
         // The engine stores the error of a failed start with the container.
-        ContainerPhase::Created if running || !container.error.is_empty() => {
-            let reason = match container.error.as_str() {
-                "" => "the engine reports that the container was never started".to_owned(),
-                reason => start_failure_message(reason),
-            };
+        ContainerPhase::Created if !container.error.is_empty() => {
+            NextStep::SetStatus(start_failure_status(input, &container.error, now))
+        }
+        ContainerPhase::Created if running => {
+            let reason = "the engine reports that the container was never started".to_owned();
             NextStep::SetStatus(failure_status(input, reason, now))
         }
         ContainerPhase::Created => NextStep::Do(Action::Start),
@@ -349,6 +349,7 @@ fn failure_status(input: StepInput<'_>, err: String, now: Timestamp) -> TaskStat
     let state = if input.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
     TaskStatus {
         err: truncate_status_text(err),
+        cause: Some(TaskCause::Other),
         message: input.status.message.clone(),
         ..new_status(input, state, "", now)
     }
@@ -377,16 +378,17 @@ pub fn on_error(
         Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < MAX_PREPARE_ATTEMPTS => retry(),
         Action::Prepare if matches!(error, EngineError::Busy(_)) && attempts < MAX_BUSY_ATTEMPTS => retry(),
         Action::Prepare => ErrorOutcome::SetStatus(failure_status(input, error.to_string(), now)),
-        Action::Start => ErrorOutcome::SetStatus(failure_status(input, start_failure_message(&error.to_string()), now)),
+        Action::Start => ErrorOutcome::SetStatus(start_failure_status(input, &error.to_string(), now)),
         // Inspecting, stopping and removing must succeed eventually, so retry indefinitely.
         _ => retry(),
     }
 }
 
-/// Returns Docker's message for a container that failed to start (moby
-/// daemon/cluster/executor/container/controller.go).
-fn start_failure_message(reason: &str) -> String {
-    format!("starting container failed: {reason}")
+/// Returns the status of a task whose container failed to start. The error is Docker's (moby
+/// daemon/cluster/executor/container/controller.go), and managers of release 0.2.0 look for its prefix.
+fn start_failure_status(input: StepInput<'_>, reason: &str, now: Timestamp) -> TaskStatus {
+    let status = failure_status(input, format!("starting container failed: {reason}"), now);
+    TaskStatus { cause: Some(TaskCause::StartFailed), ..status }
 }
 
 /// Truncates a text to the status size limit, at a character boundary.

@@ -267,24 +267,25 @@ fn task_that_never_started_ties_nothing_to_its_node() {
 
 #[test]
 fn failed_start_leaves_the_node_only_if_the_volume_is_new() {
-    let fail_start = |world: &mut World, db: &ServiceId, error: &str| {
+    let fail_start = |world: &mut World, db: &ServiceId, cause: TaskCause| {
         world.control_and_verify();
         let task = world.active(db)[0].id.clone();
         world.set_status(&task, TaskState::Starting);
         world.control_and_verify();
         world.set_status_with(&task, TaskState::Failed, |status| {
-            (status.err, status.container) = (error.into(), Some(ContainerStatus::default()));
+            *status = status.with_err(cause, "an error".into());
+            status.container = Some(ContainerStatus::default());
         });
         world.settle();
     };
-    let port_in_use = "starting container failed: port is already allocated";
+    let (port_in_use, no_such_container) = (TaskCause::StartFailed, TaskCause::Other);
     // After a port conflict, the container never ran, so the service can move to `b`. "No such container" means that
     // the container was removed before it became healthy. It may have written to the volume, so the service stays on
     // `a`.
-    for (error, host) in [(port_in_use, "b"), ("No such container: db.1", "a")] {
+    for (cause, host) in [(port_in_use, "b"), (no_such_container, "a")] {
         let mut world = world();
         let db = world.create_service("db", 1, mounting(&["rows"]));
-        fail_start(&mut world, &db, error);
+        fail_start(&mut world, &db, cause);
         assert_eq!(hosts(&world, &db), host);
         for replicas in [0, 1] {
             world.settle();

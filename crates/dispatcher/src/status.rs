@@ -143,6 +143,7 @@ fn with_reason(current: &Task, reported: &TaskStatus) -> TaskStatus {
     let mut status = reported.clone();
     if current.desired > TaskState::Complete && status.err.is_empty() {
         status.err.clone_from(&current.status.err);
+        status.cause = current.status.cause;
     }
     status
 }

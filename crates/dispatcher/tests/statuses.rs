@@ -1,7 +1,7 @@
 //! Tests of task status reports, from the agent to the store.
 
 use crate::common::{self, Client, Manager, Session, id, task};
-use model::{ContainerStatus, TaskId, TaskState, TaskStatus};
+use model::{ContainerStatus, StopReason, TaskId, TaskState, TaskStatus};
 use rpc::proto::dispatcher::{TaskStatusUpdate, UpdateTaskStatusRequest};
 use std::time::Duration;
 use store::StoreClient as _;
@@ -52,13 +52,14 @@ async fn status_report_keeps_the_desired_state() {
     let session = Session::open(&mut client).await.unwrap();
     let mut stopping = task(10, 1, TaskState::Running);
     stopping.desired = TaskState::Shutdown;
-    stopping.status.err = "assigned node no longer meets constraints".into();
+    stopping.status.set_stop_reason(StopReason::NodeUnsuitable);
     manager.put([stopping]).await;
     report(&mut client, &session, &[(10, status(TaskState::Shutdown))]).await.unwrap();
     let snapshot = manager.store.local();
     let task = snapshot.task(&id(10)).unwrap();
     assert_eq!((task.desired, task.status.state), (TaskState::Shutdown, TaskState::Shutdown));
     assert_eq!(task.status.err, "assigned node no longer meets constraints", "the reason is kept too");
+    assert_eq!(task.status.stop_reason(), Some(StopReason::NodeUnsuitable));
 }
 
 // Promise: node-itself

@@ -86,6 +86,9 @@ bodies! {
         "State" state: String, "omit";
         /// A human-readable reason for the state.
         "Message" message: String, "omit";
+        /// Why a ready node gets no new tasks: [`NodeStatus::DISK_FULL`] or [`NodeStatus::START_FAULT`]. This is a
+        /// Swarmlite extension.
+        "Cause" cause: String, "omit";
         /// The IP address.
         "Addr" addr: String, "omit";
     }
@@ -98,5 +101,17 @@ bodies! {
         "Reachability" reachability: String, "omit";
         /// `host:port`.
         "Addr" addr: String, "omit";
+    }
+}
+
+impl NodeStatus {
+    /// The cause of a node whose disk is nearly full.
+    pub const DISK_FULL: &str = "disk-full";
+    /// The cause of a node on which tasks fail to start.
+    pub const START_FAULT: &str = "start-fault";
+
+    /// Returns true if the node's disk is nearly full. A daemon of release 0.2.0 reports only the message.
+    pub fn is_disk_full(&self) -> bool {
+        self.cause == NodeStatus::DISK_FULL || (self.cause.is_empty() && self.message == "disk nearly full")
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::Violation;
 use ipnet::IpNet;
-use model::{Attachment, AttachmentId, Network, NetworkId, Service, ServiceId, Subnet, Task, TaskId};
+use model::{Attachment, AttachmentId, Network, NetworkId, Service, ServiceId, Subnet, Task, TaskCause, TaskId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -194,7 +194,7 @@ pub(crate) fn waits_despite_free_address(snapshot: &Snapshot, task: &Task) -> bo
         |n: &Network| (n.spec.ingress && publishes) || service.spec.task.swarm_networks().any(|named| *named == n.id);
     let is_free = |n: &Network, a: &IpAddr| !snapshot.is_held(&n.id, *a);
     let has_free_address = |n: &Network| n.subnets.iter().flat_map(assignable).any(|a| is_free(n, &a));
-    task.status.err.starts_with("no address left")
+    task.status.cause == Some(TaskCause::NoAddress)
         && snapshot.networks().filter(|n| is_on(n)).all(|n| has_free_address(n))
 }
 

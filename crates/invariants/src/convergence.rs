@@ -24,6 +24,8 @@ pub struct Divergence {
     pub message: String,
     /// Whether the user can see the cause (L9), for example in the status of an unschedulable task.
     pub explained: bool,
+    /// Whether the difference ends when the update proceeds.
+    awaits_update: bool,
 }
 
 impl fmt::Display for Divergence {
@@ -55,6 +57,7 @@ pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
             slot: None,
             message: "it was removed but still has tasks".into(),
             explained: false,
+            awaits_update: false,
         });
     }
     for (task, node, message) in tasks_on_unsuitable_nodes(snapshot) {
@@ -63,6 +66,7 @@ pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
             slot: Some(task.slot_key()),
             message: format!("task {} should still run on node {}, {message}", task.id, node.id),
             explained: false,
+            awaits_update: false,
         });
     }
     if divergences.is_empty() { Ok(()) } else { Err(divergences) }
@@ -79,8 +83,7 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     // update.
     let updating = service.current_update().is_some_and(|u| u.state.is_in_progress());
     if updating && of_service.iter().any(|u| u.explained) {
-        let follows = |u: &&mut Divergence| u.message.ends_with("is outdated") || u.message == UPDATE_IN_PROGRESS;
-        of_service.iter_mut().filter(follows).for_each(|u| u.explained = true);
+        of_service.iter_mut().filter(|u| u.awaits_update).for_each(|u| u.explained = true);
     }
     // A job's unschedulable tasks count toward its concurrency limit, and can keep it from creating more tasks. They
     // therefore also explain the job's unfilled slots.
@@ -89,8 +92,6 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     }
 }
 
-const UPDATE_IN_PROGRESS: &str = "its update is in progress";
-
 fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {
     let mut slots: BTreeMap<SlotKey, Vec<&Arc<Task>>> = BTreeMap::new();
     for task in snapshot.tasks_of_service(&service.id).filter(|task| !service.is_canary(task)) {
@@ -98,11 +99,16 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
     }
     let update = service.current_update().map(|u| u.state);
     let paused = matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    let divergence = |slot: Option<SlotKey>, message: String, explained: bool| Divergence {
+        service: service.id.clone(),
+        slot,
+        message,
+        explained,
+        awaits_update: false,
+    };
     let mut filled = Vec::new();
     for (slot, tasks) in &slots {
-        let mut report = |message: String, explained| {
-            out.push(Divergence { service: service.id.clone(), slot: Some(slot.clone()), message, explained });
-        };
+        let mut report = |message: String, explained| out.push(divergence(Some(slot.clone()), message, explained));
         let stopping = tasks.iter().find(|t| !t.should_run() && runs_somewhere(snapshot, t));
         if let Some(task) = stopping {
             report(format!("task {} is {} and should stop", task.id, task.status.state), false);
@@ -127,7 +133,9 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
             [task] => {
                 let paused = paused || service.active_canary().is_some() || !is_fillable(snapshot, service, slot);
                 if let Some(message) = task_divergence(snapshot, service, task, paused) {
-                    report(message, is_explained(snapshot, task));
+                    let awaits_update = (task.status.state, task.desired) == (TaskState::Running, TaskState::Running);
+                    let found = divergence(Some(slot.clone()), message, is_explained(snapshot, task));
+                    out.push(Divergence { awaits_update, ..found });
                 }
             }
             // A start-first update stalls if there is no capacity for two tasks.
@@ -137,19 +145,20 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
         }
         filled.push(slot);
     }
-    let message = match (slot_count_mismatch(snapshot, service, &filled), update) {
-        (Some(missing), _) => missing,
+    let found = match (slot_count_mismatch(snapshot, service, &filled), update) {
+        (Some(missing), _) => divergence(None, missing, false),
         (None, Some(UpdateState::Updating)) if service.active_canary().is_some() => {
             let mut canaries =
                 snapshot.tasks_of_service(&service.id).filter(|t| service.is_canary(t) && t.should_run());
             let explained = canaries.all(|t| t.status.state == TaskState::Running || is_explained(snapshot, t));
-            let message = "its canaries have not been promoted".into();
-            return out.push(Divergence { service: service.id.clone(), slot: None, message, explained });
+            divergence(None, "its canaries have not been promoted".into(), explained)
         }
-        (None, Some(u)) if u.is_in_progress() => UPDATE_IN_PROGRESS.into(),
+        (None, Some(u)) if u.is_in_progress() => {
+            Divergence { awaits_update: true, ..divergence(None, "its update is in progress".into(), false) }
+        }
         _ => return,
     };
-    out.push(Divergence { service: service.id.clone(), slot: None, message, explained: false });
+    out.push(found);
 }
 
 /// Describes missing or surplus slots of a service.

@@ -192,7 +192,7 @@ fn evicted_task_does_not_count_as_an_update() {
     let mut fixture = Fixture::new(in_state(UpdateState::Paused));
     let mut changes = replace(1..=1);
     let mut left = Task { desired: TaskState::Shutdown, ..task(1, 1, TaskState::Running) };
-    left.status.err = "assigned node no longer meets constraints".into();
+    left.status.set_stop_reason(StopReason::NodeUnsuitable);
     changes[0] = put(left);
     assert_eq!(fixture.commit(changes), [""; 0]);
 }

@@ -54,6 +54,7 @@ mod secret;
 mod service;
 mod start_fault;
 mod task;
+mod task_cause;
 mod template;
 mod template_context;
 mod text;
@@ -130,6 +131,7 @@ pub use service::{
 };
 pub use start_fault::{StartFailures, StartFault};
 pub use task::{ContainerStatus, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
+pub use task_cause::TaskCause;
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use template_context::TemplateContext;
 pub use usage::{HostPort, NodeUsage, SlotUsage};

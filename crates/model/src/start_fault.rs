@@ -54,12 +54,9 @@ impl StartFailures {
 }
 
 impl StartFault {
-    /// The start of the status message of a node that has a fault.
-    pub const MESSAGE_PREFIX: &str = "cannot start tasks: ";
-
     /// Returns the node's status message, which also completes a sentence that starts with the node's name.
     pub fn message(self) -> String {
-        format!("{}{self}", StartFault::MESSAGE_PREFIX)
+        format!("cannot start tasks: {self}")
     }
 }
 

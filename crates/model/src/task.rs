@@ -11,8 +11,8 @@
 //! | `Orphaned` | The control loops, when the node was removed or has been down for a day |
 
 use crate::{
-    Attachment, GenericResource, LogDriver, Meta, NodeId, PortConfig, ServiceId, ServiceName, SlotId, SlotKey, TaskId,
-    TaskSpec, Timestamp,
+    Attachment, GenericResource, LogDriver, Meta, NodeId, PortConfig, ServiceId, ServiceName, SlotId, SlotKey,
+    TaskCause, TaskId, TaskSpec, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -113,8 +113,9 @@ pub struct Inherited {
 
 /// The observed state of a task, with details.
 ///
-/// Code must rely only on the state and [`TaskStatus::stop_reason`]. The messages are for people.
+/// Code must rely only on the state and the cause. The messages are for people.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct TaskStatus {
     /// The state, which only ever increases.
     pub state: TaskState,
@@ -124,6 +125,9 @@ pub struct TaskStatus {
     pub message: String,
     /// The error message, or empty if there is none.
     pub err: String,
+    /// The cause of the error or the message. Code that writes `err` must also set or clear it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<TaskCause>,
     /// When the task reached `Running`, by its node's clock, or `None` if it never did. It is kept after the task ends,
     /// so that an update can tell whether the task failed within the monitor period.
     pub running_at: Option<Timestamp>,
@@ -278,29 +282,42 @@ impl fmt::Display for TaskState {
 
 // === impl TaskStatus ===
 
-/// The stored error for [`StopReason::NodeUnsuitable`]. It matches SwarmKit's.
-const NODE_UNSUITABLE: &str = "assigned node no longer meets constraints";
-/// The stored error for [`StopReason::VolumeOperation`].
-const VOLUME_OPERATION: &str = "stopped to move, back up or restore its volume";
-
 impl TaskStatus {
-    /// Returns the reason why the control loops stopped the task, if they recorded one. It is stored as the error text,
-    /// which is kept when the agent reports the final state.
+    /// Returns a copy with this error.
+    pub fn with_err(&self, cause: TaskCause, err: String) -> TaskStatus {
+        TaskStatus { err, cause: Some(cause), ..self.clone() }
+    }
+
+    /// Returns a copy without an error.
+    pub fn without_err(&self) -> TaskStatus {
+        TaskStatus { err: String::new(), cause: None, ..self.clone() }
+    }
+
+    /// Returns the reason why the control loops stopped the task, if they recorded one. It is kept when the agent
+    /// reports the final state.
     pub fn stop_reason(&self) -> Option<StopReason> {
-        match self.err.as_str() {
-            NODE_UNSUITABLE => Some(StopReason::NodeUnsuitable),
-            VOLUME_OPERATION => Some(StopReason::VolumeOperation),
+        match self.cause? {
+            TaskCause::NodeUnsuitable => Some(StopReason::NodeUnsuitable),
+            TaskCause::VolumeOperation => Some(StopReason::VolumeOperation),
             _ => None,
         }
     }
 
-    /// Records why the control loops are stopping the task.
+    /// Records why the control loops are stopping the task. The texts for an unsuitable node match SwarmKit's.
     pub fn set_stop_reason(&mut self, reason: StopReason) {
-        let (message, err) = match reason {
-            StopReason::NodeUnsuitable => ("task rejected by constraint enforcer", NODE_UNSUITABLE),
-            StopReason::VolumeOperation => ("stopping for a volume operation", VOLUME_OPERATION),
+        let (cause, message, err) = match reason {
+            StopReason::NodeUnsuitable => (
+                TaskCause::NodeUnsuitable,
+                "task rejected by constraint enforcer",
+                "assigned node no longer meets constraints",
+            ),
+            StopReason::VolumeOperation => (
+                TaskCause::VolumeOperation,
+                "stopping for a volume operation",
+                "stopped to move, back up or restore its volume",
+            ),
         };
-        (self.message, self.err) = (message.into(), err.into());
+        (self.cause, self.message, self.err) = (Some(cause), message.into(), err.into());
     }
 }
 
@@ -382,11 +399,10 @@ mod tests {
     }
 
     #[test]
-    fn stop_reason_is_read_from_stored_error_text() {
-        let mut status =
-            TaskStatus { err: "assigned node no longer meets constraints".into(), ..TaskStatus::default() };
+    fn stop_reason_is_read_from_the_cause() {
+        let mut status = TaskStatus::default().with_err(TaskCause::NodeUnsuitable, "any text".into());
         assert_eq!(status.stop_reason(), Some(StopReason::NodeUnsuitable));
-        status.err = "exit 1".into();
+        status = status.with_err(TaskCause::Other, "exit 1".into());
         assert_eq!(status.stop_reason(), None);
         status.set_stop_reason(StopReason::NodeUnsuitable);
         assert_eq!(status.message, "task rejected by constraint enforcer");

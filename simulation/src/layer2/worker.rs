@@ -9,7 +9,7 @@ use super::world::World;
 use crate::layer3::Bug;
 use crate::rng::SeededRand;
 use agent::Position;
-use model::{NodeId, Task, TaskId, TaskState, TaskStatus, Timestamp};
+use model::{NodeId, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -249,6 +249,7 @@ impl LocalTask {
         self.status.state = state;
         self.status.at = at;
         self.status.err = err.to_owned();
+        self.status.cause = (!err.is_empty()).then_some(TaskCause::Other);
     }
 
     fn step(&mut self, task: &Task, now: Duration, at: Timestamp, rand: &SeededRand, failures: u64) {
@@ -263,7 +264,7 @@ impl LocalTask {
             if state < Starting || self.status.err == "stopping" {
                 self.end(Shutdown, "", at);
             } else {
-                self.status.err = "stopping".into();
+                self.status = self.status.with_err(TaskCause::Other, "stopping".into());
                 self.next_step_at = now + rand.millis(0, 600);
             }
             return;

@@ -3,7 +3,7 @@
 
 use crate::step::{ErrorOutcome, MAX_PREPARE_ATTEMPTS, RETRY, TaskGoal, truncate_status_text};
 use engine::EngineError;
-use model::{TaskState, TaskStatus, Timestamp};
+use model::{TaskCause, TaskState, TaskStatus, Timestamp};
 
 /// The observed state of a task's plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +118,7 @@ fn failure_status(input: StepInput<'_>, err: &str, now: Timestamp) -> TaskStatus
     let state = if input.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
     TaskStatus {
         err: truncate_status_text(err.to_owned()),
+        cause: Some(TaskCause::Other),
         message: input.status.message.clone(),
         ..new_status(input, state, "", now)
     }

@@ -10,14 +10,12 @@
 use super::{Runner, TaskDirective};
 use crate::{names, step};
 use engine::{ContainerPhase, ContainerSummary, EngineError};
-use model::{Mount, MountKind, Task, TaskState, TaskStatus};
+use model::{Mount, MountKind, Task, TaskCause, TaskState};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The interval at which a waiting task checks its volumes again.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The prefix of a waiting task's status error.
-const WAITING: &str = "waiting for volume";
 
 // === impl Runner ===
 
@@ -64,7 +62,7 @@ impl Runner {
             if directive.task.job_iteration.is_some() {
                 return Err(EngineError::Rejected(format!("cannot use volume {name}: {cause}")));
             }
-            reason = Some(format!("{WAITING} {name}: {cause}"));
+            reason = Some(format!("waiting for volume {name}: {cause}"));
             break;
         }
         Ok(self.wait_for_volume(directive, reason).await)
@@ -73,14 +71,14 @@ impl Runner {
     /// Returns true if there is no reason to wait. Otherwise, reports the reason and waits briefly.
     async fn wait_for_volume(&mut self, directive: &TaskDirective, reason: Option<String>) -> bool {
         let Some(reason) = reason else {
-            if self.status.err.starts_with(WAITING) {
-                self.set_status(directive, TaskStatus { err: String::new(), ..self.status.clone() }).await;
+            if self.status.cause == Some(TaskCause::WaitingForVolume) {
+                self.set_status(directive, self.status.without_err()).await;
             }
             return true;
         };
         let err = step::truncate_status_text(reason);
         if err != self.status.err {
-            self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
+            self.set_status(directive, self.status.with_err(TaskCause::WaitingForVolume, err)).await;
         }
         let _elapsed = tokio::time::timeout(POLL_INTERVAL, self.wait()).await;
         false
@@ -99,7 +97,7 @@ impl Runner {
                 },
                 Err(error) => format!("failed to list the containers that use it: {error}"),
             };
-            return Ok(Some(format!("{WAITING} {volume}: {reason}")));
+            return Ok(Some(format!("waiting for volume {volume}: {reason}")));
         }
         Ok(None)
     }

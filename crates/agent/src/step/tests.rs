@@ -78,6 +78,17 @@ fn line(step: &NextStep) -> String {
     }
 }
 
+#[test]
+fn only_a_failed_start_has_that_cause() {
+    let cause = |observed: ObservedContainer| match step_of(TaskGoal::Running, TaskState::Starting, &observed) {
+        NextStep::SetStatus(status) => status.cause,
+        NextStep::Do(_) => None,
+    };
+    let refused = ContainerState { error: "exec failed".into(), ..container(ContainerPhase::Created) };
+    assert_eq!(cause(ObservedContainer::Present(refused)), Some(TaskCause::StartFailed));
+    assert_eq!(cause(exited(1)), Some(TaskCause::Other));
+}
+
 // Promise: network-bootstrap
 #[test]
 fn pid_is_reported_once_before_the_health_check_passes() {

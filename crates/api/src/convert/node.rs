@@ -38,16 +38,22 @@ pub(crate) fn node(n: &model::Node, raft: Option<&RaftView>) -> Node {
         status: NodeStatus {
             state: n.status.state.as_str().into(),
             message: n.status_message().to_owned(),
+            cause: String::new(),
             addr: n.status.addr.clone(),
         },
         manager_status: n.manager.as_ref().map(|m| manager_status(n, m, raft)),
     }
 }
 
-/// Like [`node`], but with the complete [`status_message`].
+/// Like [`node`], but with the complete [`status_message`] and its cause.
 pub(crate) fn node_in(state: &Snapshot, n: &model::Node, raft: Option<&RaftView>) -> Node {
     let mut converted = node(n, raft);
     converted.status.message = status_message(state, n);
+    converted.status.cause = match n.is_disk_full() {
+        true if n.status.state == model::NodeState::Ready => NodeStatus::DISK_FULL.into(),
+        false if control::start_fault(state, n).is_some() => NodeStatus::START_FAULT.into(),
+        _ => String::new(),
+    };
     converted
 }
 

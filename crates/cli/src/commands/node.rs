@@ -122,11 +122,6 @@ pub(crate) struct UpdateArgs {
     node: String,
 }
 
-/// The status message of a node whose disk is nearly full.
-const DISK_FULL_MESSAGE: &str = "disk nearly full";
-/// The start of the status message of a node on which tasks fail to start. The cause and the remedy follow.
-const START_FAULT_PREFIX: &str = "cannot start tasks: ";
-
 const VIEW: TableView = TableView {
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
     quiet: "{{.ID}}",
@@ -206,11 +201,11 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     // Printed to stderr, so that scripts that parse stdout are not affected.
     if !args.quiet && args.format.is_none() && args.filter.is_empty() {
         ctx.note(format!("\n{}", quorum_summary(&nodes)));
-        for node in nodes.iter().filter(|node| node.status.message == DISK_FULL_MESSAGE) {
+        for node in nodes.iter().filter(|node| node.status.is_disk_full()) {
             let name = &node.description.hostname;
             ctx.note(format!("Node {name} gets no new tasks, because its disk is nearly full. Free some space on it."));
         }
-        for node in nodes.iter().filter(|node| node.status.message.starts_with(START_FAULT_PREFIX)) {
+        for node in nodes.iter().filter(|node| node.status.cause == docker_api::NodeStatus::START_FAULT) {
             ctx.note(format!("Node {} {}", node.description.hostname, node.status.message));
         }
     }
@@ -482,9 +477,15 @@ mod tests {
     }
 
     #[test]
-    fn status_messages_match_the_daemon() {
-        assert_eq!(DISK_FULL_MESSAGE, model::Node::DISK_FULL_MESSAGE);
-        assert_eq!(START_FAULT_PREFIX, model::StartFault::MESSAGE_PREFIX);
+    fn full_disk_is_recognized_across_releases() {
+        let status = |cause: &str, message: &str| docker_api::NodeStatus {
+            cause: cause.into(),
+            message: message.into(),
+            ..Default::default()
+        };
+        assert!(status("disk-full", "any text").is_disk_full() && status("", "disk nearly full").is_disk_full());
+        assert!(!status("", "").is_disk_full());
+        assert_eq!(model::Node::DISK_FULL_MESSAGE, "disk nearly full", "the CLI of release 0.2.0 compares it");
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! The capacity that the swarm lacks: the total reservations of the pending tasks that could run if a node were added.
 
-use crate::scheduler::is_capacity_shortage;
-use model::Timestamp;
+use model::{TaskCause, Timestamp};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -24,7 +23,7 @@ pub struct MissingCapacity {
 pub fn missing_capacity(snapshot: &Snapshot) -> MissingCapacity {
     let mut missing = MissingCapacity::default();
     let mut satisfiable = BTreeMap::new();
-    for task in snapshot.unplaced_tasks().filter(|task| task.should_run() && is_capacity_shortage(&task.status.err)) {
+    for task in snapshot.unplaced_tasks().filter(|t| t.should_run() && t.status.cause == Some(TaskCause::NoCapacity)) {
         let has_candidate = || snapshot.nodes().any(|node| task.spec.is_allowed_on(node));
         if !*satisfiable.entry((&task.service_id, task.spec_version)).or_insert_with(has_candidate) {
             continue;

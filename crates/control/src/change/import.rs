@@ -5,7 +5,7 @@
 
 use super::{Rejection, service};
 use crate::orchestrator::{data_versions, inherit};
-use crate::planning::slot::{STOPPED_FOR_MIGRATION, Slots};
+use crate::planning::slot::Slots;
 use model::{
     ContainerStatus, Meta, NodeId, PortConfig, Service, ServiceId, ServiceSpec, Task, TaskId, TaskState, TaskStatus,
     Timestamp, Volume, VolumeCopy, VolumeName,
@@ -84,7 +84,8 @@ pub fn create(
 fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> Task {
     let mode = &service.spec.mode;
     let is_done = mode.is_job() && past.state == TaskState::Complete;
-    let message = if past.state == TaskState::Shutdown { STOPPED_FOR_MIGRATION } else { "ended in Docker Swarm" };
+    let cause = (past.state == TaskState::Shutdown).then_some(model::TaskCause::Migration);
+    let message = if cause.is_some() { "stopped to migrate from Docker Swarm" } else { "ended in Docker Swarm" };
     let container = ContainerStatus { non_local_volumes: past.non_local_volumes, ..ContainerStatus::default() };
     Task {
         id: past.id,
@@ -112,6 +113,7 @@ fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> 
             state: past.state,
             at: now,
             message: message.into(),
+            cause,
             running_at: Some(now),
             container: (!container.non_local_volumes.is_empty()).then_some(container),
             ..TaskStatus::default()

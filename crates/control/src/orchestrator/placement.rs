@@ -3,16 +3,17 @@
 //! A slot is one replica of the service. It holds the replica's current task and its earlier tasks. The assignments
 //! become part of a plan: the changes that one reconcile pass commits in a single transaction.
 
+use crate::allocator::endpoint::AllocationError;
 use crate::orchestrator::restart::{self, ShutdownState};
 use crate::orchestrator::{failover, standby};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{
-    ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements,
+    ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements, UnplacedReason,
 };
 use crate::volumes::{Affinity, local_data, previous_node, required_volumes};
-use model::{Attachment, NodeId, Task, TaskState, UpdateState, limits};
+use model::{Attachment, NodeId, Task, TaskCause, TaskState, UpdateState, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
@@ -32,9 +33,9 @@ pub(crate) fn place_tasks(
     if !slots.values().flat_map(|s| &s.items).any(SlotTask::is_unplaced) {
         return;
     }
-    if let Some(reason) = context.blocked_reason {
+    if let Some(reason) = context.blocked_reason.map(|reason| UnplacedReason::other(reason.to_owned())) {
         let unplaced = slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_unplaced());
-        unplaced.for_each(|item| assign(item, None, Some(reason), context));
+        unplaced.for_each(|item| assign(item, None, Some(&reason), context));
         return;
     }
     // This plan may be stopping tasks in `others`. Such a task still counts toward its node's total until the stop is
@@ -122,7 +123,7 @@ pub(crate) fn place_tasks(
         while addresses.len() < equal.len() && address_error.is_none() {
             match planner.attach(context.service) {
                 Ok(attachments) => addresses.push(attachments),
-                Err(reason) => address_error = Some(reason.to_string()),
+                Err(error) => address_error = Some(address_reason(&error)),
             }
         }
         let placed = planner.view().place(&request, &mut spread, addresses.len());
@@ -131,7 +132,7 @@ pub(crate) fn place_tasks(
         let unplaced_reason = placed.unplaced_reason.or(address_error);
         let mut assignments = placed.assignments.into_iter().zip(addresses);
         for item in equal {
-            assign(item, assignments.next(), unplaced_reason.as_deref(), context);
+            assign(item, assignments.next(), unplaced_reason.as_ref(), context);
             planner.volumes.record_placement(&item.task, &context.service.spec.mode);
         }
     }
@@ -164,6 +165,14 @@ fn earlier_full_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
     nodes.filter(|id| snapshot.node(id).is_some_and(|node| node.is_disk_full())).cloned().collect()
 }
 
+fn address_reason(error: &AllocationError) -> UnplacedReason {
+    let is_exhausted = matches!(error, AllocationError::Exhausted { .. });
+    UnplacedReason {
+        cause: if is_exhausted { TaskCause::NoAddress } else { TaskCause::Other },
+        message: error.to_string(),
+    }
+}
+
 /// Allocates one task's addresses and assigns it to the node that `find` selects.
 fn place_one(
     item: &mut SlotTask,
@@ -173,7 +182,7 @@ fn place_one(
 ) {
     let attachments = match planner.attach(context.service) {
         Ok(attachments) => attachments,
-        Err(address_error) => return assign(item, None, Some(&address_error.to_string()), context),
+        Err(address_error) => return assign(item, None, Some(&address_reason(&address_error)), context),
     };
     let placed = find(planner.view(), &item.task);
     match placed.assignments.into_iter().next() {
@@ -183,7 +192,7 @@ fn place_one(
         }
         None => {
             planner.allocations.release(&attachments);
-            assign(item, None, placed.unplaced_reason.as_deref(), context);
+            assign(item, None, placed.unplaced_reason.as_ref(), context);
         }
     }
 }
@@ -270,7 +279,7 @@ fn fall_back_to_stop_first(
 pub(crate) fn assign(
     item: &mut SlotTask,
     assignment: Option<(NodeAssignment, Vec<Attachment>)>,
-    unplaced_reason: Option<&str>,
+    unplaced_reason: Option<&UnplacedReason>,
     context: &ServiceContext<'_>,
 ) {
     let now = context.now;
@@ -286,11 +295,11 @@ pub(crate) fn assign(
             Some(_) => "scheduler confirmed task can run on preassigned node".into(),
             None => "scheduler assigned task to node".into(),
         };
-        task.status.err.clear();
-    } else if let Some(err) = unplaced_reason.filter(|e| item.task.status.err != **e) {
+        (task.status.cause, task.status.err) = (None, String::new());
+    } else if let Some(reason) = unplaced_reason.filter(|reason| item.task.status.err != reason.message) {
         let task = item.edit();
         task.status.state = TaskState::Pending;
         task.status.at = now;
-        err.clone_into(&mut task.status.err);
+        (task.status.cause, task.status.err) = (Some(reason.cause), reason.message.clone());
     }
 }

@@ -4,7 +4,7 @@
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::ChangeGroup;
 use crate::planning::task_id::{TaskIdSeed, next_task_id};
-use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskId, TaskState, TaskStatus, Timestamp};
+use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -12,8 +12,6 @@ use store::Snapshot;
 /// The maximum number of dead tasks that one change group deletes. The limit leaves space in the transaction for other
 /// changes.
 const MAX_PRUNED_PER_GROUP: usize = 1000;
-/// The status message of a task that ran in a Docker swarm until its migration. It is stored, so it must not change.
-pub(crate) const STOPPED_FOR_MIGRATION: &str = "stopped to migrate from Docker Swarm";
 
 /// The slots of a service that have tasks.
 pub(crate) type Slots = BTreeMap<SlotKey, Slot>;
@@ -161,7 +159,7 @@ impl SlotTask {
 
     /// Returns true if the migration from Docker Swarm interrupted the task.
     pub(crate) fn was_stopped_for_migration(&self) -> bool {
-        self.task.status.state == TaskState::Shutdown && self.task.status.message == STOPPED_FOR_MIGRATION
+        self.task.status.state == TaskState::Shutdown && self.task.status.cause == Some(TaskCause::Migration)
     }
 }
 

@@ -1,6 +1,23 @@
 //! Explains why a task is unschedulable, with SwarmKit's messages (manager/scheduler/filter.go, `Explain`).
 
 use crate::plural::pluralize;
+use model::TaskCause;
+
+/// Why a task stays pending.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnplacedReason {
+    /// The cause in the task's status.
+    pub cause: TaskCause,
+    /// The error in the task's status.
+    pub message: String,
+}
+
+impl UnplacedReason {
+    /// Returns a reason that no decision depends on.
+    pub(crate) fn other(message: String) -> UnplacedReason {
+        UnplacedReason { cause: TaskCause::Other, message }
+    }
+}
 
 /// The scheduler's filters, in evaluation order. Each node is attributed to the first filter that rejects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,18 +97,14 @@ impl Filter {
 }
 
 /// Builds a task's error from the filter that rejected each node. The most common reason comes first.
-pub fn explain(obstacles: impl Iterator<Item = Filter>) -> String {
-    let reasons = reasons(obstacles);
-    if reasons.is_empty() { "no suitable node".into() } else { format!("no suitable node ({reasons})") }
-}
-
-/// Returns true if `error` comes from [`explain`] and says that nodes are full, or that none is available. This parses
-/// the message because running the filters again would cost a pass over all nodes for each service.
-pub(crate) fn is_capacity_shortage(error: &str) -> bool {
-    let Some(reasons) = error.strip_prefix("no suitable node (") else { return false };
-    let names = |filter: Filter| reasons.contains(filter.message(1).replace("1 node", "").trim());
-    Filter::ALL.into_iter().filter(|filter| filter.is_capacity()).any(names)
-        || (names(Filter::Ready) && !reasons.contains(';'))
+pub fn explain(obstacles: impl Iterator<Item = Filter>) -> UnplacedReason {
+    let obstacles: Vec<Filter> = obstacles.collect();
+    if obstacles.is_empty() {
+        return UnplacedReason { cause: TaskCause::NoSuitableNode, message: "no suitable node".into() };
+    }
+    let is_shortage = obstacles.iter().any(|f| f.is_capacity()) || obstacles.iter().all(|f| *f == Filter::Ready);
+    let cause = if is_shortage { TaskCause::NoCapacity } else { TaskCause::NoSuitableNode };
+    UnplacedReason { cause, message: format!("no suitable node ({})", reasons(obstacles.into_iter())) }
 }
 
 /// Like [`explain`], but without the "no suitable node" prefix. SwarmKit uses this form for a task whose node is fixed
@@ -109,6 +122,14 @@ pub(super) fn reasons(obstacles: impl Iterator<Item = Filter>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn capacity_is_missing_if_a_node_is_full_or_none_is_available() {
+        use Filter::{Constraints, Disk, Ready};
+        let is_short = |filters: &[Filter]| explain(filters.iter().copied()).cause == TaskCause::NoCapacity;
+        assert!(is_short(&[Constraints, Disk]) && is_short(&[Ready, Ready]));
+        assert!(!is_short(&[]) && !is_short(&[Ready, Constraints]));
+    }
 
     // Promise: L9
     #[test]
@@ -135,7 +156,7 @@ mod tests {
                 "no suitable node (missing plugin on 2 nodes; scheduling constraints not satisfied on 2 nodes)",
             ),
         ] {
-            assert_eq!(explain(obstacles.into_iter()), expected);
+            assert_eq!(explain(obstacles.into_iter()).message, expected);
         }
         assert_eq!(reasons([Constraints].into_iter()), "scheduling constraints not satisfied on 1 node");
         assert!(

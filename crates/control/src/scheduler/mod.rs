@@ -19,12 +19,11 @@ mod request;
 mod tree;
 mod view;
 
-pub use explain::{Filter, explain};
+pub use explain::{Filter, UnplacedReason, explain};
 pub use reason::NodeRejection;
 pub use request::{HeldResources, TaskDistribution, TaskRequirements};
 pub use view::ClusterView;
 
-pub(crate) use explain::is_capacity_shortage;
 pub(crate) use reason::{format_bytes, format_cpus, unavailable, unmet};
 
 use model::{GenericResource, NodeId};
@@ -34,8 +33,8 @@ use model::{GenericResource, NodeId};
 pub struct ScheduleResult {
     /// One assignment for each task that was placed.
     pub assignments: Vec<NodeAssignment>,
-    /// Docker's message for why the remaining tasks were not placed, or `None` if all were.
-    pub unplaced_reason: Option<String>,
+    /// Why the remaining tasks were not placed, or `None` if all were.
+    pub unplaced_reason: Option<UnplacedReason>,
 }
 
 /// The node and resources selected for one task.
@@ -110,7 +109,7 @@ impl ClusterView {
         let assignment = obstacle.is_none().then(|| self.take_shared(i, request, spread, old));
         let elsewhere = |h: &&HeldResources| assignment.as_ref().is_none_or(|s| s.node != h.node);
         old.iter().filter(elsewhere).for_each(|h| self.hold(h));
-        let unplaced_reason = obstacle.map(|f| explain::reasons([f].into_iter()));
+        let unplaced_reason = obstacle.map(|f| UnplacedReason::other(explain::reasons([f].into_iter())));
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
@@ -129,7 +128,7 @@ impl ClusterView {
         placed
     }
 
-    fn explain(&self, request: &TaskRequirements<'_>, spread: &TaskDistribution) -> String {
+    fn explain(&self, request: &TaskRequirements<'_>, spread: &TaskDistribution) -> UnplacedReason {
         explain((0..self.nodes().len()).filter_map(|i| self.first_obstacle(i, request, spread)))
     }
 }

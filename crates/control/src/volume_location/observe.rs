@@ -7,7 +7,7 @@ use super::pinned_volumes;
 use crate::orchestrator::eligibility::{down_since, is_down};
 use model::{
     Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
-    ServiceName, Task, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
+    ServiceName, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +18,6 @@ use store::Snapshot;
 /// The longest time between a node leaving the swarm and the leader marking it as down. Within that time, the same host
 /// may already have joined again as a new node.
 const DOWN_DETECTED_WITHIN: Duration = Duration::from_secs(60);
-/// Docker's prefix for the error of a task whose container did not start. Agents of all releases use it.
-const START_FAILED: &str = "starting container failed";
 
 /// The tasks that count as evidence of a volume's location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,7 +110,7 @@ fn vacated_nodes<'a>(snapshot: &'a Snapshot, name: &VolumeName) -> BTreeMap<&'a 
 
 /// Returns true if the engine could not start the task's container, for example because a host port is in use.
 fn failed_to_start(task: &Task) -> bool {
-    task.status.state == TaskState::Failed && !task.has_started() && task.status.err.starts_with(START_FAILED)
+    task.status.state == TaskState::Failed && !task.has_started() && task.status.cause == Some(TaskCause::StartFailed)
 }
 
 /// Returns true if the copy was recorded for this task and no other service has used it.

@@ -9,12 +9,14 @@ use super::local_data::{Home, expects_data};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slot;
-use crate::scheduler::{ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements};
+use crate::scheduler::{
+    ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements, UnplacedReason,
+};
 use crate::volume_location::{
     Evidence, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, hold_reason, host,
     observe, on_node_loss, pinned_volumes,
 };
-use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskSpec, VolumeName};
+use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskCause, TaskSpec, VolumeName};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
@@ -29,13 +31,13 @@ pub(crate) enum Affinity {
     /// The scheduler tries `nodes` first. It then tries `specs` in order. These are copies of the task's spec with
     /// extra constraints. If no node fits and `otherwise` is set, the task stays pending with that reason. If
     /// `otherwise` is `None`, the task may run on any node.
-    Preferred { nodes: Vec<NodeId>, specs: Vec<TaskSpec>, otherwise: Option<String> },
+    Preferred { nodes: Vec<NodeId>, specs: Vec<TaskSpec>, otherwise: Option<UnplacedReason> },
     /// The task runs only on this drained node, because its volumes have not been moved off the node yet.
     Drained(NodeId),
     /// The task runs only on this node.
     Required(VolumeLocation),
     /// The task stays pending for this reason.
-    Blocked(String),
+    Blocked(UnplacedReason),
 }
 
 /// Returns the node on which the slot last started a task with local volumes.
@@ -70,9 +72,6 @@ pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: 
 }
 
 impl Affinity {
-    /// Part of the error of a task that stays pending because of a stale copy. `service why` looks for it.
-    pub(crate) const STALE_COPY: &'static str = "has a stale copy of volume";
-
     /// Returns the affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
     pub(crate) fn of(
         context: &ServiceContext<'_>,
@@ -81,7 +80,7 @@ impl Affinity {
         previous: Option<&NodeId>,
     ) -> Affinity {
         if let Some(reason) = hold_reason(context.snapshot, task) {
-            return Affinity::Blocked(reason);
+            return Affinity::Blocked(UnplacedReason::other(reason));
         }
         if task.for_node.is_some() || !task.spec.has_local_volumes() {
             return Affinity::None;
@@ -111,7 +110,7 @@ impl Affinity {
         abandoned.iter().for_each(|location| check_failover(planner, location));
         let affinity = match target {
             _ if context.bugs.abandon_volumes.is_on() => return Affinity::None,
-            PlacementTarget::Blocked(reason) => Affinity::Blocked(reason),
+            PlacementTarget::Blocked(reason) => Affinity::Blocked(UnplacedReason::other(reason)),
             PlacementTarget::Node(location) => Affinity::Required(location),
             PlacementTarget::Any if mode.has_single_slot() => {
                 group_affinity(snapshot, &mut planner.volumes, service, task)
@@ -152,14 +151,14 @@ impl Affinity {
     fn avoiding(self, stale: &[VolumeLocation], spec: &TaskSpec, is_last_resort: bool) -> Affinity {
         let on = |node: &NodeId| stale.iter().find(|location| location.copy.node == *node);
         let refusal = |VolumeLocation { volume, copy }: &VolumeLocation| {
-            (!is_last_resort).then(|| {
-                format!(
-                    "node {0} {1} {volume}, and no other node can run the task; to continue from that copy, run \
-                     `swarmlite volume revert --node {0} {volume}`, or see `swarmlite volume inspect {volume}` for \
-                     the other copies",
-                    host(copy),
-                    Self::STALE_COPY
-                )
+            (!is_last_resort).then(|| UnplacedReason {
+                cause: TaskCause::StaleCopy,
+                message: format!(
+                    "node {0} has a stale copy of volume {volume}, and no other node can run the task; to continue \
+                     from that copy, run `swarmlite volume revert --node {0} {volume}`, or see \
+                     `swarmlite volume inspect {volume}` for the other copies",
+                    host(copy)
+                ),
             })
         };
         let Some(first) = stale.first() else { return self };
@@ -209,10 +208,8 @@ impl Affinity {
             (Affinity::Drained(node), None) => view.place_on_drained(node, &request, spread, old),
             (Affinity::Required(location), None) => {
                 let placed = view.place_on(&location.copy.node, &request, spread, old);
-                ScheduleResult {
-                    unplaced_reason: placed.unplaced_reason.map(|cause| location.rejected(&cause)),
-                    ..placed
-                }
+                let explain = |reason: UnplacedReason| UnplacedReason::other(location.rejected(&reason.message));
+                ScheduleResult { unplaced_reason: placed.unplaced_reason.map(explain), ..placed }
             }
             (Affinity::Preferred { nodes, specs, otherwise }, None) => {
                 for node in nodes {

@@ -8,9 +8,9 @@ use crate::orchestrator::restart::{ShutdownState, may_restart, must_precede, res
 use crate::planning::slot::{Slot, SlotTask};
 use crate::scheduler::{HeldResources, TaskRequirements};
 use crate::volume_location::PlacementTarget;
-use crate::volumes::Affinity;
 use model::{
-    NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
+    NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskCause, TaskState, Timestamp, UpdateState,
+    limits,
 };
 use std::sync::Arc;
 
@@ -127,7 +127,7 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
         (Some(node), _) => format!("waiting for node {}: {}", explainer.names.node(node), rejected[0].reason),
         (None, 0) if explainer.snapshot.nodes().len() == 0 => "the swarm has no nodes".into(),
         // `rejected` lacks the nodes that are excluded only because they have a stale copy of a volume.
-        (None, n) if n < explainer.snapshot.nodes().len() && task.status.err.contains(Affinity::STALE_COPY) => {
+        (None, n) if n < explainer.snapshot.nodes().len() && task.status.cause == Some(TaskCause::StaleCopy) => {
             task.status.err.clone()
         }
         (None, n) if n < explainer.snapshot.nodes().len() => describe_predecessor_wait(explainer, slot)
@@ -216,9 +216,7 @@ fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> Str
 
 fn error_suffix(task: &Task) -> String {
     let err = &task.status.err;
-    // Docker's errors for a network driver that is unreachable or not found.
-    let is_of_driver = ["/swarmlite.sock", "plugin \"swarmlite\" not found"].iter().any(|text| err.contains(text));
-    match is_of_driver {
+    match task.status.cause == Some(TaskCause::NetworkDriver) {
         true => format!(
             " ({err}); the node's engine cannot reach the swarm's network driver: check that the Swarmlite \
              daemon is running there and listens on the socket that the engine uses (--network-socket)"

@@ -374,6 +374,7 @@ impl World {
             let Some(old) = snapshot.task(&new.id).filter(|t| t.node_id.is_none()) else { return false };
             let mut like = new.as_ref().clone();
             (like.status.at, like.status.err) = (old.status.at, old.status.err.clone());
+            like.status.cause = old.status.cause;
             like == **old && !new.status.err.is_empty()
         })
     }

@@ -305,6 +305,7 @@ pub(crate) fn task() -> Task {
             listeners: None,
             message: "started".into(),
             err: "task: non-zero exit (1)".into(),
+            cause: None,
             running_at: Some(Timestamp(11)),
             container: Some(ContainerStatus { id: "abc".into(), pid: 5, exit_code: Some(1), ..Default::default() }),
             ports: vec![PortStatus { protocol: Protocol::Sctp, target_port: 80, published_port: 32768 }],
