@@ -179,6 +179,7 @@ async fn service_status_writes_cause_no_conflict() {
         completed_at: None,
         message: String::new(),
         spec_version,
+        details: Default::default(),
     };
     // Each status write (update progress or a job run) increases the service's version. The spec stays the same, so an
     // update that is based on the older version is still accepted.

@@ -294,6 +294,7 @@ async fn resumed_update_keeps_its_rollback_target() {
             completed_at: None,
             message: "update paused".into(),
             spec_version: service.spec_version,
+            details: Default::default(),
         });
         let mut tx = store::Transaction::default();
         tx.update(service);

@@ -3,6 +3,8 @@
 //! checks that the stable spec and its tasks are preserved until promotion (invariant S46 in
 //! `docs/internals/specification.md`).
 
+mod wording;
+
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;

@@ -436,8 +436,14 @@ async fn paused_update_keeps_the_volume_of_the_old_version() {
     Arc::make_mut(&mut service.spec.task).container_mut().unwrap().image = "mistyped".into();
     service.spec_version += 1;
     let (state, started_at, spec_version) = (UpdateState::Paused, database.swarm.now(), service.spec_version);
-    service.update_status =
-        Some(UpdateStatus { state, started_at, completed_at: None, message: String::new(), spec_version });
+    service.update_status = Some(UpdateStatus {
+        state,
+        started_at,
+        completed_at: None,
+        message: String::new(),
+        spec_version,
+        details: Default::default(),
+    });
     database.swarm.update(service).await;
     database.perform(Action::Crashes).await;
     assert_eq!(database.running()[0].inherited_volumes, original);

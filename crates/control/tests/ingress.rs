@@ -141,7 +141,14 @@ fn paused_update_keeps_ingress_in_use() {
     let (state, started_at) = (UpdateState::Paused, world.now);
     world.edit_service(&web, |s| {
         let (message, spec_version) = (String::new(), s.spec_version);
-        s.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
+        s.update_status = Some(UpdateStatus {
+            state,
+            started_at,
+            completed_at: None,
+            message,
+            spec_version,
+            details: Default::default(),
+        });
     });
     assert!(matches!(remove_ingress(&mut world), Err(Rejection::NetworkInUse { .. })));
 }

@@ -204,6 +204,7 @@ fn roll_back(world: &mut World, id: &ServiceId) {
             completed_at: None,
             message: "manually requested rollback".into(),
             spec_version: s.spec_version,
+            details: Default::default(),
         });
     });
 }

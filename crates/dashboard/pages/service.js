@@ -73,7 +73,7 @@ export function service(main, id) {
         if (isClosed) return;
         [spec, allTasks] = [found, tasks];
         drawTasks();
-        const lines = splitDiagnosis(reasons.Lines);
+        const lines = splitDiagnosis(reasons, found.UpdateStatus);
         drawAutoscaling(lines.autoscaling);
         drawDiagnosis({ ...reasons, Lines: lines.general });
         drawDetails(found);
@@ -189,12 +189,16 @@ export function service(main, id) {
 /**
  * Splits the output of `service why` into general lines and autoscaling lines. In the input, the autoscaling lines
  * follow the general ones. Lines about canaries are dropped, because canaries have their own section.
- * @param {string[]} lines
+ * @param {{Lines: string[], CanaryAnalysis?: string}} reasons
+ * @param {{Message: string, CanaryPhase?: string}} [status] the service's update status
  */
-function splitDiagnosis(lines) {
+function splitDiagnosis({ Lines: lines, CanaryAnalysis: analysis }, status) {
+  const isAboutCanary = (/** @type {string} */ line) => status?.CanaryPhase
+    ? (status.CanaryPhase !== "paused" && line.startsWith(status.Message)) || (analysis !== undefined && line.endsWith(analysis))
+    // A daemon of release 0.2.0 sends neither field. These are its texts.
+    : /\bcanary(: (starting|waiting|comparing)| analysis:) /.test(line);
   const first = lines.findIndex((line) => line.startsWith("autoscaling: "));
-  const autoscaling = first < 0 ? [] : lines.slice(first).filter((line) => !/^(canary analysis: |and \d+ more task)/.test(line));
-  const isAboutCanary = (/** @type {string} */ line) => /\bcanary(: (starting|waiting|comparing)| analysis:) /.test(line);
+  const autoscaling = first < 0 ? [] : lines.slice(first).filter((line) => !isAboutCanary(line) && !/^and \d+ more task/.test(line));
   // The first line is always the overall status.
   const general = lines.filter((line, at) => at === 0 || !(autoscaling.includes(line) || isAboutCanary(line)));
   return { general, autoscaling };

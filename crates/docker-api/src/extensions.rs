@@ -9,13 +9,15 @@ use std::collections::BTreeMap;
 bodies! {
     /// The response to `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why`: the reasons why a
     /// service or task has not converged.
-    pub struct Diagnosis {
+    pub struct Diagnosis => with_canary_analysis {
         /// The diagnosed service.
         "Service" service: DiagnosedService;
         /// Findings about the service as a whole, one sentence each. The first serves as the summary.
         "Lines" lines: Vec<String>;
         /// The condition that the service's update is waiting for. Empty if no update is in progress.
         "Update" update: String;
+        /// The results of the canaries so far. They are also in `Lines`.
+        "CanaryAnalysis" canary_analysis: Option<String>, "omit";
         /// The tasks that have not reached their desired state.
         "Tasks" tasks: Vec<TaskDiagnosis>;
         /// The faults of the service's routes. Their messages are also in `Lines`.

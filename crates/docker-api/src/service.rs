@@ -96,7 +96,7 @@ bodies! {
     }
 
     /// The progress of an update.
-    pub struct UpdateStatus {
+    pub struct UpdateStatus => with_details {
         /// `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or `rollback_completed`.
         "State" state: String, "omit";
         /// The start time.
@@ -105,6 +105,12 @@ bodies! {
         "CompletedAt" completed_at: Option<GoTime>, "omit";
         /// A human-readable status message.
         "Message" message: String, "omit";
+        /// A Swarmlite extension: `starting`, `waiting`, `analyzing` or `paused` during a canary deployment.
+        "CanaryPhase" canary_phase: Option<String>, "omit";
+        /// A Swarmlite extension: why the canaries failed, if that caused this rollback.
+        "CanaryFailure" canary_failure: Option<String>, "omit";
+        /// A Swarmlite extension: whether the update completed with old tasks whose replacements failed.
+        "OldTasksKept" old_tasks_kept: bool, "omit";
     }
 
     /// The task counts of a service.

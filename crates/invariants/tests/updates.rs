@@ -54,6 +54,7 @@ fn in_state(state: UpdateState) -> Service {
         completed_at: None,
         message: String::new(),
         spec_version: service.spec_version,
+        details: Default::default(),
     });
     Service { update_status, ..service }
 }

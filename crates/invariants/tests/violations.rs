@@ -476,6 +476,7 @@ fn convergence_check_describes_differences() {
         completed_at: None,
         message: String::new(),
         spec_version: 2,
+        details: Default::default(),
     };
     changed.update_status = Some(status(UpdateState::Paused));
     fixture.put(changed);

@@ -22,6 +22,31 @@ pub struct CanaryDeployment {
     pub is_withdrawn: bool,
 }
 
+/// The phase of a canary deployment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CanaryPhase {
+    /// Not all canaries are running.
+    Starting,
+    /// The canaries are running, and wait for a user to promote them or roll back.
+    Waiting,
+    /// The canaries are running, and the leader analyzes them for automatic promotion.
+    Analyzing,
+    /// A canary failed, and all canaries were stopped.
+    Paused,
+}
+
+impl CanaryPhase {
+    /// Returns the name that the API uses.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            CanaryPhase::Starting => "starting",
+            CanaryPhase::Waiting => "waiting",
+            CanaryPhase::Analyzing => "analyzing",
+            CanaryPhase::Paused => "paused",
+        }
+    }
+}
+
 impl Service {
     /// Returns true if `task`, a task of this service, belongs to an update that has not been promoted.
     pub fn is_canary(&self, task: &Task) -> bool {

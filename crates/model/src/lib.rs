@@ -58,6 +58,7 @@ mod task_cause;
 mod template;
 mod template_context;
 mod text;
+mod update_details;
 mod usage;
 mod volume;
 mod volume_operation;
@@ -68,7 +69,7 @@ pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus, RepositoryDamage};
 pub use bug_switch::BugSwitch;
-pub use canary::CanaryDeployment;
+pub use canary::{CanaryDeployment, CanaryPhase};
 pub use cluster::{
     AttestationKey, CertificateHistory, Cluster, ClusterSecurity, ClusterSpec, CustomJoinToken, ExternalCa, JoinTokens,
     Login, RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,
@@ -134,6 +135,7 @@ pub use task::{ContainerStatus, Failover, Inherited, PortStatus, StopReason, Tas
 pub use task_cause::TaskCause;
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use template_context::TemplateContext;
+pub use update_details::UpdateDetails;
 pub use usage::{HostPort, NodeUsage, SlotUsage};
 pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
 pub use volume_operation::{

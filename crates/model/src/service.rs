@@ -4,7 +4,7 @@
 use crate::text::checked_text;
 use crate::{
     Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NetworkRequest, Placement, Runtime,
-    ServiceId, ServiceProgress, Timestamp, limits,
+    ServiceId, ServiceProgress, Timestamp, UpdateDetails, limits,
 };
 use ipnet::IpNet;
 use routes::NativeRoute;
@@ -30,6 +30,7 @@ pub struct Service {
     /// The status of the last update. `None` if the service was never updated, or if its last change, such as scaling,
     /// did not need an update. A spec change must reset this field. A status that refers to another `spec_version` is
     /// treated as `None`.
+    #[serde(default, deserialize_with = "crate::update_details::decode_status")]
     pub update_status: Option<UpdateStatus>,
     /// Other orchestration state.
     pub progress: ServiceProgress,
@@ -52,6 +53,9 @@ pub struct UpdateStatus {
     pub message: String,
     /// The `spec_version` that the update rolls out.
     pub spec_version: u64,
+    /// The facts that the message describes.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub details: UpdateDetails,
 }
 
 /// The state of an update.

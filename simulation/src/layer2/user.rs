@@ -448,6 +448,7 @@ fn rolled_back(spec_version: u64, now: Timestamp) -> UpdateStatus {
         completed_at: None,
         message: "manually requested rollback".into(),
         spec_version,
+        details: Default::default(),
     }
 }
 

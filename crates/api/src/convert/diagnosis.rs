@@ -20,6 +20,7 @@ pub(crate) fn diagnosis(w: ServiceExplanation) -> docker_api::Diagnosis {
         service: DiagnosedService { id: w.service.to_string(), name: w.name },
         lines,
         update: w.update,
+        canary_analysis: None,
         tasks: w.tasks.into_iter().take(TASKS_MAX).map(task).collect(),
         route_faults: w.route_faults.into_iter().map(route_fault).collect(),
     }

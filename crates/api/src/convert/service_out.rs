@@ -37,6 +37,9 @@ pub(crate) fn service(s: &model::Service) -> Service {
             started_at: Some(time(u.started_at)),
             completed_at: u.completed_at.map(time),
             message: u.message.clone(),
+            canary_phase: u.details.canary_phase.map(|phase| phase.as_str().to_owned()),
+            canary_failure: u.details.canary_failure.clone(),
+            old_tasks_kept: u.details.old_tasks_kept,
         }),
         service_status: None,
         job_status: s.progress.job.map(|job| {

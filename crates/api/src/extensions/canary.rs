@@ -4,7 +4,7 @@
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, convert, state::lookup};
-use control::canary::{self, AnalysisResult, CanaryPhase, CanaryStatus};
+use control::canary::{self, AnalysisResult, CanaryStatus};
 use control::load::Load;
 use control::promotion;
 use docker_api::{CanaryReport, Failure, ReleaseStats};
@@ -19,19 +19,13 @@ pub(crate) async fn report(api: &Api, request: &Request, target: &str) -> Result
         let message = canary::rollback_reason(service).unwrap_or_default().to_owned();
         return Ok(json(&CanaryReport { state: "none".into(), message, version, ..CanaryReport::default() }));
     };
-    let state = match status.phase {
-        CanaryPhase::Starting => "starting",
-        CanaryPhase::Waiting => "waiting",
-        CanaryPhase::Analyzing => "analyzing",
-        CanaryPhase::Paused => "paused",
-    };
     let (load, owned, now) = (api.deps().swarm.load().unwrap_or_default(), Service::clone(service), api.now());
     let (traffic, message) =
         api.compute(move || load.read(|load| (load.canaries.of(&owned), analysis(&owned, load, now)))).await?;
     let message = message.or_else(|| Some(service.current_update()?.message.clone()));
     let (auto, replicas) = (status.policy.auto_promotion.as_ref(), service.spec.replicas().unwrap_or(0));
     Ok(json(&CanaryReport {
-        state: state.into(),
+        state: status.phase.as_str().into(),
         message: message.unwrap_or_default(),
         version,
         traffic_percent: canary::traffic_percent(service).into(),
@@ -59,17 +53,21 @@ pub(crate) async fn promote(api: &Api, request: Request, target: &str) -> Result
     Ok(empty())
 }
 
-/// Returns a line for `service why` with the canaries' results so far, or the reason why they were rolled back.
-pub(crate) fn explanation(service: &Service, load: &Load, now: Timestamp) -> Option<String> {
+/// Adds a line for `service why` with the canaries' results so far, or the reason why they were rolled back. Returns
+/// the results.
+pub(crate) fn explain(service: &Service, load: &Load, now: Timestamp, lines: &mut Vec<String>) -> Option<String> {
     if let Some(reason) = canary::rollback_reason(service) {
-        return Some(format!("the last update was rolled back because its canaries failed: {reason}"));
+        lines.push(format!("the last update was rolled back because its canaries failed: {reason}"));
+        return None;
     }
     service.active_canary()?;
     let summary = analysis(service, load, now).or_else(|| {
         let traffic = load.canaries.of(service);
         (traffic.canary.requests > 0).then(|| traffic.to_string())
     })?;
-    Some(format!("canary analysis: {summary}"))
+    // The CLI of release 0.2.0 searches for this prefix.
+    lines.push(format!("canary analysis: {summary}"));
+    Some(summary)
 }
 
 fn analysis(service: &Service, load: &Load, now: Timestamp) -> Option<String> {
@@ -88,5 +86,26 @@ fn release(spec: &ServiceSpec, desired_tasks: u64, running_tasks: u64, counts: &
         errors: counts.errors,
         p50: millis(0.5),
         p95: millis(0.95),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn analysis_keeps_the_wording_of_earlier_releases() {
+        let (mut service, now, mut lines) = (model::testing::service("web"), Timestamp(1), Vec::new());
+        service.spec.labels.insert(canary::COUNT_LABEL.into(), "1".into());
+        service.spec.labels.insert(canary::AUTO_PROMOTE_LABEL.into(), "after=60s,on-timeout=promote".into());
+        service.progress.canary = Some(Box::new(model::CanaryDeployment {
+            stable: service.spec.clone(),
+            stable_version: 0,
+            tasks: Default::default(),
+            running_since: Some(now),
+            is_withdrawn: false,
+        }));
+        let analysis = explain(&service, &Load::default(), now, &mut lines).unwrap();
+        assert_eq!(lines, [format!("canary analysis: {analysis}")]);
     }
 }

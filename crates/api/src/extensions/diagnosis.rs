@@ -14,14 +14,14 @@ pub(crate) async fn service(api: &Api, request: &Request, target: &str) -> Resul
     let (load, now) = (api.deps().swarm.load().unwrap_or_default(), api.now());
     let explain = move || {
         let mut why = why::explain_service(&snapshot, &service, now);
-        load.read(|load| {
+        let analysis = load.read(|load| {
             why.lines.extend(control::autoscale::describe_load(&snapshot, &service, load, now));
-            why.lines.extend(super::canary::explanation(&service, load, now));
+            super::canary::explain(&service, load, now, &mut why.lines)
         });
-        why
+        (why, analysis)
     };
-    let why = api.compute(explain).await?;
-    Ok(json(&convert::diagnosis(why)))
+    let (why, canary_analysis) = api.compute(explain).await?;
+    Ok(json(&Diagnosis { canary_analysis, ..convert::diagnosis(why) }))
 }
 
 /// `GET /swarmlite/tasks/{id}/why`

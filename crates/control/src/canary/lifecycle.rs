@@ -5,14 +5,14 @@
 
 use super::policy::{CanaryError, CanaryPolicy};
 use model::{
-    CanaryDeployment, PendingChange, PublishMode, Role, Service, ServiceRevision, ServiceSpec, Timestamp, UpdateState,
-    UpdateStatus,
+    CanaryDeployment, CanaryPhase, PendingChange, PublishMode, Role, Service, ServiceRevision, ServiceSpec, Timestamp,
+    UpdateDetails, UpdateState, UpdateStatus,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The text that precedes the reason for an automatic rollback in the update status. The CLI searches for it.
+/// The text that precedes the reason for an automatic rollback in the update status. Release 0.2.0 searches for it.
 pub(crate) const FAILED: &str = "canary failed: ";
 
 // === Validation ===
@@ -116,7 +116,7 @@ pub(crate) fn on_update(old: &Service, new: &mut Service, now: Timestamp) {
     }
     if let Some(policy) = policy.filter(|_| !canary.is_withdrawn) {
         let started_at = old.current_update().filter(|_| continues).map_or(now, |update| update.started_at);
-        set_status(new, UpdateState::Updating, progress_message(&policy, &canary).into(), started_at);
+        set_progress(new, &policy, &canary, started_at);
     }
     new.progress.canary = Some(canary);
 }
@@ -160,7 +160,7 @@ pub(crate) fn pause(service: &mut Service, reason: &str, now: Timestamp) {
     if let Some(canary) = &mut service.progress.canary {
         canary.running_since = None;
     }
-    set_status(service, UpdateState::Paused, format!("{FAILED}{reason}"), now);
+    set_status(service, UpdateState::Paused, format!("{FAILED}{reason}"), now).canary_phase = Some(CanaryPhase::Paused);
 }
 
 fn is_in_service(service: &Service) -> bool {
@@ -171,26 +171,32 @@ fn is_in_service(service: &Service) -> bool {
 
 // === The update status ===
 
-/// Returns the status message of a deployment in progress. The CLI recognizes the prefix "canary:" and the words
-/// "waiting for promotion".
-pub(crate) fn progress_message(policy: &CanaryPolicy, canary: &CanaryDeployment) -> &'static str {
-    match (canary.running_since, &policy.auto_promotion) {
-        (None, _) => "canary: starting new tasks alongside the old ones",
-        (Some(_), None) => "canary: waiting for promotion",
-        (Some(_), Some(_)) => "canary: comparing the new tasks with the old ones",
-    }
+/// Sets the update status of a deployment in progress. Release 0.2.0 searches for these messages.
+pub(crate) fn set_progress(service: &mut Service, policy: &CanaryPolicy, canary: &CanaryDeployment, now: Timestamp) {
+    let (phase, message) = match (canary.running_since, &policy.auto_promotion) {
+        (None, _) => (CanaryPhase::Starting, "canary: starting new tasks alongside the old ones"),
+        (Some(_), None) => (CanaryPhase::Waiting, "canary: waiting for promotion"),
+        (Some(_), Some(_)) => (CanaryPhase::Analyzing, "canary: comparing the new tasks with the old ones"),
+    };
+    set_status(service, UpdateState::Updating, message.into(), now).canary_phase = Some(phase);
 }
 
-/// Sets the update status. Keeps the update's start time, or sets it to `now` if there is no status yet.
-pub(crate) fn set_status(service: &mut Service, state: UpdateState, message: String, now: Timestamp) {
+/// Sets the update status, and returns its empty details. Keeps the update's start time, or sets it to `now` if there
+/// is no status yet.
+pub(crate) fn set_status(
+    service: &mut Service,
+    state: UpdateState,
+    message: String,
+    now: Timestamp,
+) -> &mut UpdateDetails {
     let started_at = service.current_update().map_or(now, |update| update.started_at);
-    let spec_version = service.spec_version;
-    service.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
+    let (spec_version, details) = (service.spec_version, UpdateDetails::default());
+    let status = UpdateStatus { state, started_at, completed_at: None, message, spec_version, details };
+    &mut service.update_status.insert(status).details
 }
 
 /// Returns why the service's canaries were rolled back automatically. Returns `None` if the service has been updated
 /// since the rollback.
 pub fn rollback_reason(service: &Service) -> Option<&str> {
-    let status = service.current_update().filter(|update| update.state != UpdateState::Paused)?;
-    Some(status.message.split_once(FAILED)?.1)
+    service.current_update()?.details.canary_failure.as_deref()
 }

@@ -13,8 +13,9 @@ mod traffic;
 pub(crate) use analysis::check_served;
 pub use analysis::{AnalysisResult, analyze};
 pub use lifecycle::rollback_reason;
+pub use model::CanaryPhase;
 pub use policy::{
     AUTO_PROMOTE_LABEL, AutoPromotion, COUNT_LABEL, CanaryError, CanaryPolicy, LABELS, TRAFFIC_LABEL, TimeoutAction,
 };
-pub use status::{CanaryPhase, CanaryStatus, traffic_percent};
+pub use status::{CanaryStatus, traffic_percent};
 pub use traffic::{CanaryTraffic, TrafficComparison};

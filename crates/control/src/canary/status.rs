@@ -2,7 +2,7 @@
 
 use super::policy::CanaryPolicy;
 use crate::orchestrator::dirty::SpecMatchCache;
-use model::{Service, TaskState, UpdateState};
+use model::{CanaryPhase, Service, TaskState, UpdateState};
 use store::Snapshot;
 
 /// The state of a canary deployment.
@@ -16,19 +16,6 @@ pub struct CanaryStatus {
     pub running_canaries: u64,
     /// The number of running stable tasks.
     pub running_stable: u64,
-}
-
-/// The phase of a canary deployment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CanaryPhase {
-    /// Not all canaries are running.
-    Starting,
-    /// The canaries are running, and wait for a user to promote them or roll back.
-    Waiting,
-    /// The canaries are running, and the leader analyzes them for automatic promotion.
-    Analyzing,
-    /// A canary failed, and all canaries were stopped.
-    Paused,
 }
 
 impl CanaryStatus {

@@ -9,7 +9,7 @@ use model::limits::GOSSIP_PORT;
 use model::{
     CertificateOrder, Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, PortConfig, Protocol,
     PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
-    Timestamp, UpdateState, UpdateStatus,
+    Timestamp, UpdateDetails, UpdateState, UpdateStatus,
 };
 use seams::Rand;
 use std::collections::BTreeSet;
@@ -206,7 +206,7 @@ fn build_update(
     if rollback {
         depends_on::roll_back(&mut new);
         canary::on_rollback(service, &mut new);
-        begin_rollback(&mut new, MANUAL_ROLLBACK.into(), now);
+        begin_rollback(&mut new, None, now);
     } else {
         depends_on::defer_change(Some(service), &mut new);
         // If an update paused after its canaries were promoted, resume it without new canaries. A new canary deployment
@@ -403,15 +403,16 @@ pub(crate) fn with_spec(service: &Service, mut spec: ServiceSpec) -> Service {
     }
 }
 
-/// Records that a rollback has started, and why.
-pub(crate) fn begin_rollback(service: &mut Service, message: String, now: Timestamp) {
-    service.progress.rollback_reason = (message != MANUAL_ROLLBACK).then(|| message.clone());
+/// Records that a rollback has started, and why. A rollback that a user requested has no `reason`.
+pub(crate) fn begin_rollback(service: &mut Service, reason: Option<String>, now: Timestamp) {
+    service.progress.rollback_reason.clone_from(&reason);
     service.update_status = Some(UpdateStatus {
         state: UpdateState::RollbackStarted,
         started_at: now,
         completed_at: None,
-        message,
+        message: reason.unwrap_or_else(|| MANUAL_ROLLBACK.into()),
         spec_version: service.spec_version,
+        details: UpdateDetails::default(),
     });
 }
 

@@ -76,8 +76,7 @@ pub(crate) fn reconcile(
     if let Some(policy) = &policy {
         let running = wanted().filter(|i| i.task.status.state == TaskState::Running).count() as u64;
         canary.running_since = canary.running_since.or((running >= policy.count).then_some(now));
-        let message = lifecycle::progress_message(policy, &canary);
-        lifecycle::set_status(&mut changed, UpdateState::Updating, message.into(), now);
+        lifecycle::set_progress(&mut changed, policy, &canary, now);
     }
     if canary.is_withdrawn || canary.running_since.is_none() || failure.is_some() {
         let stopping = canaries.values().flat_map(Slot::present).filter(|i| may_have_endpoint(context, i));
@@ -100,11 +99,16 @@ pub(crate) fn reconcile(
 
 /// Returns the service rolled back to its stable spec, or paused if the cluster's policy no longer allows that spec.
 pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, reason: &str, now: Timestamp) -> Service {
-    update::roll_back(snapshot, service, format!("update rolled back; {FAILED}{reason}"), now).unwrap_or_else(|| {
+    let message = format!("update rolled back; {FAILED}{reason}");
+    let Some(mut rolled_back) = update::roll_back(snapshot, service, message, now) else {
         let mut paused = service.clone();
         lifecycle::pause(&mut paused, reason, now);
-        paused
-    })
+        return paused;
+    };
+    if let Some(status) = &mut rolled_back.update_status {
+        status.details.canary_failure = Some(reason.to_owned());
+    }
+    rolled_back
 }
 
 /// Returns true if the proxies may still route requests to the task.

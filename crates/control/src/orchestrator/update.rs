@@ -352,22 +352,25 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     };
     // Count only the slots that are part of the update. A global service also keeps its old task on a node that accepts
     // no new tasks, such as a paused node, but no replacement failed there.
-    let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
-    // Keep the text ", but for ": the CLI of every release searches this message for it.
-    let message = match tolerated.count() {
+    let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s)).count();
+    // Keep the text ", but for ": the CLI of earlier releases searches this message for it.
+    let message = match tolerated {
         0 => message.to_owned(),
         1 => format!("{message}, but for 1 task the replacement failed and the old task is still running"),
         n => format!("{message}, but for {n} tasks the replacements failed and the old tasks are still running"),
     };
     // A rollback of canaries completes almost immediately. Repeat its reason in the final message, so that the user can
     // still see it.
-    let message = match lifecycle::rollback_reason(context.service) {
+    let canary_failure = lifecycle::rollback_reason(context.service);
+    let message = match canary_failure {
         Some(reason) => format!("{message}; {}{reason}", lifecycle::FAILED),
         None => message,
     };
     let mut service = with_status(context, state, message);
     if let Some(status) = &mut service.update_status {
         status.completed_at = Some(context.now);
+        status.details.canary_failure = canary_failure.map(str::to_owned);
+        status.details.old_tasks_kept = tolerated > 0;
     }
     service
 }
@@ -400,6 +403,6 @@ pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, message: String,
         rolled_back.previous_spec = None;
     }
     lifecycle::on_rollback(service, &mut rolled_back);
-    begin_rollback(&mut rolled_back, message, now);
+    begin_rollback(&mut rolled_back, Some(message), now);
     Some(rolled_back)
 }

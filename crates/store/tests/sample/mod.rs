@@ -280,6 +280,7 @@ pub(crate) fn service() -> Service {
             completed_at: Some(Timestamp(8)),
             message: "rollback paused".into(),
             spec_version: 4,
+            details: Default::default(),
         }),
         ..testing::service("web")
     }

@@ -22,7 +22,7 @@ pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bo
 
 /// Returns whether the service is in a canary deployment (running or paused) and had `spec` before that deployment.
 pub(super) fn is_stable_spec(service: &Service, spec: &ServiceSpec) -> bool {
-    service.update_status.as_ref().is_some_and(|status| status.message.starts_with("canary"))
+    service.update_status.as_ref().is_some_and(|status| status.canary_phase.is_some())
         && service.previous_spec.as_ref().is_some_and(|stable| is_equivalent(stable, spec))
 }
 

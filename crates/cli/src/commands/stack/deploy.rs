@@ -459,7 +459,7 @@ impl<'a> Deployment<'a> {
             |status: &UpdateStatus| before.update_status.as_ref().is_none_or(|s| s.started_at != status.started_at);
         let stops_canaries = self.is_rollback && is_stable_spec(before, &now.spec);
         match now.update_status.filter(|status| status.state.starts_with("rollback") && is_new(status)) {
-            Some(status) if stops_canaries && !status.message.contains("canary failed") => Ok(()),
+            Some(status) if stops_canaries && status.canary_failure.is_none() => Ok(()),
             Some(_) => Err(CliError::text(format!(
                 "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see what failed"
             ))),

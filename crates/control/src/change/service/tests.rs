@@ -195,7 +195,7 @@ fn scaling_during_update_keeps_rollback_target() {
     let created = after(&nothing, &create(&nothing, id(9), with("r.org/web:1", "old"), NOW).unwrap()).unwrap();
     let in_progress = |updated: Snapshot| {
         let mut service = Service::clone(updated.service(&id(9)).unwrap());
-        begin_rollback(&mut service, String::new(), NOW);
+        begin_rollback(&mut service, Some(String::new()), NOW);
         service.update_status.iter_mut().for_each(|status| status.state = UpdateState::Updating);
         let mut tx = Transaction::new(NOW);
         tx.update(service);

@@ -33,19 +33,6 @@ const WHY_LINE: &str = "why";
 /// The maximum length of the [`WHY_LINE`] text when there is no terminal width to limit it.
 const MAX_WHY_CHARS: usize = 1000;
 
-/// An update can complete but keep old tasks whose replacements failed. Its status message then contains this text, in
-/// both current and earlier releases.
-const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
-/// The prefix of the update status message during the canary phase. Canaries are updated tasks that run alongside the
-/// old tasks until the update is promoted.
-const CANARY_PREFIX: &str = "canary: ";
-/// The text after [`CANARY_PREFIX`] when the update needs a manual promotion.
-const CANARY_WAITING: &str = "waiting for promotion";
-/// Appears in the update status message after failed canaries caused a rollback. The reason follows this text.
-const CANARY_FAILED_MARKER: &str = "; canary failed: ";
-/// The prefix of the line that reports the canaries' results in the output of `service why`.
-const CANARY_ANALYSIS_PREFIX: &str = "canary analysis: ";
-
 /// The watcher's conclusion from one poll.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
@@ -232,19 +219,21 @@ impl ProgressWatcher {
         // rollback. For that command (`require_all_running`), report a rollback only if this watcher saw the canary
         // phase.
         let is_own_update = self.had_canaries || !self.require_all_running;
-        if let Some((_, reason)) = status.message.split_once(CANARY_FAILED_MARKER).filter(|_| is_own_update) {
+        if let Some(reason) = status.canary_failure.as_ref().filter(|_| is_own_update) {
             return Some(Outcome::Failed(format!("service {name} was rolled back: its canaries failed: {reason}")));
         }
-        let Some(phase) = status.message.strip_prefix(CANARY_PREFIX) else {
+        let Some(phase) = status.canary_phase.as_deref().filter(|phase| *phase != "paused") else {
             if self.had_canaries && status.state == "updating" {
                 self.lines.set("canary", "ended; the update continues".to_owned(), None);
             }
             return None;
         };
         (self.had_canaries, self.converged_at) = (true, None);
-        if phase != CANARY_WAITING {
+        // The line is already named "canary".
+        let text = status.message.trim_start_matches("canary: ").to_owned();
+        if phase != "waiting" {
             self.canaries_running_at = None;
-            self.lines.set("canary", phase.to_owned(), None);
+            self.lines.set("canary", text, None);
             return Some(Outcome::InProgress);
         }
         self.explain(None);
@@ -255,7 +244,7 @@ impl ProgressWatcher {
             self.lines.set("canary", "verifying that the new tasks are stable".to_owned(), None);
             return Some(Outcome::InProgress);
         }
-        self.lines.set("canary", phase.to_owned(), None);
+        self.lines.set("canary", text, None);
         let next = format!("Run `swarmlite service promote {name}` or `swarmlite service rollback {name}`.");
         self.lines.set("", next, None);
         Some(Outcome::Converged)
@@ -314,8 +303,7 @@ impl ProgressWatcher {
     /// converged.
     fn apply_explanation(&mut self, explanation: Option<&Diagnosis>) -> Outcome {
         let Some(excluded) = explanation.filter(|_| !self.tracker.started).and_then(why::permanent_exclusions) else {
-            let mut lines = explanation.into_iter().flat_map(|diagnosis| &diagnosis.lines);
-            let analysis = lines.find_map(|line| line.strip_prefix(CANARY_ANALYSIS_PREFIX)).map(str::to_owned);
+            let analysis = explanation.and_then(|diagnosis| diagnosis.canary_analysis.clone());
             self.explain(analysis.or_else(|| explanation.and_then(why::summary)));
             return Outcome::InProgress;
         };
@@ -374,8 +362,7 @@ impl ProgressLines {
 fn permanent_failure_message(service: &Service, task: &Task) -> String {
     let (name, id, state) = (&service.spec.name, short_id(&task.id), &task.status.state);
     let error = if task.status.err.is_empty() { &task.status.message } else { &task.status.err };
-    let partial_update =
-        service.update_status.as_ref().map(|u| u.message.as_str()).filter(|m| m.contains(OLD_TASKS_KEPT_MARKER));
+    let partial_update = service.update_status.as_ref().filter(|u| u.old_tasks_kept).map(|u| u.message.as_str());
     let then = partial_update
         .map_or(", and the restart policy does not allow a replacement".to_owned(), |message| format!("; {message}"));
     format!("service {name} cannot converge: task {id} ended ({state}: {error}){then}")

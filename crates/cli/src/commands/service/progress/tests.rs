@@ -118,6 +118,15 @@ fn canary_phase_determines_outcome() {
 }
 
 #[test]
+fn canary_outcome_does_not_depend_on_the_message() {
+    let poll = |status: Value| (replicated(1, status), vec![task(1, "running", "")]);
+    let waiting = poll(json!({"State": "updating", "Message": "x", "CanaryPhase": "waiting"}));
+    assert!(replay(&vec![waiting; 10]).0.contains("swarmlite service promote"));
+    let failed = poll(json!({"State": "rollback_completed", "Message": "x", "CanaryFailure": "too slow"}));
+    assert!(matches!(replay(&[failed]).1, Outcome::Failed(reason) if reason.ends_with("too slow")));
+}
+
+#[test]
 fn deploy_waits_for_tasks_after_update() {
     let completed = replicated(1, json!({"State": "completed", "Message": "update completed"}));
     for (state, want) in [("pending", Outcome::InProgress), ("running", Outcome::Converged)] {
