@@ -35,6 +35,15 @@ const SHORT_ID_LEN: usize = 6;
 /// Poll interval while waiting for another node to create a network.
 const CONCURRENT_CREATE_POLL: Duration = Duration::from_millis(50);
 
+/// The reason why a node's HTTP proxy serves no requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyError {
+    /// The cause and the remedy.
+    pub message: String,
+    /// Whether the proxy is running, but a service publishes its port.
+    pub is_port_published: bool,
+}
+
 /// The node's networking state, shared between the agent, the data path and the proxy.
 #[derive(Debug, Default)]
 pub struct NodeNetworks {
@@ -50,7 +59,7 @@ pub struct NodeNetworks {
     /// The proxy's traffic statistics that the agent has yet to report.
     pub traffic: crate::traffic::TrafficInbox,
     /// The reason why this node's HTTP proxy does not start.
-    pub proxy_error: watch::Sender<Option<String>>,
+    pub proxy_error: watch::Sender<Option<ProxyError>>,
     /// The access log of this node's HTTP proxy. Unset if the node cannot run a proxy.
     pub access_log: std::sync::OnceLock<proxy::process::AccessLogReader>,
     /// The HTTP port and the HTTPS port of this node's proxy. Unset if the node's engine is simulated.

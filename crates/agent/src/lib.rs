@@ -61,7 +61,7 @@ mod watcher;
 mod worker;
 
 pub use assignment_set::Position;
-pub use attach::{NodeNetworks, RoutedService, Routing};
+pub use attach::{NodeNetworks, ProxyError, RoutedService, Routing};
 pub use connector::{ManagerConnector, ManagerUnreachable, SessionInfo};
 pub use names::{NODE_LABEL, TASK_LABEL};
 pub use shutdown::stop_tasks;

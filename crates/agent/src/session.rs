@@ -251,11 +251,21 @@ impl Session {
         self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
         let routes = self.context.networks.node.routes().await;
         let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
+        let is_proxy_port_published = proxy_error.as_ref().is_some_and(|error| error.is_port_published);
+        let proxy_error = proxy_error.map(|error| error.message);
         let is_disk_full = *self.context.disk_full.borrow();
         let no_networks = self.context.networks.node.unavailable.borrow().clone();
         let start_failures = self.context.start_faults.report.borrow().clone();
         let described = self.context.config.describe(engine, tls);
-        NodeDescription { routes, no_networks, proxy_error, is_disk_full, start_failures, ..described }
+        NodeDescription {
+            routes,
+            no_networks,
+            proxy_error,
+            is_proxy_port_published,
+            is_disk_full,
+            start_failures,
+            ..described
+        }
     }
 
     fn apply_session_message(&self, message: proto::SessionMessage) {
@@ -333,6 +343,7 @@ impl Session {
         let mut start_failures = self.context.start_faults.report.subscribe();
         loop {
             let sent = self.description.lock().clone();
+            let sent_error = sent.proxy_error.as_ref();
             // The TLS information may have changed before this function subscribed to it. In that case, skip the wait
             // and send the change immediately.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
@@ -342,7 +353,7 @@ impl Session {
                 tokio::select! {
                     biased;
                     () = tls_changed(&mut tls) => {}
-                    _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
+                    _ = proxy_error.wait_for(|error| error.as_ref().map(|e| &e.message) != sent_error) => {}
                     _ = no_networks.wait_for(|reason| *reason != sent.no_networks) => {}
                     _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
                     _ = start_failures.wait_for(|report| *report != sent.start_failures) => {}

@@ -7,7 +7,7 @@ use model::{Attachment, NetworkId, NetworkRequest, NetworkTarget, Task, TaskStat
 use network::testing::{id, no_networks, put_container, put_network, put_service};
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_agent::{NodeNetworks, remove_everything};
+use swarmlite_agent::{NodeNetworks, ProxyError, remove_everything};
 use tokio::time::Instant;
 
 /// Returns a task with the address `10.0.N.7` on each network N in `networks`.
@@ -411,10 +411,12 @@ async fn listeners_are_reported_once_the_service_has_routes() {
 #[tokio::test(start_paused = true)]
 async fn proxy_error_is_reported_immediately() {
     let fixture = Fixture::started(1).await;
-    for error in [Some("port 80 is in use".to_owned()), None] {
-        fixture.networks.proxy_error.send_replace(error.clone());
+    for (error, is_port_published) in [(Some("port 80 is in use"), false), (Some("published"), true), (None, false)] {
+        let reported = error.map(|message| ProxyError { message: message.to_owned(), is_port_published });
+        fixture.networks.proxy_error.send_replace(reported);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(fixture.manager().state.lock().descriptions.last().unwrap().proxy_error, error);
+        let sent = fixture.manager().state.lock().descriptions.last().unwrap().clone();
+        assert_eq!((sent.proxy_error.as_deref(), sent.is_proxy_port_published), (error, is_port_published));
     }
 }
 

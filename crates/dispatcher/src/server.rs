@@ -536,9 +536,11 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
-    // A manager of an earlier release would drop this field, and its state would then differ.
-    if description.start_failures.is_some() && snapshot.manager_before_format_4().is_some() {
+    // A manager of an earlier release would drop these fields, and its state would then differ.
+    let has_new_fields = description.start_failures.is_some() || description.is_proxy_port_published;
+    if has_new_fields && snapshot.manager_before_format_4().is_some() {
         description.start_failures = None;
+        description.is_proxy_port_published = false;
     }
     Ok(description)
 }

@@ -85,6 +85,9 @@ pub struct NodeDescription {
     /// The reason why the node's HTTP proxy fails to start, if the node is supposed to run one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_error: Option<String>,
+    /// Whether `proxy_error` means that the proxy is running, but a service publishes its port.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_proxy_port_published: bool,
     /// Subnets that the host already has routes to, which swarm networks should avoid.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<IpNet>,

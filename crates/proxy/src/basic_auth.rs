@@ -6,6 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use http::HeaderValue;
 use parking_lot::Mutex;
 use ring::hmac;
+use routes::Sensitive;
 use seams::Rand;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -70,16 +71,17 @@ impl BasicAuthenticator {
     /// Checks an `Authorization` header against `users`, which are `name:hash` entries.
     pub(crate) async fn authenticate(
         &self,
-        users: &[String],
+        users: &[Sensitive],
         authorization: Option<&HeaderValue>,
         client: IpAddr,
     ) -> AuthResult {
         let Some((name, password)) = authorization.and_then(credentials) else { return AuthResult::Rejected };
-        let of_user = |user: &&String| user.split_once(':').is_some_and(|(known, _)| known.as_bytes() == name);
+        let of_user =
+            |user: &&Sensitive| user.expose().split_once(':').is_some_and(|(known, _)| known.as_bytes() == name);
         let found = users.iter().find(of_user);
         // An unknown user is always rejected. Check the password against the first user's hash anyway, so that the
         // response time does not reveal which users exist.
-        let Some((_, hash)) = found.or(users.first()).and_then(|user| user.split_once(':')) else {
+        let Some((_, hash)) = found.or(users.first()).and_then(|user| user.expose().split_once(':')) else {
             return AuthResult::Rejected;
         };
         let proof = hmac::sign(&self.key, &[hash.as_bytes(), b"\0", &password].concat());
@@ -181,7 +183,7 @@ mod tests {
     async fn accepts_only_valid_credentials() {
         let (authenticator, client) = (BasicAuthenticator::new(&OsRand), IpAddr::from([192, 0, 2, 7]));
         let users =
-            ["ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=", "bob:$apr1$H6uskkkW$murAc/E9IO3VRzbeLPuzx0"].map(str::to_owned);
+            ["ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=", "bob:$apr1$H6uskkkW$murAc/E9IO3VRzbeLPuzx0"].map(Sensitive::from);
         for (authorization, expected) in [
             (Some("bob:a long password, "), true),
             (Some("bob:a long password, "), true),
@@ -208,7 +210,7 @@ mod tests {
     #[tokio::test]
     async fn guessing_client_does_not_block_others() {
         let (authenticator, client) = (BasicAuthenticator::new(&OsRand), IpAddr::from([192, 0, 2, 7]));
-        let users = ["ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=".to_owned()];
+        let users = [Sensitive::from("ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=")];
         let (wrong, right): (Vec<_>, _) = (
             (0..MAX_CHECKS_PER_CLIENT + 2).map(|guess| basic_header(&format!("ann:{guess}"))).collect(),
             basic_header("ann:a long password, "),
@@ -223,7 +225,7 @@ mod tests {
     #[tokio::test]
     async fn concurrent_requests_share_one_check() {
         let (authenticator, client) = (BasicAuthenticator::new(&OsRand), IpAddr::from([192, 0, 2, 7]));
-        let users = ["ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=".to_owned()];
+        let users = [Sensitive::from("ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=")];
         for (text, expected) in [("ann:a long password, ", AuthResult::Accepted), ("ann:x", AuthResult::Rejected)] {
             let authorization = basic_header(text);
             let requests = (0..10 * MAX_CHECKS_PER_CLIENT)

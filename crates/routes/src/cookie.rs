@@ -1,5 +1,6 @@
 //! The sticky-session cookie, which routes a client back to the same task.
 
+use crate::problem::Problem;
 use crate::values::parse_bool;
 use std::collections::BTreeMap;
 
@@ -51,9 +52,9 @@ impl Cookie {
     }
 
     /// Sets an option from a `sticky.cookie.OPTION` label, with Traefik's semantics.
-    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
-        let invalid = |kind: &str| Err(format!("`{value}` is not a valid {kind}"));
-        let flag = || parse_bool(value).ok_or_else(|| format!("`{value}` is neither `true` nor `false`"));
+    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), Problem> {
+        let invalid = |kind: &'static str| Err(Problem::about(value, "`{}` is not a valid ").append(kind));
+        let flag = || parse_bool(value).ok_or_else(|| Problem::about(value, "`{}` is neither `true` nor `false`"));
         let (attribute, setting) = match option {
             "name" if is_token(value) && !value.is_empty() => {
                 value.clone_into(&mut self.name);
@@ -66,7 +67,7 @@ impl Cookie {
                 "none" => ("SameSite", Some("None".to_owned())),
                 "lax" => ("SameSite", Some("Lax".to_owned())),
                 "strict" => ("SameSite", Some("Strict".to_owned())),
-                _ => return Err(format!("`{value}` is not supported: use `none`, `lax` or `strict`")),
+                _ => return Err(Problem::about(value, "`{}` is not supported: use `none`, `lax` or `strict`")),
             },
             // Zero means a session cookie. A negative value expires the cookie immediately.
             "maxage" => match value.parse::<i64>() {
@@ -77,7 +78,7 @@ impl Cookie {
             "domain" => return invalid("domain"),
             "path" if value.starts_with('/') && value.split('/').all(is_token) => ("Path", Some(value.to_owned())),
             "path" => return invalid("cookie path"),
-            _ => return Err("this label is not supported".to_owned()),
+            _ => return Err("this label is not supported".into()),
         };
         match setting {
             Some(setting) => drop(self.attributes.insert(attribute, setting)),

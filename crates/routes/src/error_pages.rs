@@ -1,6 +1,7 @@
 //! Traefik's `errors` middleware: another service provides the body of error responses.
 
 use crate::Protocol;
+use crate::problem::Problem;
 use crate::values::split_list;
 use std::ops::RangeInclusive;
 
@@ -51,26 +52,28 @@ impl ErrorPages {
             .replace("{url}", &request_url.bytes().map(escape).collect::<String>())
     }
 
-    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), Problem> {
         match option.split_once('.').unwrap_or((option, "")) {
             ("status", "") => self.statuses = split_list(value).map(parse_range).collect::<Result<_, _>>()?,
             ("service", "") => self.service = value.to_owned(),
             ("query", "") if value.bytes().all(|byte| byte.is_ascii_graphic()) => self.query = value.to_owned(),
-            ("query", "") => return Err(format!("`{value}` is not a valid path: use one such as /{{status}}.html")),
+            ("query", "") => {
+                return Err(Problem::about(value, "`{}` is not a valid path: use one such as /{status}.html"));
+            }
             ("statusrewrites", range) => self.rewrites.push((parse_range(range)?, parse_status(value)?)),
-            _ => return Err("this option is not supported: use status, service, query or statusrewrites".to_owned()),
+            _ => return Err("this option is not supported: use status, service, query or statusrewrites".into()),
         }
         Ok(())
     }
 }
 
-fn parse_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+fn parse_range(text: &str) -> Result<RangeInclusive<u16>, Problem> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let bound = |text: &str| parse_status(text).map_err(|error| format!("{error}, or a range such as 500-599"));
+    let bound = |text: &str| parse_status(text).map_err(|error| error.append(", or a range such as 500-599"));
     Ok(bound(first)?..=bound(last)?)
 }
 
-fn parse_status(text: &str) -> Result<u16, String> {
+fn parse_status(text: &str) -> Result<u16, Problem> {
     let status = text.trim().parse().ok().filter(|status| (200..=999).contains(status));
-    status.ok_or_else(|| format!("`{text}` is not a valid status: use a number from 200 to 999"))
+    status.ok_or_else(|| Problem::about(text, "`{}` is not a valid status: use a number from 200 to 999"))
 }

@@ -131,7 +131,7 @@ fn unserved_entry_point_has_no_route() {
     ] {
         let parsed = parse_labels(text);
         assert_eq!((parsed.routes.len(), parsed.errors.len()), (0, 1), "{text}");
-        assert!(parsed.errors[0].message.contains("without its access checks"), "{text}");
+        assert!(parsed.errors[0].expose_message().contains("without its access checks"), "{text}");
     }
 }
 
@@ -139,7 +139,7 @@ fn unserved_entry_point_has_no_route() {
 fn misspelled_router_option_closes_the_service() {
     let parsed = read(&[http(&[SITE, "routers.admin.rules=Host(`a.org`) && Path(`/x`)"])]).remove(0);
     assert!(!parsed.routes[0].is_open, "{parsed:?}");
-    assert!(parsed.errors.iter().any(|error| error.message.contains("unknown router option `rules`")));
+    assert!(parsed.errors.iter().any(|error| error.expose_message().contains("unknown router option `rules`")));
 }
 
 #[test]
@@ -156,8 +156,7 @@ fn rules_match_no_more_than_in_traefik() {
 
 #[test]
 fn advice_for_file_middleware_leads_to_an_open_route() {
-    let advice =
-        |lines: &[&str]| read(&[http(&[&[SITE], lines].concat())]).remove(0).errors.pop().map(|t| t.to_string());
+    let advice = |lines: &[&str]| read(&[http(&[&[SITE], lines].concat())]).remove(0).errors.pop().map(|t| t.expose());
     let (reference, definition) = ("routers.site.middlewares=zip@file", "middlewares.zip.compress=true");
     let undefined = advice(&[reference]).unwrap();
     assert!(undefined.contains("--route-traefik-config"), "{undefined}");
@@ -174,7 +173,7 @@ fn nested_chains_are_limited() {
     let chains: Vec<String> = (0..7).map(chain).collect();
     let mut lines: Vec<&str> = chains.iter().map(String::as_str).collect();
     lines.extend([SITE, "routers.site.middlewares=m0", "middlewares.m7.compress=true"]);
-    assert!(read(&[http(&lines)])[0].errors[0].message.contains("at most 100 middlewares"));
+    assert!(read(&[http(&lines)])[0].errors[0].expose_message().contains("at most 100 middlewares"));
 }
 
 #[test]

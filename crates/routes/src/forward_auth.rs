@@ -1,5 +1,6 @@
 //! Traefik's `forwardauth` middleware: an authentication service approves or rejects each request.
 
+use crate::problem::Problem;
 use crate::values::{is_forwardable_header, parse_bool, split_list, unsupported_option};
 use crate::{Labels, Protocol};
 
@@ -49,7 +50,7 @@ pub enum Resolution {
 // === impl ForwardAuth ===
 
 impl ForwardAuth {
-    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), Problem> {
         let headers = || split_list(value).map(parse_header_name).collect::<Result<_, _>>();
         match option {
             "address" => (self.service, self.path_and_query) = parse_address(value)?,
@@ -68,19 +69,23 @@ impl ForwardAuth {
     }
 }
 
-fn parse_header_name(name: &str) -> Result<String, String> {
+fn parse_header_name(name: &str) -> Result<String, Problem> {
     if is_forwardable_header(name) {
         Ok(name.to_ascii_lowercase())
     } else {
-        Err(format!("`{name}` cannot be forwarded: it is an invalid name, a hop-by-hop header or Content-Length"))
+        Err(Problem::about(
+            name,
+            "`{}` cannot be forwarded: it is an invalid name, a hop-by-hop header or Content-Length",
+        ))
     }
 }
 
 /// Parses the address of an authentication service. Unlike in Traefik, it must name a swarm service. Otherwise, anyone
 /// who can set labels could probe the networks of the nodes.
-fn parse_address(text: &str) -> Result<(AuthService, String), String> {
-    let invalid =
-        || format!("`{text}` is not the URL of a swarm service: use one such as http://authelia:9091/api/verify");
+fn parse_address(text: &str) -> Result<(AuthService, String), Problem> {
+    let invalid = || {
+        Problem::about(text, "`{}` is not the URL of a swarm service: use one such as http://authelia:9091/api/verify")
+    };
     let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
     let (protocol, port) = match scheme {
         "http" => (Protocol::Http, 80),

@@ -5,12 +5,13 @@ use crate::key::local_name;
 use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
 use crate::native::{NativeRoute, ROUTE_LABEL};
 use crate::parsed::{Labels, ParsedLabels};
+use crate::problem::{LabelProblem, Problem};
 use crate::settings::{
     ENABLE, MIDDLEWARES_LABEL, RouteSettings, SharedSettings, enable_label, under_prefix, with_prefix,
 };
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::users_file::UsersFiles;
-use crate::values::{LabelProblem, split_list};
+use crate::values::split_list;
 use crate::{
     EntryPoints, ErrorBackend, Limits, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik,
     traefik1,
@@ -166,7 +167,10 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
     for text in labels.get(ROUTE_LABEL).into_iter().flat_map(|routes| split_list(routes)) {
         match text.parse::<NativeRoute>() {
             Ok(route) => parsed.routes.push(native_route(&route)),
-            Err(error) => parsed.add_errors(vec![(ROUTE_LABEL.to_owned(), error.to_string())], text, true),
+            // The error quotes only parts of `text`, which is shown as the route's name.
+            Err(error) => {
+                parsed.add_errors(vec![(ROUTE_LABEL.to_owned(), Problem::public(error.to_string()))], text, true)
+            }
         }
     }
     apply_default_tls(&mut parsed, 0, swarm);
@@ -195,7 +199,11 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
                  a priority above {priority}"
             );
             route.is_open = false;
-            parsed.add_error(&format!("traefik.http.routers.{}.priority", route.name), text, &route.name);
+            parsed.add_error(
+                &format!("traefik.http.routers.{}.priority", route.name),
+                Problem::public(text),
+                &route.name,
+            );
         }
         for (label, text) in apply_default_middlewares(&route.name, &mut route.middlewares, swarm) {
             route.is_open = false;
@@ -229,7 +237,7 @@ fn apply_default_middlewares(router: &str, chain: &mut MiddlewareChain, swarm: &
     if defaults.cors().zip(chain.cors()).is_some_and(|(default, own)| default != own) {
         let text = "the router's CORS options differ from those of the swarm's default middlewares \
                     (--route-middlewares): set CORS options in only one place";
-        errors.push((format!("traefik.http.routers.{router}.middlewares"), text.to_owned()));
+        errors.push((format!("traefik.http.routers.{router}.middlewares"), text.into()));
     }
     // If the route's first step redirects to HTTPS, insert the defaults after it. Otherwise, a default middleware could
     // ask for a password over plain HTTP.

@@ -27,6 +27,7 @@ mod native;
 mod parsed;
 mod path;
 mod pattern;
+mod problem;
 mod request;
 mod rewrite;
 mod rule;
@@ -63,6 +64,7 @@ pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
 pub use parsed::{LabelError, Labels, ParsedLabels};
 pub use path::normal_path;
 pub use pattern::Pattern;
+pub use problem::{LabelErrorCause, Sensitive};
 pub use request::{RequestHeaders, RouteRequest};
 pub use rewrite::{PathChange, Rewrite};
 pub use rule::{Rule, RuleError};
@@ -72,6 +74,8 @@ pub use table::{Override, RouteConflict, RouteTable};
 pub use tcp::TcpRoute;
 pub use tls::{RouteTls, TlsDomain, TlsOptions};
 pub use users_file::{USERS_FILE_LABEL, users_file_ids, users_file_label};
+
+use problem::Problem;
 
 /// A rule that selects requests, with their destination and middlewares.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,7 +191,7 @@ impl MiddlewareChain {
     /// Returns true if a basic auth step still needs the users from a secret. [`read`] has no access to secret data, so
     /// it stores the secret's ID in place of the users.
     pub fn needs_users_file(&self) -> bool {
-        let is_id = |user: &String| !user.contains(':');
+        let is_id = |user: &Sensitive| !user.expose().contains(':');
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::BasicAuth(users) if users.iter().any(is_id)))
     }
 
@@ -238,14 +242,15 @@ impl Route {
 
     /// Checks that the rule is supported and matches only hosts that it names. The rule need not name hosts if the
     /// route only redirects to HTTPS, or if `allows_any_host` is set.
-    pub(crate) fn check_rule(&self, example: &str, allows_any_host: bool) -> Result<(), String> {
+    pub(crate) fn check_rule(&self, example: &str, allows_any_host: bool) -> Result<(), Problem> {
         match self.rule.unsupported_matcher() {
-            Some(condition) => Err(format!("`{condition}` is not supported")),
+            Some(condition) => Err(Problem::about(condition, "`{}` is not supported")),
             None if allows_any_host || self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
-            None => Err(format!(
+            None => Err(Problem::public(format!(
                 "the rule would match requests for all hosts: add {example}, or run \
                  `swarmlite swarm update --route-any-host on`"
-            )),
+            ))
+            .with_cause(LabelErrorCause::AnyHost)),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Request limits: body size, timeout, rate and client networks.
 
+use crate::problem::Problem;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -69,10 +70,12 @@ pub fn is_allowed(networks: &[IpNet], address: IpAddr) -> bool {
 }
 
 /// Parses a comma-separated list of networks and single addresses.
-pub(crate) fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
+pub(crate) fn parse_networks(text: &str) -> Result<Vec<IpNet>, Problem> {
     let one = |part: &str| {
         let network = part.parse::<IpNet>().or_else(|_| part.parse::<IpAddr>().map(IpNet::from));
-        network.map_err(|_| format!("`{part}` is not a valid network: use a value such as 10.0.0.0/8 or 192.0.2.7"))
+        network.map_err(|_| {
+            Problem::about(part, "`{}` is not a valid network: use a value such as 10.0.0.0/8 or 192.0.2.7")
+        })
     };
     crate::values::split_list(text).map(one).collect()
 }

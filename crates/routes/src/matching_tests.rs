@@ -96,6 +96,6 @@ fn unsupported_tcp_labels_admit_no_client() {
     ] {
         let parsed = parse_labels(&format!("{DATABASE}\ntraefik.tcp.{more}"));
         assert!(parsed.tcp_routes.iter().all(|route| !route.admits(OFFICE)), "{more}");
-        assert!(parsed.errors[0].message.contains(expected), "{more}: {parsed:?}");
+        assert!(parsed.errors[0].expose_message().contains(expected), "{more}: {parsed:?}");
     }
 }

@@ -3,8 +3,9 @@
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
+use crate::problem::{LabelErrorCause, LabelProblem, Problem};
 use crate::users_file::{UsersFiles, parse_users};
-use crate::values::{LabelProblem, is_forwardable_header, parse_bool, split_list, unsupported_option, without_value};
+use crate::values::{is_forwardable_header, parse_bool, split_list, unsupported_option};
 use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
     Rate, Redirect, Rewrite, normal_path,
@@ -111,7 +112,7 @@ impl Middlewares {
             let known = self.0.entry(name.clone()).or_insert_with(|| middleware.clone());
             if *known != middleware {
                 let text = "two other services define this middleware differently: define it on the service that has this route";
-                known.errors.push((format!("traefik.http.middlewares.{name}.{}", middleware.kind), text.to_owned()));
+                known.errors.push((format!("traefik.http.middlewares.{name}.{}", middleware.kind), text.into()));
             }
         }
     }
@@ -169,7 +170,7 @@ impl<'a> MiddlewareScope<'a> {
     }
 
     /// Explains how to fix a reference to a middleware that no label defines.
-    fn missing(&self, name: &str) -> String {
+    fn missing(&self, name: &str) -> Problem {
         let (short, provider) = name.split_once('@').unwrap_or((name, ""));
         let define = format!("define it with labels `traefik.http.middlewares.{short}.*` on any service");
         let advice = match (local_name(name), self.get(short)) {
@@ -181,7 +182,8 @@ impl<'a> MiddlewareScope<'a> {
             }
             (None, None) => format!("{define}, and remove `@{provider}` from the name"),
         };
-        format!("middleware `{name}` is not defined: {advice}")
+        Problem::public(format!("middleware `{name}` is not defined: {advice}"))
+            .with_cause(LabelErrorCause::UndefinedMiddleware(short.to_owned()))
     }
 
     fn apply_within(
@@ -192,12 +194,13 @@ impl<'a> MiddlewareScope<'a> {
         depth: usize,
         remaining: &mut usize,
     ) -> Result<(), Vec<LabelProblem>> {
-        let fail = |text: String| Err(vec![(label.to_owned(), text)]);
+        let problems = |text: String| vec![(label.to_owned(), Problem::public(text))];
+        let fail = |text: String| Err(problems(text));
         let Some(fewer) = remaining.checked_sub(1) else {
             return fail(format!("a router can have at most {MAX_PER_ROUTER} middlewares, including those in chains"));
         };
         *remaining = fewer;
-        let Some(middleware) = self.get(name) else { return fail(self.missing(name)) };
+        let middleware = self.get(name).ok_or_else(|| vec![(label.to_owned(), self.missing(name))])?;
         if !middleware.errors.is_empty() {
             return Err(middleware.errors.clone());
         }
@@ -224,10 +227,9 @@ impl<'a> MiddlewareScope<'a> {
         if to.cors().is_some() && middleware.cors != Cors::default() {
             return fail(format!("a router can have only one `{}` middleware with CORS options", middleware.kind));
         }
-        let mut steps =
-            middleware.steps().map_err(|text| vec![(label.to_owned(), format!("{text} (in middleware {name})"))])?;
+        let mut steps = middleware.steps().map_err(|text| problems(format!("{text} (in middleware {name})")))?;
         if let Some(secret) = &middleware.users_file {
-            let users = self.all.users_files.users(secret).map_err(|text| vec![(label.to_owned(), text)])?;
+            let users = self.all.users_files.users(secret).map_err(problems)?;
             match steps.first_mut() {
                 Some(MiddlewareStep::BasicAuth(listed)) => listed.extend(users),
                 _ => steps.insert(0, MiddlewareStep::BasicAuth(users)),
@@ -235,7 +237,7 @@ impl<'a> MiddlewareScope<'a> {
         }
         to.steps.extend(steps);
         if let Some(pages) = &middleware.error_pages {
-            to.steps.push(self.resolve_error_pages(name, pages).map_err(|text| vec![(label.to_owned(), text)])?);
+            to.steps.push(self.resolve_error_pages(name, pages).map_err(problems)?);
         }
         to.limits = to.limits.intersect(middleware.limits);
         Ok(())
@@ -294,29 +296,28 @@ impl Middleware {
             kind.clone_into(&mut self.kind);
         }
         let known = if self.kind != kind {
-            Err(format!(
+            Err(Problem::public(format!(
                 "this middleware is already of kind `{}`: use a different middleware name for each kind",
                 self.kind
-            ))
+            )))
         } else if !SUPPORTED_KINDS.contains(&kind) {
             if !self.errors.is_empty() {
                 // The unsupported kind was already reported for the middleware's first option.
                 return;
             }
-            // No backticks, because `without_value` would mistake the kind for a part of the value.
-            Err(format!("middleware kind {kind} is not supported"))
+            Err(Problem::public(format!("middleware kind {kind} is not supported")))
         } else if kind == "headers" {
             self.set_headers_option(option, label, value)
         } else {
             self.set_option(kind, option, value)
         };
-        if let Err(text) = known {
-            let text = if label.contains("@file.") { without_value(&text, value) } else { text };
-            self.errors.push((label.to_owned(), text));
+        if let Err(problem) = known {
+            let problem = if label.contains("@file.") { problem.without_value() } else { problem };
+            self.errors.push((label.to_owned(), problem));
         }
     }
 
-    fn set_option(&mut self, kind: &str, option: &str, value: &str) -> Result<(), String> {
+    fn set_option(&mut self, kind: &str, option: &str, value: &str) -> Result<(), Problem> {
         match (kind, option) {
             ("redirectscheme", "scheme") if value == "https" => {
                 self.to_https.get_or_insert(Redirect::Temporary);
@@ -351,12 +352,12 @@ impl Middleware {
             ("stripprefix", "forceslash") => {}
             ("stripprefixregex", "regex") => {
                 let any: Vec<String> = split_list(value).map(|regex| format!("(?:{regex})")).collect();
-                let prefix = Rewrite::new(&format!("^(?:{})/?", any.join("|")), "/")?;
+                let prefix = Rewrite::new(&format!("^(?:{})/?", any.join("|")), "/").map_err(Problem::public)?;
                 self.step = Some(MiddlewareStep::Path(PathChange::Replace(prefix)));
             }
             ("addprefix", "prefix") => self.step = Some(MiddlewareStep::Path(PathChange::Add(absolute_path(value)?))),
             ("replacepath", "path") => {
-                let all = Rewrite::new("^.*$", &absolute_path(value)?.replace('$', "$$"))?;
+                let all = Rewrite::new("^.*$", &absolute_path(value)?.replace('$', "$$")).map_err(Problem::public)?;
                 self.step = Some(MiddlewareStep::Path(PathChange::Replace(all)));
             }
             ("chain", "middlewares") => self.chain = split_list(value).map(str::to_owned).collect(),
@@ -376,7 +377,7 @@ impl Middleware {
             ("ipallowlist" | "ipwhitelist", "ipstrategy.depth" | "ipstrategy.excludedips") => {
                 let text =
                     "remove this label, and name the proxies with `swarmlite swarm update --route-trusted-proxies`";
-                return Err(text.to_owned());
+                return Err(text.into());
             }
             // `ipwhitelist` is the name in Traefik 2.
             ("ipallowlist" | "ipwhitelist", "sourcerange") => {
@@ -385,8 +386,9 @@ impl Middleware {
             ("ratelimit", "average") => self.rate.0 = parse_number(value)?,
             ("ratelimit", "burst") => self.rate.2 = parse_number(value)?,
             ("ratelimit", "period") => {
-                self.rate.1 = parse_duration(value)
-                    .ok_or_else(|| format!("`{value}` is not a valid duration: use a value such as 1s or 1m"))?;
+                self.rate.1 = parse_duration(value).ok_or_else(|| {
+                    Problem::about(value, "`{}` is not a valid duration: use a value such as 1s or 1m")
+                })?;
             }
             ("buffering", "maxrequestbodybytes") => {
                 // In Traefik, zero means unlimited.
@@ -400,22 +402,22 @@ impl Middleware {
         Ok(())
     }
 
-    fn set_headers_option(&mut self, option: &str, label: &str, value: &str) -> Result<(), String> {
+    fn set_headers_option(&mut self, option: &str, label: &str, value: &str) -> Result<(), Problem> {
         if let Some((direction, _)) = option.split_once('.').filter(|(direction, _)| *direction != "sslproxyheaders") {
             // Take the header name from the label to preserve its case.
             let name = label.rsplit_once('.').map_or(label, |(_, name)| name);
             if !is_forwardable_header(name) {
                 let text = "this header cannot be set: it is hop-by-hop (such as Connection or Upgrade), is \
                             Content-Length, or has invalid characters in its name";
-                return Err(text.to_owned());
+                return Err(text.into());
             }
             if value.contains(|character: char| character.is_control()) {
-                return Err("invalid header value: remove line breaks, tabs and other control characters".to_owned());
+                return Err("invalid header value: remove line breaks, tabs and other control characters".into());
             }
             let headers = match direction {
                 "customrequestheaders" => &mut self.request_headers,
                 "customresponseheaders" => &mut self.response_headers,
-                _ => return Err("this label is not supported".to_owned()),
+                _ => return Err("this label is not supported".into()),
             };
             headers.insert(name.to_owned(), value.to_owned());
             return Ok(());
@@ -449,7 +451,7 @@ impl Middleware {
             }
             ("framedeny" | "contenttypenosniff" | "browserxssfilter" | "sslredirect", None)
             | ("forcestsheader" | "ssltemporaryredirect" | "sslforcehost" | "isdevelopment", None) => {
-                return Err("the value must be true or false".to_owned());
+                return Err("the value must be true or false".into());
             }
             ("featurepolicy", _) => ("Feature-Policy", value),
             ("permissionspolicy", _) => ("Permissions-Policy", value),
@@ -458,12 +460,12 @@ impl Middleware {
             ("custombrowserxssvalue", _) => ("X-XSS-Protection", value),
             ("contentsecuritypolicy", _) => ("Content-Security-Policy", value),
             ("contentsecuritypolicyreportonly", _) => ("Content-Security-Policy-Report-Only", value),
-            _ => return Err("this label is not supported".to_owned()),
+            _ => return Err("this label is not supported".into()),
         };
         // Long policies are often YAML block scalars. Traefik sends their line breaks as spaces.
         let value = value.trim().replace('\n', " ");
         if value.contains(|character: char| character.is_control()) {
-            return Err("invalid header value: remove tabs, carriage returns and other control characters".to_owned());
+            return Err("invalid header value: remove tabs, carriage returns and other control characters".into());
         }
         self.response_headers.insert(name.to_owned(), value);
         Ok(())
@@ -480,14 +482,14 @@ impl Middleware {
 }
 
 /// Normalizes a path and adds the leading slash if it is missing.
-fn absolute_path(text: &str) -> Result<String, String> {
+fn absolute_path(text: &str) -> Result<String, Problem> {
     let path = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
-    let invalid = || format!("`{text}` is not a valid path: it is empty, or has a % without two hex digits");
+    let invalid = || Problem::about(text, "`{}` is not a valid path: it is empty, or has a % without two hex digits");
     normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(invalid)
 }
 
-fn parse_number<T: FromStr>(value: &str) -> Result<T, String> {
-    value.parse().map_err(|_| format!("`{value}` is not an integer, or is out of range"))
+fn parse_number<T: FromStr>(value: &str) -> Result<T, Problem> {
+    value.parse().map_err(|_| Problem::about(value, "`{}` is not an integer, or is out of range"))
 }
 
 /// Parses a Go duration such as `1m30s`, or a number of seconds.

@@ -1,10 +1,13 @@
 //! The result of parsing a service's labels: routes and errors. An error closes its route: the route still matches
 //! requests, but rejects them. If no route can be built, the router is ignored and matches nothing.
 
-use crate::values::LabelProblem;
+use crate::problem::{LabelErrorCause, LabelProblem, Problem};
 use crate::{Route, TcpRoute, TlsOptions};
 use std::collections::BTreeMap;
-use std::fmt;
+
+/// Label key suffixes. The value of a label with one of these suffixes never contains credentials.
+const PUBLIC_OPTIONS: [&str; 7] =
+    [".middlewares", ".service", ".entrypoints", ".port", ".options", ".tls", ".priority"];
 
 /// A service's labels.
 pub type Labels = BTreeMap<String, String>;
@@ -28,32 +31,51 @@ pub struct ParsedLabels {
 pub struct LabelError {
     /// The label's key.
     pub label: String,
-    /// The problem and how to fix it.
-    pub message: String,
+    problem: Problem,
     /// The name of the route that the error affects.
     pub route: String,
     /// Whether no route could be built, so that other routes may receive its requests.
     is_ignored: bool,
 }
 
-impl fmt::Display for LabelError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl LabelError {
+    /// Returns the cause, if it is one that callers treat specially.
+    pub fn cause(&self) -> Option<&LabelErrorCause> {
+        self.problem.cause.as_ref()
+    }
+
+    /// Describes the error without the label's value, if that may be a credential.
+    pub fn redacted(&self) -> String {
+        let key = self.label.to_ascii_lowercase();
+        let is_public = PUBLIC_OPTIONS.iter().any(|option| key.ends_with(option))
+            || self.problem.value.as_ref().is_some_and(|value| key.contains(value.expose()));
+        let message = if is_public { self.expose_message() } else { self.problem.redacted("[redacted]") };
+        format!("label {}: {message}", self.label)
+    }
+
+    /// Returns the problem and how to fix it. The text may quote a credential in a service's labels.
+    pub fn expose_message(&self) -> String {
+        self.problem.expose()
+    }
+
+    /// Describes the error and its effect on the route. The text may quote a credential in a service's labels.
+    pub fn expose(&self) -> String {
         let source = if self.label.contains("@file.") { "Traefik config option" } else { "label" };
         let effect = if self.is_ignored { "is ignored" } else { "is closed and serves no traffic" };
-        write!(f, "{source} {}: {}; route {} {effect}", self.label, self.message, self.route)
+        format!("{source} {}: {}; route {} {effect}", self.label, self.expose_message(), self.route)
     }
 }
 
 impl ParsedLabels {
     /// Records an error that closes a route.
-    pub(crate) fn add_error(&mut self, label: &str, reason: impl fmt::Display, route: &str) {
-        self.add_errors(vec![(label.to_owned(), reason.to_string())], route, false);
+    pub(crate) fn add_error(&mut self, label: &str, problem: Problem, route: &str) {
+        self.add_errors(vec![(label.to_owned(), problem)], route, false);
     }
 
     /// Records a router's errors. `is_ignored` is true if no route could be built for it.
     pub(crate) fn add_errors(&mut self, problems: Vec<LabelProblem>, route: &str, is_ignored: bool) {
-        for (label, message) in problems {
-            self.errors.push(LabelError { label, message, route: route.to_owned(), is_ignored });
+        for (label, problem) in problems {
+            self.errors.push(LabelError { label, problem, route: route.to_owned(), is_ignored });
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::host::{Host, HostError};
 use crate::limits::{is_allowed, parse_networks};
 use crate::path::normal_path;
 use crate::pattern::Pattern;
+use crate::problem::Problem;
 use crate::request::RouteRequest;
 use ipnet::IpNet;
 
@@ -50,13 +51,16 @@ pub enum Rule {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     /// An expected token is missing.
-    #[error("{expected} is missing at {rest}")]
+    #[error("{expected} is missing at `{rest}`")]
     Missing {
         /// A description of the expected token.
         expected: &'static str,
-        /// The quoted input at that position, or "the end".
+        /// The input at that position.
         rest: String,
     },
+    /// The rule ends before an expected token.
+    #[error("{0} is missing at the end")]
+    MissingAtEnd(&'static str),
     /// The matcher is unknown.
     #[error("unknown matcher `{0}`: use `Host`, `Path`, `PathPrefix`, `Method`, `Header`, `Query` or `ClientIP`")]
     Unknown(String),
@@ -77,6 +81,19 @@ pub enum RuleError {
     /// The rule exceeds the size or nesting limit.
     #[error("the rule is longer than {MAX_RULE_BYTES} bytes or nested more than {MAX_DEPTH} levels deep")]
     TooLarge,
+}
+
+impl From<RuleError> for Problem {
+    fn from(error: RuleError) -> Problem {
+        Problem::from_error(error, |error| match error {
+            RuleError::Missing { rest: value, .. }
+            | RuleError::Unknown(value)
+            | RuleError::NotForTcp(value)
+            | RuleError::Path(value)
+            | RuleError::Host(HostError::NotAscii(value) | HostError::Invalid(value)) => Some(value),
+            RuleError::MissingAtEnd(_) | RuleError::Values(..) | RuleError::TooLarge => None,
+        })
+    }
 }
 
 impl Rule {
@@ -380,10 +397,8 @@ struct RuleParser<'a> {
 
 impl<'a> RuleParser<'a> {
     fn missing(&self, expected: &'static str) -> RuleError {
-        let rest = skip_space(self.rest);
-        let shown: String = rest.chars().take(40).collect();
-        let rest = if shown.is_empty() { "the end".to_owned() } else { format!("`{shown}`") };
-        RuleError::Missing { expected, rest }
+        let rest: String = skip_space(self.rest).chars().take(40).collect();
+        if rest.is_empty() { RuleError::MissingAtEnd(expected) } else { RuleError::Missing { expected, rest } }
     }
 
     fn consume(&mut self, token: &str) -> bool {

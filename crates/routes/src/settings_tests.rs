@@ -144,7 +144,7 @@ fn client_certificates_cannot_be_bypassed() {
     assert!(tls.options.is_met_by(table.tls_options("A.org")) && !tls.options.is_met_by(table.tls_options("b.org")));
     assert!(table.stricter_with_tls(table.find(false, &request).unwrap().1, &request).is_some());
     assert_eq!([&tls.domains[0].main, &tls.domains[0].sans[0]].map(ToString::to_string), ["a.org", "*.a.org"]);
-    assert!(parse(&file("/certs/ca.pem"), &service).errors[0].message.contains("not a file path"));
+    assert!(parse(&file("/certs/ca.pem"), &service).errors[0].expose_message().contains("not a file path"));
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn error_pages_come_from_a_service_without_router() {
         assert_eq!([403, 404, 599].map(|status| pages.handles(status)), [false, true, true]);
         assert_eq!(pages.path_and_query(503, "/a?{status}"), "/500/503?from=%2Fa%3F%7Bstatus%7D");
     }
-    assert!(read([&site])[0].errors[0].message.contains("unknown service `pages@docker`"));
+    assert!(read([&site])[0].errors[0].expose_message().contains("unknown service `pages@docker`"));
 }
 
 #[test]
@@ -217,7 +217,8 @@ fn errors_and_debug_omit_the_values_of_the_file() {
         for (protocol, service, defaults) in [("http", SITE, &["m@file"][..]), ("tcp", tcp, &[])] {
             let settings = settings(&format!("{protocol}.middlewares.m.{option} = '(hunter2 ` hunter2'"), defaults);
             let errors = parse(&settings, service).errors;
-            let text = format!("{errors:?} {settings:?}");
+            let messages: Vec<String> = errors.iter().map(crate::LabelError::expose).collect();
+            let text = format!("{messages:?} {errors:?} {settings:?}");
             assert!(!errors.is_empty() && !text.contains("hunter2"), "{option}: {text}");
         }
     }

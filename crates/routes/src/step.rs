@@ -1,6 +1,6 @@
 //! The steps that a router's middlewares apply to a request.
 
-use crate::{Compression, Cors, ErrorPages, ForwardAuth, PathChange, Rate, Redirect, Rewrite};
+use crate::{Compression, Cors, ErrorPages, ForwardAuth, PathChange, Rate, Redirect, Rewrite, Sensitive};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub enum MiddlewareStep {
     /// Rejects clients that exceed the rate.
     RateLimit(Rate),
     /// Requires the password of one of these users, each written as `name:hash`.
-    BasicAuth(Vec<String>),
+    BasicAuth(Vec<Sensitive>),
     /// Requires the approval of an authentication service.
     ForwardAuth(ForwardAuth),
     /// Responds to CORS preflight requests.

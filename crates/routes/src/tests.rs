@@ -72,7 +72,7 @@ fn common_entry_point_names_are_accepted() {
 fn invalid_route_does_not_affect_others() {
     let parsed = parse_labels("swarmlite.route=https://a.org,b.org");
     assert_eq!(parsed.routes.len(), 1);
-    let message = parsed.errors[0].to_string();
+    let message = parsed.errors[0].expose();
     assert!(message.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{message}");
     assert!(message.ends_with("; route https://a.org is ignored"), "{message}");
 }
@@ -126,7 +126,7 @@ fn middlewares_are_shared_across_services() {
     let readings = read([&traefik, &web, &other]);
     assert!(!readings[1].routes[0].is_open);
     assert!(
-        readings[1].errors[0].message.contains("two other services define this middleware differently"),
+        readings[1].errors[0].expose_message().contains("two other services define this middleware differently"),
         "{readings:?}"
     );
 }
@@ -189,7 +189,7 @@ fn chain_expands_to_its_middlewares() {
         let parsed = parse_labels(&format!(
             "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.middlewares=m\ntraefik.http.middlewares.m.{middleware}"
         ));
-        assert!(!parsed.routes[0].is_open && parsed.errors[0].message.contains(expected_text), "{parsed:?}");
+        assert!(!parsed.routes[0].is_open && parsed.errors[0].expose_message().contains(expected_text), "{parsed:?}");
         assert_eq!(parsed.errors.len(), 1);
     }
 }
@@ -450,7 +450,7 @@ fn unsupported_labels_close_the_route() {
         assert!(parsed.routes.iter().all(|route| !route.is_open), "{more}");
         let error = &parsed.errors[0];
         assert_eq!(error.label, format!("traefik.http.{label}"), "{more}");
-        assert!(error.message.contains(expected_text), "{more}: {error}");
+        assert!(error.expose_message().contains(expected_text), "{more}: {error:?}");
         assert_eq!(error.route, "a");
     }
     for (text, expected_text) in [
@@ -469,7 +469,7 @@ fn unsupported_labels_close_the_route() {
     ] {
         let parsed = parse_labels(text);
         assert!(parsed.routes.iter().all(|route| !route.is_open), "{text}");
-        assert!(parsed.errors[0].to_string().contains(expected_text), "{text}: {}", parsed.errors[0]);
+        assert!(parsed.errors[0].expose().contains(expected_text), "{text}: {:?}", parsed.errors[0]);
     }
     assert_eq!(parse_labels("traefik.port=80\ntraefik.docker.network=public\nother=1"), ParsedLabels::default());
 }
@@ -480,4 +480,33 @@ fn empty_traefik_1_entry_points_select_the_defaults() {
     let parsed = parse_labels(&format!("{rule}\ntraefik.frontend.entryPoints="));
     assert_eq!(parsed.errors, []);
     assert_eq!(parsed.routes, parse_labels(rule).routes);
+}
+
+#[test]
+fn redacted_error_shows_only_values_that_are_no_credentials() {
+    let router = "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.middlewares=m";
+    for (label, value, expected) in [
+        ("middlewares.m.ratelimit.average", "hunter2", "[redacted] is not an integer, or is out of range"),
+        ("routers.a.priority", "high", "`high` is not a valid priority: use an integer"),
+    ] {
+        let parsed = parse_labels(&format!("{router}\ntraefik.http.{label}={value}"));
+        assert_eq!(parsed.errors[0].redacted(), format!("label traefik.http.{label}: {expected}"));
+    }
+}
+
+#[test]
+fn errors_carry_their_cause() {
+    use crate::LabelErrorCause::{AnyHost, UndefinedMiddleware};
+    for (text, expected) in [
+        ("traefik.http.routers.a.rule=PathPrefix(`/`)", Some(AnyHost)),
+        ("traefik.frontend.rule=PathPrefix:/", Some(AnyHost)),
+        ("traefik.tcp.routers.a.rule=HostSNI(`*`)\ntraefik.tcp.routers.a.tls=true", Some(AnyHost)),
+        ("traefik.frontend.rule=Host:a.org\ntraefik.port=route-any-host", None),
+        (
+            "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.middlewares=m@swarm",
+            Some(UndefinedMiddleware("m".to_owned())),
+        ),
+    ] {
+        assert_eq!(parse_labels(text).errors[0].cause(), expected.as_ref(), "{text}");
+    }
 }

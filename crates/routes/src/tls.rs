@@ -1,7 +1,8 @@
 //! A router's TLS options and certificate domains.
 
 use crate::host::Host;
-use crate::values::{LabelProblem, parse_bool, split_list};
+use crate::problem::{LabelProblem, Problem};
+use crate::values::{parse_bool, split_list};
 use std::collections::BTreeMap;
 
 /// The TLS settings of a route.
@@ -65,7 +66,8 @@ impl TlsOptions {
     fn parse(name: &str, values: &BTreeMap<&str, &str>) -> Result<TlsOptions, LabelProblem> {
         let mut options = TlsOptions::default();
         for (&option, &value) in values {
-            let problem = |text: &str| (format!("traefik.tls.options.{name}@file.{option}"), text.to_owned());
+            let problem =
+                |text: &'static str| (format!("traefik.tls.options.{name}@file.{option}"), Problem::from(text));
             match (option, value) {
                 ("minversion", "VersionTLS13") => options.requires_tls13 = true,
                 ("snistrict", _) if parse_bool(value).is_some() => {
@@ -157,9 +159,8 @@ impl<'a> TlsLabels<'a> {
                 let found = name.strip_suffix("@file").and_then(|name| known.0.get(&name.to_ascii_lowercase()));
                 let define = if name.ends_with("@file") { "define them" } else { "use NAME@file, and define NAME" };
                 let advice = format!("{define} in the config set with `swarmlite swarm update --route-traefik-config`");
-                found
-                    .ok_or_else(|| (label.to_owned(), format!("TLS options `{name}` are not defined: {advice}")))?
-                    .clone()?
+                let missing = || Problem::public(format!("TLS options `{name}` are not defined: {advice}"));
+                found.ok_or_else(|| (label.to_owned(), missing()))?.clone()?
             }
         };
         let domains = self.domains.values().filter_map(|names| names.split_first());

@@ -5,9 +5,10 @@
 use crate::key::{LabelKey, local_name};
 use crate::middleware::MiddlewareScope;
 use crate::parsed::{Labels, ParsedLabels};
+use crate::problem::{LabelProblem, Problem};
 use crate::settings::SharedSettings;
 use crate::tls::TlsLabels;
-use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, parse_protocol};
+use crate::values::{parse_bool, parse_entry_points, parse_port, parse_protocol};
 use crate::{Cookie, EntryPoints, ErrorBackend, MiddlewareChain, Protocol, Redirect, Route, RouteTls, Rule};
 use std::collections::BTreeMap;
 
@@ -97,7 +98,7 @@ pub(crate) fn read(
             Some(LabelKey::Service { name, option }) => {
                 service.services.entry(name).or_default().set(&option, label, value);
             }
-            Some(LabelKey::Other) => service.errors.push((label.clone(), "this label is not supported".to_owned())),
+            Some(LabelKey::Other) => service.errors.push((label.clone(), "this label is not supported".into())),
             Some(LabelKey::Middleware { .. }) | None => {}
         }
     }
@@ -116,12 +117,13 @@ pub(crate) fn read(
 
 /// Returns an error message if this router option makes Traefik ignore all labels of the service. Such an error closes
 /// all of the service's routers, because the router with the invalid option may be the one that restricts access.
-fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
+fn invalid_for_traefik(option: &str, value: &str) -> Option<Problem> {
     if option == "priority" && value.parse::<i64>().is_err() {
-        return Some(format!("`{value}` is not a valid priority: use an integer"));
+        return Some(Problem::about(value, "`{}` is not a valid priority: use an integer"));
     }
     let first = option.split(['.', '[']).next().unwrap_or(option);
-    (!ROUTER_OPTIONS.contains(&first)).then(|| format!("unknown router option `{first}`: correct or remove the label"))
+    (!ROUTER_OPTIONS.contains(&first))
+        .then(|| Problem::public(format!("unknown router option `{first}`: correct or remove the label")))
 }
 
 /// Explains why a router's `service` is not supported.
@@ -163,14 +165,14 @@ impl HttpLabels<'_> {
                 None,
                 vec![(
                     router_label("rule"),
-                    "this label is missing: set it to a rule such as Host(`app.example.org`)".to_owned(),
+                    "this label is missing: set it to a rule such as Host(`app.example.org`)".into(),
                 )],
             );
         };
         let rule = match Rule::parse(rule_text) {
             Ok(rule) => rule,
             Err(error) => {
-                errors.push((rule_label.to_owned(), error.to_string()));
+                errors.push((rule_label.to_owned(), error.into()));
                 let Some(rule) = Rule::conservative(rule_text) else { return (None, errors) };
                 rule
             }
@@ -181,10 +183,10 @@ impl HttpLabels<'_> {
         }
         let entry_points = self.entry_points(router);
         if entry_points == (EntryPoints { http: false, https: false }) {
-            errors.push((router_label("tls"), "a router with TLS needs the entry point `websecure`".to_owned()));
+            errors.push((router_label("tls"), "a router with TLS needs the entry point `websecure`".into()));
         }
         let (service_name, traefik_service) = self.service_for(router).unwrap_or_else(|| {
-            errors.push((router_label("service"), unknown_service(router.service)));
+            errors.push((router_label("service"), Problem::public(unknown_service(router.service))));
             (None, &DEFAULT_SERVICE)
         });
         errors.extend(traefik_service.errors.iter().cloned());
@@ -264,13 +266,13 @@ impl HttpLabels<'_> {
 
 impl<'a> Router<'a> {
     fn set(&mut self, option: &str, label: &'a str, value: &'a str) {
-        let mut fail = |text: String| self.errors.push((label.to_owned(), text));
+        let mut fail = |problem: Problem| self.errors.push((label.to_owned(), problem));
         match option {
             "rule" => self.rule = Some((label, value)),
             // An empty `tls` label enables TLS. The swarm selects the certificate itself.
             "tls" if value.is_empty() => self.tls = Some(true),
             "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
-            "tls" => fail("the value must be true or false".to_owned()),
+            "tls" => fail("the value must be true or false".into()),
             _ if self.tls_labels.set(option, label, value) => self.tls = Some(true),
             "entrypoints" => match parse_entry_points(value) {
                 Ok(entry_points) => self.entry_points = Some(entry_points),
@@ -287,7 +289,7 @@ impl<'a> Router<'a> {
             _ if option.starts_with("observability.") => {}
             // `read` reports this error for all routers of the service.
             _ if invalid_for_traefik(option, value).is_some() => {}
-            _ => fail("this label is not supported".to_owned()),
+            _ => fail("this label is not supported".into()),
         }
     }
 }
@@ -301,7 +303,7 @@ impl TraefikService {
     }
 
     fn set(&mut self, option: &str, label: &str, value: &str) {
-        let mut fail = |text: String| self.errors.push((label.to_owned(), text));
+        let mut fail = |problem: Problem| self.errors.push((label.to_owned(), problem));
         if let Some(option) = option.strip_prefix("loadbalancer.sticky.cookie.") {
             let done = self.cookie.get_or_insert_default().set(option, value);
             return done.err().into_iter().for_each(fail);
@@ -331,13 +333,13 @@ impl TraefikService {
             // Responses are always streamed without buffering.
             _ if option.starts_with("loadbalancer.responseforwarding.") => {}
             "loadbalancer.port" | "loadbalancer.server.url" => {
-                fail("this label is not supported: use loadbalancer.server.port".to_owned());
+                fail("this label is not supported: use loadbalancer.server.port".into());
             }
             "loadbalancer.sticky" | "loadbalancer.sticky.cookie" | "loadbalancer.passhostheader" => {
-                fail("the value must be true or false".to_owned());
+                fail("the value must be true or false".into());
             }
-            "loadbalancer.strategy" => fail("the value must be wrr, p2c or leasttime".to_owned()),
-            _ => fail("this label is not supported".to_owned()),
+            "loadbalancer.strategy" => fail("the value must be wrr, p2c or leasttime".into()),
+            _ => fail("this label is not supported".into()),
         }
     }
 }

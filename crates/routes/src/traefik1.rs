@@ -7,9 +7,10 @@
 use crate::limits::parse_networks;
 use crate::middleware::Middleware;
 use crate::parsed::{Labels, ParsedLabels};
+use crate::problem::{LabelProblem, Problem};
 use crate::settings::SharedSettings;
 use crate::users_file::parse_users;
-use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, parse_protocol, split_list};
+use crate::values::{parse_bool, parse_entry_points, parse_port, parse_protocol, split_list};
 use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, Redirect, Route, RouteTls, Rule};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -66,7 +67,7 @@ fn segment_of(key: &str) -> (&str, &str) {
 /// as in Traefik.
 fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
-        let text = "this label is missing: set it to a rule such as Host:app.example.org".to_owned();
+        let text = "this label is missing: set it to a rule such as Host:app.example.org".into();
         let prefix = if name == "frontend" { String::new() } else { format!("{name}.") };
         return (None, vec![(format!("traefik.{prefix}frontend.rule"), text)]);
     };
@@ -172,13 +173,13 @@ fn apply_header_and_redirect_labels(
         errors.extend(middleware.errors().iter().cloned());
         match middleware.steps() {
             Ok(steps) => chain.steps.extend(steps),
-            Err(text) => errors.push((rule_label.to_owned(), text)),
+            Err(text) => errors.push((rule_label.to_owned(), Problem::public(text))),
         }
     }
     errors
 }
 
-fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
+fn set(route: &mut Route, key: &str, value: &str) -> Result<(), Problem> {
     let middlewares = &mut route.middlewares;
     match key {
         "frontend.rule" => {}
@@ -190,14 +191,15 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             Err(_) => {
                 // Treat an invalid priority as the highest, so that requests cannot fall through to another route.
                 route.priority = i64::MAX;
-                return Err(format!("`{value}` is not a valid priority: use an integer"));
+                return Err(Problem::about(value, "`{}` is not a valid priority: use an integer"));
             }
         },
         "frontend.redirect.entryPoint" => {
             // The route stays on both ports, and only clients without TLS are redirected.
             if !parse_entry_points(value)?.https {
-                return Err(format!(
-                    "only redirects to HTTPS are supported, and `{value}` is not an HTTPS entry point"
+                return Err(Problem::about(
+                    value,
+                    "only redirects to HTTPS are supported, and `{}` is not an HTTPS entry point",
                 ));
             }
             middlewares.to_https.get_or_insert(Redirect::Temporary);
@@ -208,20 +210,20 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         "frontend.redirect.permanent" | "frontend.headers.SSLRedirect" => match parse_bool(value) {
             Some(true) => middlewares.to_https = Some(Redirect::Permanent),
             Some(false) => {}
-            None => return Err(format!("`{value}` is neither `true` nor `false`")),
+            None => return Err(Problem::about(value, "`{}` is neither `true` nor `false`")),
         },
         "frontend.auth.basic" | "frontend.auth.basic.users" => {
             middlewares.steps.retain(|step| !matches!(step, MiddlewareStep::BasicAuth(_)));
             middlewares.steps.push(MiddlewareStep::BasicAuth(parse_users(value)?));
         }
         "frontend.auth.basic.usersFile" => {
-            return Err("this label is not supported: use frontend.auth.basic.users".to_owned());
+            return Err("this label is not supported: use frontend.auth.basic.users".into());
         }
         "frontend.whiteList.sourceRange" => middlewares.steps.push(MiddlewareStep::AllowList(parse_networks(value)?)),
         "frontend.passHostHeader" if parse_bool(value).is_some() => {
             middlewares.replaces_host = parse_bool(value) == Some(false);
         }
-        "frontend.passHostHeader" => return Err("the value must be true or false".to_owned()),
+        "frontend.passHostHeader" => return Err("the value must be true or false".into()),
         "port" => route.port = Some(parse_port(value)?),
         "protocol" => route.protocol = parse_protocol(value)?,
         // The swarm does its own load balancing.
@@ -234,7 +236,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         }
         _ if key.starts_with("backend.") || key.starts_with("frontend.headers.") => {}
         _ if key.starts_with("frontend.") || key == "portIndex" => {
-            return Err("this label is not supported".to_owned());
+            return Err("this label is not supported".into());
         }
         // `traefik.enable`, `traefik.tags` and `traefik.docker.network` only control how Traefik discovers and reaches
         // services.
@@ -244,11 +246,11 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// Parses a rule such as `Host:a.org,b.org;PathPrefix:/x`. A `;` means AND, and a `,` means OR.
-fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
+fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, Problem> {
     let (mut rules, mut strip) = (Vec::new(), Vec::new());
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, values) =
-            part.split_once(':').ok_or_else(|| format!("`{part}` is missing `:`, as in Host:a.org"))?;
+            part.split_once(':').ok_or_else(|| Problem::about(part, "`{}` is missing `:`, as in Host:a.org"))?;
         let mut values: Vec<String> = split_list(values).map(str::to_owned).collect();
         let (name, strips) = match name.trim() {
             "PathPrefixStrip" => ("PathPrefix", true),
@@ -268,9 +270,9 @@ fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
             values.extend(others);
         }
         if name == "Host" && values.iter().any(|host| host.starts_with('*')) {
-            return Err("Traefik 1 does not support wildcards in `Host`: list each host name".to_owned());
+            return Err("Traefik 1 does not support wildcards in `Host`: list each host name".into());
         }
-        rules.push(Rule::condition(name, &values).map_err(|error| error.to_string())?);
+        rules.push(Rule::condition(name, &values)?);
     }
     // Sort the longest prefix first, because only the first matching prefix is stripped.
     strip.sort_by_key(|path: &String| Reverse(path.len()));

@@ -6,9 +6,10 @@ use crate::key::local_name;
 use crate::limits::parse_networks;
 use crate::middleware::MAX_PER_ROUTER;
 use crate::parsed::{Labels, ParsedLabels};
+use crate::problem::{LabelErrorCause, LabelProblem, Problem};
 use crate::settings::SharedSettings;
 use crate::tls::TlsLabels;
-use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_port, split_list, without_value};
+use crate::values::{parse_bool, parse_entry_points, parse_port, split_list};
 use crate::{RouteTls, Rule, TcpRoute};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ type Options<'a> = BTreeMap<String, (&'a str, &'a str)>;
 
 /// The allow lists of the TCP middlewares of all services and of the dynamic configuration, by name.
 #[derive(Default)]
-pub(crate) struct TcpMiddlewares(BTreeMap<String, Result<Vec<IpNet>, String>>);
+pub(crate) struct TcpMiddlewares(BTreeMap<String, Result<Vec<IpNet>, Problem>>);
 
 impl TcpMiddlewares {
     /// Adds the middlewares that `labels` define. `is_file` is true if the labels come from Traefik's dynamic
@@ -30,24 +31,30 @@ impl TcpMiddlewares {
         for (name, options) in all.into_iter().filter(|(name, _)| name.contains('@') == is_file) {
             let ranges = options.get("ipallowlist.sourcerange").or(options.get("ipwhitelist.sourcerange"));
             let networks = match ranges.filter(|_| options.len() == 1) {
-                Some((_, value)) if is_file => parse_networks(value).map_err(|text| without_value(&text, value)),
+                Some((_, value)) if is_file => parse_networks(value).map_err(Problem::without_value),
                 Some((_, value)) => parse_networks(value),
-                None => Err(format!("TCP middleware `{name}` is not supported: use only `ipallowlist.sourcerange`")),
+                None => Err(Problem::public(format!(
+                    "TCP middleware `{name}` is not supported: use only `ipallowlist.sourcerange`"
+                ))),
             };
             let known = self.0.entry(name.clone()).or_insert_with(|| networks.clone());
             if *known != networks {
-                *known = Err(format!("two services define TCP middleware `{name}` differently: rename one"));
+                *known = Err(Problem::public(format!(
+                    "two services define TCP middleware `{name}` differently: rename one"
+                )));
             }
         }
     }
 
-    fn allow_lists(&self, names: &str) -> Result<Vec<Vec<IpNet>>, String> {
+    fn allow_lists(&self, names: &str) -> Result<Vec<Vec<IpNet>>, Problem> {
         if split_list(names).count() > MAX_PER_ROUTER {
-            return Err(format!("a router can have at most {MAX_PER_ROUTER} middlewares"));
+            return Err(Problem::public(format!("a router can have at most {MAX_PER_ROUTER} middlewares")));
         }
         let one = |name: &str| {
             let found = self.0.get(&local_name(name).unwrap_or_else(|| name.to_ascii_lowercase())).cloned();
-            found.unwrap_or_else(|| Err(format!("TCP middleware `{name}` is not defined: define it or remove it")))
+            found.unwrap_or_else(|| {
+                Err(Problem::public(format!("TCP middleware `{name}` is not defined: define it or remove it")))
+            })
         };
         split_list(names).map(one).collect()
     }
@@ -63,7 +70,7 @@ pub(crate) fn read(
     for (name, options) in &section(labels, "traefik.udp.routers.") {
         let option = options.keys().next().map_or("entrypoints", String::as_str);
         let text = "UDP routers are not supported: publish the port with `--publish PORT:PORT/udp` instead";
-        parsed.add_errors(vec![(format!("traefik.udp.routers.{name}.{option}"), text.to_owned())], name, true);
+        parsed.add_errors(vec![(format!("traefik.udp.routers.{name}.{option}"), text.into())], name, true);
     }
     let services = section(labels, "traefik.tcp.services.");
     for (name, options) in section(labels, "traefik.tcp.routers.") {
@@ -109,7 +116,8 @@ fn route(
     settings: &SharedSettings,
     errors: &mut Vec<LabelProblem>,
 ) -> Result<TcpRoute, LabelProblem> {
-    let problem = |option: &str, text: &str| (format!("traefik.tcp.routers.{name}.{option}"), text.to_owned());
+    let key = |option: &str| format!("traefik.tcp.routers.{name}.{option}");
+    let problem = |option: &str, text: &'static str| (key(option), Problem::from(text));
     let value = |option: &str| options.get(option).map(|(_, value)| *value).filter(|value| !value.trim().is_empty());
     if value("entrypoints").is_some_and(|names| !parse_entry_points(names).is_ok_and(|ports| ports.https)) {
         let text = "TCP routers are served only on port 443 (`websecure`): for another port, remove the router and publish the port with `--publish`";
@@ -123,12 +131,13 @@ fn route(
     let text = value("rule").ok_or_else(|| problem("rule", missing))?;
     let rule = match Rule::parse_tcp(text) {
         Ok(rule) => {
-            errors
-                .extend(rule.unsupported_matcher().map(|name| problem("rule", &format!("`{name}` is not supported"))));
+            errors.extend(
+                rule.unsupported_matcher().map(|name| (key("rule"), Problem::about(name, "`{}` is not supported"))),
+            );
             rule
         }
         Err(error) => {
-            let error = problem("rule", &error.to_string());
+            let error = (key("rule"), Problem::from(error));
             let Some(rule) = Rule::conservative(text) else { return Err(error) };
             errors.push(error);
             rule
@@ -138,7 +147,7 @@ fn route(
     if !rule.names_hosts() && !settings.allows_any_host {
         let text = "the rule would match connections for all hosts: use HostSNI(`db.example.org`), or run \
                     `swarmlite swarm update --route-any-host on`";
-        errors.push(problem("rule", text));
+        errors.push((key("rule"), Problem::from(text).with_cause(LabelErrorCause::AnyHost)));
     }
     let mut route = TcpRoute {
         name: name.to_owned(),
@@ -163,7 +172,7 @@ fn route(
                 Ok(priority) => route.priority = priority,
                 Err(_) => {
                     route.priority = i64::MAX;
-                    errors.push(problem(option, &format!("`{value}` is not a valid priority: use an integer")));
+                    errors.push((key(option), Problem::about(value, "`{}` is not a valid priority: use an integer")));
                 }
             },
             _ if tls.set(option, label, value) => {}
@@ -189,7 +198,8 @@ fn set_destination(
         None => services.values().next().filter(|_| services.len() == 1),
     };
     let text = "this label must name one of the TCP services defined by this swarm service's labels";
-    let service = service.ok_or_else(|| (format!("traefik.tcp.routers.{}.service", route.name), text.to_owned()))?;
+    let service =
+        service.ok_or_else(|| (format!("traefik.tcp.routers.{}.service", route.name), Problem::from(text)))?;
     for (option, &(label, value)) in service {
         match (option.as_str(), value) {
             ("loadbalancer.server.port", _) => {
@@ -201,9 +211,9 @@ fn set_destination(
             }
             ("loadbalancer.terminationdelay", _) | ("loadbalancer.server.tls", "false") => {}
             ("loadbalancer.port", _) => {
-                return Err((label.to_owned(), format!("{UNSUPPORTED}: use `loadbalancer.server.port`")));
+                return Err((label.to_owned(), Problem::from(UNSUPPORTED).append(": use `loadbalancer.server.port`")));
             }
-            _ => return Err((label.to_owned(), UNSUPPORTED.to_owned())),
+            _ => return Err((label.to_owned(), UNSUPPORTED.into())),
         }
     }
     Ok(())

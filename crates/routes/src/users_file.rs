@@ -3,6 +3,7 @@
 //! never hold the secret's content. The proxy receives the content separately, and adds the users to the route itself.
 
 use crate::parsed::Labels;
+use crate::problem::{Problem, Sensitive};
 use crate::settings::under_prefix;
 use crate::values::split_list;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ const MAX_BYTES: usize = 64 * 1024;
 
 /// The users of each secret, or the reason why it is unusable, by secret name.
 #[derive(Default)]
-pub(crate) struct UsersFiles(BTreeMap<String, Result<Vec<String>, String>>);
+pub(crate) struct UsersFiles(BTreeMap<String, Result<Vec<Sensitive>, String>>);
 
 /// Returns the internal label that tells the proxies about a secret. Its value is the secret's ID, or an error message
 /// if the data is invalid. The caller must add the label to the first service in the list passed to [`crate::read`],
@@ -64,8 +65,8 @@ impl UsersFiles {
         for (name, id) in under_prefix(first, ID_PREFIX) {
             let users = match data {
                 Some(data) => parse(data.get(id.as_str()).copied().unwrap_or_default())
-                    .map(|users| users.into_iter().map(str::to_owned).collect()),
-                None => Ok(vec![id]),
+                    .map(|users| users.into_iter().map(Sensitive::from).collect()),
+                None => Ok(vec![Sensitive::from(id.as_str())]),
             };
             files.insert(name, users);
         }
@@ -73,7 +74,7 @@ impl UsersFiles {
         UsersFiles(files)
     }
 
-    pub(crate) fn users(&self, name: &str) -> Result<Vec<String>, String> {
+    pub(crate) fn users(&self, name: &str) -> Result<Vec<Sensitive>, String> {
         match self.0.get(name) {
             Some(users) => users.clone().map_err(|error| format!("secret {name} {error}")),
             None => Err(format!(
@@ -84,15 +85,15 @@ impl UsersFiles {
 }
 
 /// Parses a list of `name:hash` entries with the hash formats that Traefik supports.
-pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
-    let users: Vec<String> = split_list(text).map(str::to_owned).collect();
-    if let Some(cost) = users.iter().find_map(|user| excessive_cost(user)) {
-        return Err(format!("bcrypt cost {cost} makes logins too slow: create a new hash with htpasswd -B -C 10"));
+pub(crate) fn parse_users(text: &str) -> Result<Vec<Sensitive>, Problem> {
+    if let Some(cost) = split_list(text).find_map(excessive_cost) {
+        let text = format!("bcrypt cost {cost} makes logins too slow: create a new hash with htpasswd -B -C 10");
+        return Err(Problem::public(text));
     }
-    if users.is_empty() || !users.iter().all(|user| is_entry(user)) {
-        // No backticks, because redaction would mistake the quoted advice for a part of the value.
+    let users: Vec<Sensitive> = split_list(text).map(Sensitive::from).collect();
+    if users.is_empty() || !users.iter().all(|user| is_entry(user.expose())) {
         let text = "expected a list of name:hash entries from htpasswd -B; in a Compose file, write each $ as $$";
-        return Err(text.to_owned());
+        return Err(text.into());
     }
     Ok(users)
 }
@@ -111,7 +112,7 @@ fn excessive_cost(user: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BTreeMap, Labels, MAX_BYTES, users_file_label};
+    use super::{BTreeMap, Labels, MAX_BYTES, Sensitive, users_file_label};
     use crate::{MiddlewareStep, RouteSettings, parse_dynamic_config, read, read_with_users};
 
     fn labels(middleware: &str, data: Option<&str>) -> Labels {
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn listed_users_and_later_lines_take_precedence() {
         let data = "# Staff\r\nann:{SHA}old\r\n\n ann:{SHA}new\n";
-        let users = ["ann:{SHA}own", "ann:{SHA}new", "ann:{SHA}old"].map(String::from);
+        let users = ["ann:{SHA}own", "ann:{SHA}new", "ann:{SHA}old"].map(Sensitive::from);
         for (middleware, from) in [("m", 0), ("m@file", 1)] {
             let labels = labels(middleware, Some(data));
             let route = read_with_users([&labels], Some(&BTreeMap::from([("id", data)]))).remove(0).routes.remove(0);
@@ -151,7 +152,7 @@ mod tests {
             (Some(large.as_str()), "larger than"),
         ] {
             let parsed = read([&labels("m", data)]).remove(0);
-            let error = parsed.errors[0].to_string();
+            let error = parsed.errors[0].expose();
             assert!(!parsed.routes[0].is_open && error.contains(problem) && !error.contains("hunter2"), "{error}");
         }
     }

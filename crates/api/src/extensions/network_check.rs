@@ -5,7 +5,9 @@
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use crate::{Api, state::lookup};
-use control::why::connectivity::{self, ConnectivityReport, NodeConnectivity, PathCount, ProbePlan, ProbeResponse};
+use control::why::connectivity::{
+    self, ConnectivityReport, NodeConnectivity, PathCount, ProbeFailure, ProbePlan, ProbeResponse,
+};
 use docker_api::{CheckedNode, Failure, NetworkCheck, NetworkCheckRequest, PathCounts};
 use futures::future::join_all;
 use model::{NodeId, ProbeRequest};
@@ -51,8 +53,9 @@ async fn probe_node(api: &Api, node: &NodeId, probe: &ProbeRequest) -> (NodeId, 
     let result = tokio::time::timeout(PROBE_TIMEOUT, api.deps().swarm.probe(node.clone(), probe.clone())).await;
     let report = match result {
         Ok(Ok(report)) => Ok(report),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_elapsed) => Err(format!("timed out after {} s", PROBE_TIMEOUT.as_secs())),
+        Ok(Err(error)) if error.status == 503 => Err(ProbeFailure::NoAnswer(error.to_string())),
+        Ok(Err(error)) => Err(ProbeFailure::Failed(error.to_string())),
+        Err(_elapsed) => Err(ProbeFailure::NoAnswer(format!("timed out after {} s", PROBE_TIMEOUT.as_secs()))),
     };
     // Estimate how far the node's clock is ahead. The report's transit time is ignored, because it is much smaller than
     // the threshold for reporting clock skew.

@@ -17,9 +17,6 @@ use store::{Kind, Snapshot};
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
 pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
-/// The prefix of the error that a node reports when a service publishes the proxy's port. The proxy is then running but
-/// unreachable.
-pub const PORT_PUBLISHED: &str = "its port is published";
 /// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
 
@@ -149,7 +146,7 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (own, others): (Vec<_>, Vec<_>) =
         parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
-    let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.to_string());
+    let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.expose());
     let ports = others.iter().find(|(_, parsed)| !parsed.routes.is_empty()).into_iter().flat_map(|(other, _)| {
         let taken =
             WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));

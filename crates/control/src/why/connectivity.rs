@@ -21,9 +21,18 @@ pub struct ProbePlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeResponse {
     /// The node's report, or the reason why there is none.
-    pub report: Result<ProbeReport, String>,
+    pub report: Result<ProbeReport, ProbeFailure>,
     /// How far the node's clock is ahead of this manager's, in milliseconds.
     pub ahead_ms: i64,
+}
+
+/// The reason why a node sent no report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProbeFailure {
+    /// The node was unavailable, or did not answer in time.
+    NoAnswer(String),
+    /// The node answered with an error.
+    Failed(String),
 }
 
 /// The result of a connectivity check.
@@ -108,6 +117,8 @@ struct UdpPaths {
     /// The name of the traffic in messages.
     traffic: &'static str,
     port: String,
+    /// How to use another port.
+    remedy: &'static str,
     /// The probed paths, as (sender, receiver).
     tried: BTreeSet<(NodeId, NodeId)>,
     /// The paths that are blocked.
@@ -224,13 +235,11 @@ impl Diagnosis<'_> {
             self.fault(FaultKind::Unavailable, [node], line);
         }
         for (node, response) in responses {
-            if let Err(reason) = &response.report {
+            if let Err(failure) = &response.report {
                 let name = self.names.node(node);
-                // The remedy applies only if the node did not answer.
-                let line = if reason.contains("is not available") || reason.contains("timed out") {
-                    format!("{name} could not be checked ({reason}): {remedy}")
-                } else {
-                    format!("{name} could not be checked: {reason}")
+                let line = match failure {
+                    ProbeFailure::NoAnswer(reason) => format!("{name} could not be checked ({reason}): {remedy}"),
+                    ProbeFailure::Failed(reason) => format!("{name} could not be checked: {reason}"),
                 };
                 self.fault(FaultKind::Unresponsive, [node], line);
             }
@@ -277,7 +286,8 @@ impl Diagnosis<'_> {
         received: impl Fn(&ProbeReport, &NodeId) -> Option<bool>,
         sends: impl Fn(&ProbeReport) -> bool,
     ) -> UdpPaths {
-        let mut packets = UdpPaths { traffic, port, tried: BTreeSet::new(), blocked: BTreeSet::new() };
+        let remedy = "a new swarm can use another (`swarmlite swarm init --data-path-port`)";
+        let mut packets = UdpPaths { traffic, port, remedy, tried: BTreeSet::new(), blocked: BTreeSet::new() };
         for (to, report) in &self.reports {
             let peers = self.plan.requests.get(*to).map_or(&[][..], |q| &q.peers);
             for from in peers.iter().map(|p| &p.node).filter(|from| self.reports.get(from).is_some_and(|r| sends(r))) {
@@ -296,7 +306,8 @@ impl Diagnosis<'_> {
         let received =
             |report: &ProbeReport, from: &NodeId| report.gossip.as_ref().map(|received| received.contains(from));
         let port = self.reports.values().next().map_or(0, |r| r.gossip_port);
-        self.collect_paths(("gossip", format!("{port}/udp")), received, |r| r.gossip.is_some())
+        let paths = self.collect_paths(("gossip", format!("{port}/udp")), received, |r| r.gossip.is_some());
+        UdpPaths { remedy: "choose another with the daemon's --gossip-port", ..paths }
     }
 
     fn data_path(&self) -> UdpPaths {
@@ -318,16 +329,12 @@ impl Diagnosis<'_> {
 
     /// Reports one line per suspected firewall. A firewall on a node blocks all of that node's paths in one direction.
     fn check_paths(&mut self, packets: &UdpPaths) {
-        let UdpPaths { traffic, port, tried, blocked } = packets;
+        let UdpPaths { traffic, port, remedy, tried, blocked } = packets;
         if blocked.is_empty() {
             return;
         }
         let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
         if blocked == tried && nodes.len() > 2 {
-            let remedy = match *traffic {
-                "gossip" => "choose another with the daemon's --gossip-port",
-                _ => "a new swarm can use another (`swarmlite swarm init --data-path-port`)",
-            };
             let line = format!(
                 "no node receives {traffic} from any other: open {port} between all nodes. If your platform reserves \
                  this port, {remedy}"

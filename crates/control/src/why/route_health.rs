@@ -16,6 +16,9 @@ const NAMED_MAX: usize = 3;
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// How long a task counts as starting if it has not opened any port.
 const STARTUP_TIME_WITHOUT_PORTS: Duration = Duration::from_secs(300);
+/// How release 0.2.0 begins the proxy error for a published port. Its nodes report only the text, and the managers
+/// store only the text while one of them runs that release.
+const PORT_PUBLISHED_IN_0_2: &str = "its port is published";
 
 /// A reason why requests for a service's routes fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,14 +163,17 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
             "no node serves its routes, because {cause}: {remedy} with `swarmlite swarm update --route-nodes`"
         )];
     }
-    let mut by_error = BTreeMap::<&str, Vec<String>>::new();
+    let mut by_error = BTreeMap::<(&str, bool), Vec<String>>::new();
     for node in up {
-        if let Some(error) = node.description.as_ref().and_then(|description| description.proxy_error.as_deref()) {
-            by_error.entry(error).or_default().push(DisplayNames(snapshot).node(&node.id));
+        if let Some(description) = &node.description
+            && let Some(error) = description.proxy_error.as_deref()
+        {
+            let is_running = description.is_proxy_port_published || error.starts_with(PORT_PUBLISHED_IN_0_2);
+            by_error.entry((error, is_running)).or_default().push(DisplayNames(snapshot).node(&node.id));
         }
     }
-    let message = |(error, nodes): (&str, Vec<String>)| {
-        let state = if error.starts_with(routing::PORT_PUBLISHED) { "unreachable" } else { "not running" };
+    let message = |((error, is_running), nodes): ((&str, bool), Vec<String>)| {
+        let state = if is_running { "unreachable" } else { "not running" };
         format!("the proxy is {state} on {}: {error}", join_list(&nodes, "and", NAMED_MAX))
     };
     by_error.into_iter().take(NAMED_MAX).map(message).collect()
@@ -318,5 +324,18 @@ mod tests {
         assert_eq!(faults(&testing::service("web"), node.clone(), None, 0), []);
         node.status.state = NodeState::Down;
         assert!(faults(&routed("a.org"), node, None, 0)[0].0.contains("all nodes in --route-nodes are down"));
+    }
+
+    #[test]
+    fn proxy_whose_port_is_published_is_unreachable() {
+        for (error, is_flagged) in [("any text", true), ("its port is published by service db", false)] {
+            let mut node = testing::node("h1");
+            let description = node.description.as_mut().unwrap();
+            (description.proxy_error, description.is_proxy_port_published) = (Some(error.into()), is_flagged);
+            assert_eq!(
+                faults(&routed("a.org"), node, None, 0)[0].0,
+                format!("the proxy is unreachable on h1: {error}")
+            );
+        }
     }
 }

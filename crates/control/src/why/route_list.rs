@@ -11,10 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Kind, Snapshot, Store, Transaction};
 
-/// Label key suffixes. The value of a label with one of these suffixes never contains credentials.
-const PUBLIC_OPTIONS: [&str; 7] =
-    [".middlewares", ".service", ".entrypoints", ".port", ".options", ".tls", ".priority"];
-
 /// The state of one route.
 #[derive(Debug, Clone)]
 pub struct RouteStatus {
@@ -141,18 +137,6 @@ pub(super) fn has_own_network(service: &Service) -> bool {
     service.spec.task.networks.iter().all(|request| request.network.has_own_interface())
 }
 
-/// Describes a label error without the quoted parts of the label's value, which may be credentials.
-pub(super) fn redacted(error: &LabelError) -> String {
-    let (key, message) = (error.label.to_ascii_lowercase(), &error.message);
-    let is_public = PUBLIC_OPTIONS.iter().any(|option| key.ends_with(option)) || message.starts_with("the rule ");
-    let parts = message.split_once('`').and_then(|(before, rest)| Some((before, rest.rsplit_once('`')?)));
-    let is_advice = |quoted: &str| quoted.starts_with("swarmlite swarm update --") && !quoted.contains('`');
-    match parts.filter(|(_, (quoted, _))| !is_public && !is_advice(quoted) && !key.contains(quoted)) {
-        Some((before, (_, after))) => format!("label {}: {before}[redacted]{after}", error.label),
-        None => format!("label {}: {message}", error.label),
-    }
-}
-
 // === impl CertificateIndex ===
 
 impl CertificateIndex {
@@ -210,17 +194,17 @@ impl RouteLister<'_> {
             let is_tcp = error.label.to_ascii_lowercase().starts_with("traefik.tcp.");
             let named = all.iter_mut().filter(|route| route.name == error.route);
             match named.max_by_key(|route| route.is_tcp == is_tcp) {
-                Some(route) => route.problems.push(redacted(error)),
+                Some(route) => route.problems.push(error.redacted()),
                 // The error belongs to a Traefik router that the proxy ignores, so no route exists for it. List the
                 // router anyway, because the user who defined it expects to see it.
                 None => {
-                    let problems = vec![redacted(error)];
+                    let problems = vec![error.redacted()];
                     all.push(RouteStatus { is_tcp, problems, ..RouteStatus::new(service, &error.route, None) });
                 }
             }
         }
         for error in udp {
-            all.push(RouteStatus { problems: vec![redacted(error)], ..RouteStatus::new(service, &error.route, None) });
+            all.push(RouteStatus { problems: vec![error.redacted()], ..RouteStatus::new(service, &error.route, None) });
         }
         all
     }

@@ -32,7 +32,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     routing::apply_settings(snapshot, &policy.routes.traefik, all.iter_mut().map(|(_, labels)| labels));
     let all_parsed = routes::read(all.iter().map(|(_, labels)| labels));
     let parsed = all_parsed[at].clone();
-    let mut lines: Vec<String> = parsed.errors.iter().map(ToString::to_string).collect();
+    let mut lines: Vec<String> = parsed.errors.iter().map(routes::LabelError::expose).collect();
     lines.extend(parsed.routes.iter().find_map(|route| routing::users_file_fault(snapshot, route)));
     if parsed.routes.is_empty() && parsed.tcp_routes.is_empty() {
         return lines;

@@ -134,6 +134,7 @@ pub(crate) fn node() -> Node {
             data_path: None,
             no_networks: None,
             proxy_error: None,
+            is_proxy_port_published: false,
             is_disk_full: false,
             start_failures: None,
             routes: Vec::new(),

@@ -176,7 +176,10 @@ fn mtu_mismatch_is_reported() {
 #[test]
 fn failed_probes_report_their_cause() {
     let mut fixture = Fixture::new();
-    fixture.responses.insert(fixture.ids[2].clone(), ProbeResponse { report: Err("upgrade it".into()), ahead_ms: 0 });
+    let failed = |failure| ProbeResponse { report: Err(failure), ahead_ms: 0 };
+    fixture.responses.insert(fixture.ids[2].clone(), failed(ProbeFailure::NoAnswer("silent".into())));
+    assert!(fixture.faults()[0].starts_with("h3 could not be checked (silent): check that its daemon is running"));
+    fixture.responses.insert(fixture.ids[2].clone(), failed(ProbeFailure::Failed("upgrade it".into())));
     fixture.report(2).data_path = DataPathReport::Unavailable("no nft".into());
     assert_eq!(
         fixture.faults(),

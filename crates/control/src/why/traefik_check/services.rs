@@ -6,9 +6,9 @@ use super::Severity::{Broken, Exposed, Note};
 use super::{Comparison, Finding, NAMED_MAX, shell_word, swarm_update};
 use crate::http_routes::routing;
 use crate::why::format::join_list;
-use crate::why::route_list::{CertificateIndex, has_own_network, redacted, with_proxy};
+use crate::why::route_list::{CertificateIndex, has_own_network, with_proxy};
 use model::{Service, Timestamp};
-use routes::{LabelError, Labels, ParsedLabels, Resolution, RouteTable};
+use routes::{LabelError, LabelErrorCause, Labels, ParsedLabels, Resolution, RouteTable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) fn compare(
 ) -> (usize, Vec<Finding>) {
     let (mut services, mut parsed) = preview(comparison, traefik, now);
     let needs_any_host =
-        parsed.iter().flat_map(|own| &own.errors).any(|error| error.message.contains("route-any-host"));
+        parsed.iter().flat_map(|own| &own.errors).any(|error| error.cause() == Some(&LabelErrorCause::AnyHost));
     if needs_any_host && !comparison.settings.allows_any_host {
         let message = "the proxy rejects the requests of routers whose rule names no host";
         comparison.report(Broken, "swarm", message, swarm_update("route-any-host", "on"));
@@ -92,7 +92,7 @@ fn compare_service(
         return None;
     }
     for error in &parsed.errors {
-        let message = format!("route {} would not be served: {}", error.route, redacted(error));
+        let message = format!("route {} would not be served: {}", error.route, error.redacted());
         comparison.report(Broken, &subject, message, label_fix(error, service, traefik));
     }
     for route in &parsed.routes {
@@ -130,22 +130,22 @@ fn compare_service(
 }
 
 fn label_fix(error: &LabelError, service: &Service, traefik: Option<&Service>) -> String {
-    let quoted = error.message.split('`').nth(1).and_then(|name| name.split('@').next()).unwrap_or_default();
-    let prefix = format!("traefik.http.middlewares.{}.", quoted.to_ascii_lowercase());
-    let defines = |owner: &&Service| owner.spec.labels.keys().any(|key| key.to_ascii_lowercase().starts_with(&prefix));
-    match traefik.filter(defines) {
-        Some(owner) => {
+    if let (Some(LabelErrorCause::UndefinedMiddleware(middleware)), Some(owner)) = (error.cause(), traefik) {
+        let prefix = format!("traefik.http.middlewares.{}.", middleware.to_ascii_lowercase());
+        if owner.spec.labels.keys().any(|key| key.to_ascii_lowercase().starts_with(&prefix)) {
             let name = &owner.spec.name;
-            format!("the middleware goes away with service {name}: copy its labels {prefix}* to another service")
+            return format!(
+                "the middleware goes away with service {name}: copy its labels {prefix}* to another service"
+            );
         }
-        None if service.spec.labels.contains_key(&error.label) => {
-            format!(
-                "edit the labels in the stack file, or with `swarmlite service update --label-add` on {}",
-                subject(service)
-            )
-        }
-        None => format!("correct {} in the service or dynamic configuration that sets that option", error.label),
     }
+    if service.spec.labels.contains_key(&error.label) {
+        let subject = subject(service);
+        return format!(
+            "edit the labels in the stack file, or with `swarmlite service update --label-add` on {subject}"
+        );
+    }
+    format!("correct {} in the service or dynamic configuration that sets that option", error.label)
 }
 
 /// Reports routers that the proxy will not see, because they are in the Traefik service's labels or in container

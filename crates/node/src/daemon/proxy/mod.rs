@@ -13,8 +13,8 @@ pub use proxy::process::drop_privileges;
 use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
-use agent::{NodeNetworks, RoutedService, Routing, TrafficInbox};
-use control::routing::{PORT_PUBLISHED, WEB_PORTS};
+use agent::{NodeNetworks, ProxyError, RoutedService, Routing, TrafficInbox};
+use control::routing::WEB_PORTS;
 use model::{Data, DependencyId, NetworkId, PackedEndpoint, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
 use network::{DesiredNetworks, frames};
 use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
@@ -80,7 +80,7 @@ struct ProxySupervisor {
     /// The secret and config data on this node, which includes the certificates.
     payloads: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// The reason why the proxy serves no requests, which the agent reports to the managers.
-    error: watch::Sender<Option<String>>,
+    error: watch::Sender<Option<ProxyError>>,
 }
 
 /// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
@@ -182,10 +182,10 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
     services.unzip()
 }
 
-/// Returns an error message if a service publishes one of the proxy's ports, and therefore receives the requests meant
+/// Returns an error if a service publishes one of the proxy's ports, and therefore receives the requests meant
 /// for the proxy. Only custom ports are checked: the managers already warn about the default ports, but do not know a
 /// node's custom ports.
-fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<String> {
+fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<ProxyError> {
     proxy_ports.into_iter().filter(|port| !WEB_PORTS.contains(port)).find_map(|port| {
         let is_match = |p: &model::PortConfig| {
             p.fixed() == Some((Protocol::Tcp, port))
@@ -193,8 +193,15 @@ fn port_conflict(desired: &DesiredNetworks, proxy_ports: [u16; 2]) -> Option<Str
                     || p.host_ips.iter().any(|ip| ip.is_unspecified() || *ip == desired.data_path))
         };
         let name = &desired.services_on(ingress(desired)?).find(|record| record.ports.iter().any(is_match))?.name;
-        Some(format!("{PORT_PUBLISHED} by service {name}; change the daemon's --http-port or --https-port from {port}"))
+        let message = format!(
+            "its port is published by service {name}; change the daemon's --http-port or --https-port from {port}"
+        );
+        Some(ProxyError { message, is_port_published: true })
     })
+}
+
+fn not_running(message: String) -> ProxyError {
+    ProxyError { message, is_port_published: false }
 }
 
 /// Returns the newest data of the given secrets.
@@ -258,7 +265,7 @@ impl ProxySupervisor {
     /// Sends every change to the proxy while this node serves routes.
     async fn sync(&mut self) -> io::Result<()> {
         let connected = self.connect().await;
-        self.report(connected.as_ref().err().map(ToString::to_string));
+        self.report(connected.as_ref().err().map(|error| not_running(error.to_string())));
         let mut stream = connected?;
         let mut sent = None;
         self.desired.mark_changed();
@@ -325,7 +332,7 @@ impl ProxySupervisor {
                     }
                     Err(_) if since.elapsed() >= CHECK_PORTS_AFTER => {
                         if let Some(error) = self.port_error() {
-                            self.report(Some(error));
+                            self.report(Some(not_running(error)));
                         }
                     }
                     _ => {}
@@ -346,7 +353,7 @@ impl ProxySupervisor {
         error(self.config.options.http_port).or_else(|| error(self.config.options.https_port))
     }
 
-    fn report(&self, error: Option<String>) {
+    fn report(&self, error: Option<ProxyError>) {
         self.error.send_if_modified(|old| std::mem::replace(old, error.clone()) != error);
     }
 
@@ -370,7 +377,10 @@ mod tests {
         network::testing::publish(&mut desired, &ingress.id, 1, 8081);
         assert_eq!(port_conflict(&desired, [8080, 8443]), None);
         for ports in [[8081, 443], [80, 8081]] {
-            assert!(port_conflict(&desired, ports).unwrap().contains("published by service web"));
+            let error = port_conflict(&desired, ports).unwrap();
+            assert!(error.is_port_published);
+            // Managers of release 0.2.0 recognize the error by its first four words.
+            assert!(error.message.starts_with("its port is published by service web"), "{error:?}");
         }
         for (bound, is_conflict) in [(desired.data_path, true), (IpAddr::from([127, 0, 0, 9]), false)] {
             desired.services.values_mut().for_each(|record| Arc::make_mut(record).ports[0].host_ips = [bound].into());
@@ -437,7 +447,7 @@ mod tests {
             _ = errors.wait_for(Option::is_some) => {}
             _ = supervisor.sync() => {}
         }
-        let error = errors.borrow().clone().unwrap();
+        let error = errors.borrow().clone().unwrap().message;
         assert!(error.starts_with(&format!("cannot listen on port {https_port} ")), "{error}");
         supervisor.release().await.unwrap();
         assert_eq!(*errors.borrow(), None);
