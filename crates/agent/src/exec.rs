@@ -347,7 +347,7 @@ impl From<EngineError> for CallError {
             EngineError::Conflict(_) | EngineError::Busy(_) => 409,
             EngineError::Rejected(_) => 400,
             EngineError::Failed(_) => 500,
-            EngineError::Unreachable { .. } | EngineError::Timeout { .. } => 503,
+            EngineError::Unreachable { .. } | EngineError::OversizedProgress(_) | EngineError::Timeout { .. } => 503,
         };
         call_error(status, &error.to_string())
     }

@@ -2,20 +2,23 @@
 
 use std::time::Duration;
 
-/// The reason of an [`EngineError::Unreachable`] whose connection was closed because of an oversized progress line.
-pub(crate) const OVERSIZED_PROGRESS: &str = "a progress message of an image load or plugin pull exceeds 64 KiB";
-
 /// A failed engine call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// The connection to the engine failed.
-    #[error("{}", describe_unreachable(.endpoint, .reason))]
+    #[error("cannot reach the container engine at {endpoint}: {reason}; {}", remedy(.reason))]
     Unreachable {
         /// The engine's address.
         endpoint: String,
         /// The cause of the failure.
         reason: String,
     },
+    /// The connection was closed because of an oversized progress line. The value is the engine's address.
+    #[error(
+        "invalid response from the container engine at {0}: a progress message of an image load or plugin pull exceeds \
+         64 KiB"
+    )]
+    OversizedProgress(String),
     /// The engine did not respond in time.
     #[error("the container engine did not {call} within {after:?}")]
     Timeout {
@@ -47,23 +50,30 @@ impl EngineError {
     /// Returns whether the engine itself is unavailable. The call's outcome is then unknown, and it should be retried
     /// once the engine is back.
     pub fn is_unavailable(&self) -> bool {
-        matches!(self, EngineError::Unreachable { .. } | EngineError::Timeout { .. })
+        matches!(
+            self,
+            EngineError::Unreachable { .. } | EngineError::OversizedProgress(_) | EngineError::Timeout { .. }
+        )
     }
 }
 
-fn describe_unreachable(endpoint: &str, reason: &str) -> String {
-    if reason == OVERSIZED_PROGRESS {
-        format!("invalid response from the container engine at {endpoint}: {reason}")
-    } else {
-        format!("cannot reach the container engine at {endpoint}: {reason}; {}", remedy(reason))
-    }
-}
-
-/// Returns advice for an unreachable engine.
+/// Returns advice for an unreachable engine, based on the error text of the operating system.
 fn remedy(reason: &str) -> &'static str {
     if reason.contains("ermission denied") {
         "run as root, or as a member of the group that owns the socket"
     } else {
         "is the engine running?"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_progress_is_retried_like_a_lost_connection() {
+        let error = EngineError::OversizedProgress("e".into());
+        assert!(error.is_unavailable());
+        assert!(error.to_string().starts_with("invalid response from the container engine at e: "), "{error}");
     }
 }

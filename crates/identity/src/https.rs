@@ -34,9 +34,6 @@ const TRUST_STORE_PATHS: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// The message prefix for a failed TLS handshake.
-pub(crate) const NO_TLS: &str = "no TLS connection";
-
 /// A server's host and port.
 pub(crate) struct Target {
     pub(crate) host: String,
@@ -73,7 +70,7 @@ impl WebClient {
     pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
         let response = async {
             if request.uri().scheme_str() != Some("http") {
-                return send(&*self.net, self.tls.clone()?, request).await;
+                return send(&*self.net, self.tls.clone()?, request, "").await;
             }
             let target = Target::with_default_port(request.uri(), 80)?;
             let stream = connect_tcp(&*self.net, &target).await?;
@@ -99,14 +96,15 @@ async fn system_roots(env: &Env) -> Result<Bytes, String> {
 /// Sends a request to an `https://` URL and returns the full response.
 ///
 /// # Errors
-/// Returns a human-readable reason if there is no response.
+/// Returns a human-readable reason if there is no response. If the TLS handshake fails, it ends with `tls_hint`.
 pub async fn send(
     net: &dyn Net,
     tls: Arc<ClientConfig>,
     request: Request<Full<Bytes>>,
+    tls_hint: &str,
 ) -> Result<Response<Bytes>, String> {
     let target = Target::from_uri(request.uri())?;
-    let stream = connect(net, &target, tls).await?;
+    let stream = connect(net, &target, tls, tls_hint).await?;
     exchange(Box::new(stream), to_origin_form(request)?).await
 }
 
@@ -134,11 +132,12 @@ pub(crate) async fn connect(
     net: &dyn Net,
     to: &Target,
     tls: Arc<ClientConfig>,
+    tls_hint: &str,
 ) -> Result<TlsStream<BoxStream>, String> {
     let name =
         ServerName::try_from(to.host.clone()).map_err(|_| "invalid host name or IP address in the URL".to_owned())?;
     let stream = connect_tcp(net, to).await?;
-    TlsConnector::from(tls).connect(name, stream).await.map_err(|e| format!("{NO_TLS}: {e}"))
+    TlsConnector::from(tls).connect(name, stream).await.map_err(|e| format!("no TLS connection: {e}{tls_hint}"))
 }
 
 async fn connect_tcp(net: &dyn Net, to: &Target) -> Result<BoxStream, String> {

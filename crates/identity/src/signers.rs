@@ -174,7 +174,7 @@ impl CertificateSigner {
         let Ok(tls) = self.tls(root_pem) else { return false };
         let probe = |url: &&str| {
             let (target, tls) = (Target::parse(url), tls.clone());
-            async move { https::connect(&*self.seams.net, &target?, tls).await.map(drop) }
+            async move { https::connect(&*self.seams.net, &target?, tls, "").await.map(drop) }
         };
         let probes: FuturesUnordered<_> = urls.iter().map(probe).collect();
         // Stop at the first success, because another server may hang until the timeout.
@@ -186,15 +186,9 @@ impl CertificateSigner {
         let request = Request::post(url).header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes())));
         let request = request.map_err(|e| format!("invalid request: {e}"))?;
-        let response = https::send(&*self.seams.net, tls, request).await.map_err(|reason| {
-            match reason.starts_with(https::NO_TLS) {
-                true => format!(
-                    "{reason} (for issuer or signature errors: \
-                     the external CA's HTTPS certificate must be issued by the swarm's root CA)"
-                ),
-                false => reason,
-            }
-        })?;
+        let hint = " (for issuer or signature errors: \
+                    the external CA's HTTPS certificate must be issued by the swarm's root CA)";
+        let response = https::send(&*self.seams.net, tls, request, hint).await?;
         Ok((response.status().as_u16(), response.into_body()))
     }
 }

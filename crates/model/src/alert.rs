@@ -34,7 +34,8 @@ pub struct Alert {
     pub key: AlertKey,
     /// Whether the severity is critical instead of warning.
     pub is_critical: bool,
-    /// The description at the time when the alert fired, as one line of plain text.
+    /// The description at the time when the alert fired, as one line of plain text. Details and advice follow the first
+    /// semicolon, and a chat message about the resolved alert omits them.
     pub message: String,
     /// When the problem began.
     pub since: Timestamp,

@@ -187,6 +187,14 @@ mod tests {
         FakeInterfaces(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.5"), ("eth0", "fe80::1"), ("docker0", "172.17.0.1")]);
     const TWO: FakeInterfaces = FakeInterfaces(&[("eth0", "10.0.0.5"), ("eth1", "192.168.0.9")]);
 
+    /// Docker's CLI and that of every release recognize these errors by their text.
+    #[test]
+    fn errors_without_an_address_have_dockers_wording() {
+        let ambiguous = AddrError::Ambiguous(String::new()).to_string();
+        assert!(ambiguous.starts_with("could not choose an IP address to advertise"), "{ambiguous}");
+        assert_eq!(AddrError::NoAddress.to_string(), "could not find the system's IP address");
+    }
+
     #[test]
     fn parses_addresses_and_interfaces() {
         for (text, expected) in [

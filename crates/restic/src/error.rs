@@ -95,6 +95,8 @@ pub(crate) struct Error {
     pub(crate) cause: Cause,
     /// The relevant output of restic, or a description of the problem.
     pub(crate) detail: String,
+    /// Whether restic's output says that a file does not exist.
+    pub(crate) reports_missing_file: bool,
     /// Whether the message may attribute the failure to restic and the repository.
     is_from_restic: bool,
 }
@@ -138,12 +140,12 @@ impl Cause {
 
 impl Error {
     pub(crate) fn new(cause: Cause, detail: impl Into<String>) -> Error {
-        Error { cause, detail: detail.into(), is_from_restic: true }
+        Error { cause, detail: detail.into(), reports_missing_file: false, is_from_restic: true }
     }
 
     /// Returns an error that did not occur in restic.
     pub(crate) fn outside_restic(cause: Cause, detail: impl Into<String>) -> Error {
-        Error { cause, detail: detail.into(), is_from_restic: false }
+        Error { is_from_restic: false, ..Error::new(cause, detail) }
     }
 
     /// Returns the error for a failed system call on this node. The detail reads `failed to {action}: {error}`.

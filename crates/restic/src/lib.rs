@@ -157,8 +157,8 @@ impl Restic {
         result.await.map_err(|error| {
             // A restore takes no lock, so a concurrent prune can move data that the restore is about to read. The next
             // attempt finds the data in its new location.
-            let may_have_moved = ["no such file", "not exist"].iter().any(|phrase| error.detail.contains(phrase));
-            let is_retryable = error.cause == Cause::Damaged || error.cause == Cause::Other && may_have_moved;
+            let is_retryable =
+                error.cause == Cause::Damaged || error.cause == Cause::Other && error.reports_missing_file;
             let failure = error.into_failure(repository);
             VolumeFailure { retryable: failure.retryable || is_retryable, ..failure }
         })

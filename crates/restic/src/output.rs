@@ -58,7 +58,7 @@ impl Output {
         let message: Value = serde_json::from_str(line).unwrap_or_default();
         let text = message["message"].as_str().or(message["error"]["message"].as_str()).unwrap_or(line);
         let item = message["item"].as_str().unwrap_or_default();
-        let error = match message["during"].as_str() {
+        let mut error = match message["during"].as_str() {
             // Ignore errors from restic's scan, which only estimates the total size.
             Some("scan") => return,
             Some("archival") if self.has_vanished(&message["error"], item) => {
@@ -91,6 +91,7 @@ impl Output {
             }
             _ => Error::new(Cause::of_line(text, cache_dir), text),
         };
+        error.reports_missing_file = text.contains("no such file") || text.contains("not exist");
         self.has_missed_snapshots |= text.contains("could not load snapshots")
             || (text.contains("load snapshot") && error.cause == Cause::Unreachable);
         let replaces = |old: &Error| {
@@ -201,5 +202,14 @@ mod tests {
             assert_eq!(incomplete_backup(&[vanished[0], unreadable]), Err(Cause::Unreadable), "{unreadable}");
         }
         assert_eq!(incomplete_backup(&[]), Err(Cause::Other));
+    }
+
+    #[test]
+    fn missing_file_is_recognized_in_the_output() {
+        for (line, is_missing) in [("Fatal: open /r/index/1f: no such file or directory", true), ("Fatal: no", false)] {
+            let mut output = Output::default();
+            output.add_stderr(line, "/cache");
+            assert_eq!(output.error.unwrap().reports_missing_file, is_missing, "{line}");
+        }
     }
 }

@@ -181,10 +181,15 @@ impl Api {
 
     /// Replaces the "network not found" error when a service refers to a network that exists only in the local engine.
     /// The new error explains that services need a swarm-scoped network.
-    pub(crate) async fn explain_local_network<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
+    pub(crate) async fn explain_local_network<T>(
+        &self,
+        sent: &ServiceSpec,
+        result: Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let Err(failure) = result else { return result };
-        let named = failure.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
-        let Some(name) = named.filter(|_| failure.status == 404) else { return Err(failure) };
+        let mut requested = sent.task_template.networks.iter().chain(&sent.networks);
+        let missing = requested.find(|network| failure == Failure::not_found("network", &network.target));
+        let Some(name) = missing.map(|network| network.target.as_str()) else { return Err(failure) };
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
         let is_local =
             |n: &NetworkState| (n.name == name || n.id == name) && !n.labels.contains_key(SWARM_NETWORK_LABEL);

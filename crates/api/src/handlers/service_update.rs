@@ -59,7 +59,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             Ok(build(state, service, update, now)?)
         })
         .await;
-    api.explain_local_network(updated).await?;
+    api.explain_local_network(&sent, updated).await?;
     if let Some(warning) = autoscaling_warning {
         warnings.get_or_insert_default().push(warning);
     }

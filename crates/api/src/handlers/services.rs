@@ -137,7 +137,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
             Ok(change::service::create(state, id.clone(), spec, now)?)
         })
         .await;
-    api.explain_local_network(created).await?;
+    api.explain_local_network(&sent, created).await?;
     add_warnings(api, &id, &mut warnings)?;
     Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))
 }

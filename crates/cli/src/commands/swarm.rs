@@ -235,27 +235,31 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Docker's errors for a daemon that cannot determine its address. The API has no error codes, so these phrases are
+/// part of its protocol, and daemons of every release send them.
+const NO_ADDRESS: [&str; 2] = ["could not choose an IP address to advertise", "could not find the system's IP address"];
+/// Docker's error for a wrong join token. Like [`NO_ADDRESS`], it is part of the protocol.
+const WRONG_TOKEN: &str = "A valid join token is necessary to join this cluster";
+
 /// Adds a hint about `--advertise-addr` if the daemon cannot determine its address. As in Docker, the client adds the
 /// hint, because the daemon knows nothing about CLI flags.
 fn with_address_hint(error: ClientError) -> CliError {
-    let text = error.to_string();
-    let matches = ["could not choose an IP address to advertise", "could not find the system's IP address"]
-        .map(|w| text.contains(w));
-    match matches.contains(&true) {
-        true => CliError::text(format!("{text} - specify one with --advertise-addr")),
-        false => error.into(),
+    match &error {
+        ClientError::Daemon { message, .. } if NO_ADDRESS.into_iter().any(|phrase| message.contains(phrase)) => {
+            CliError::text(format!("{error} - specify one with --advertise-addr"))
+        }
+        _ => error.into(),
     }
 }
 
 /// Adds a hint to the error of a failed join. The daemon's message for a wrong token is copied from Docker and does not
 /// say what to do next.
 fn with_join_hint(error: ClientError) -> CliError {
-    let text = error.to_string();
-    if !text.contains(&ca::TokenRejection::Unknown.to_string()) {
+    if !matches!(&error, ClientError::Daemon { message, .. } if message.contains(WRONG_TOKEN)) {
         return with_address_hint(error);
     }
     CliError::text(format!(
-        "{text}\nThe token is missing, incorrect or no longer valid. On a manager, run \
+        "{error}\nThe token is missing, incorrect or no longer valid. On a manager, run \
          'swarmlite swarm join-token worker' (or 'manager'), then run the command that it prints on this node."
     ))
 }

@@ -42,6 +42,8 @@ const SHRINK_FACTOR: u64 = 4;
 const SHRINK_GRACE_DAYS: u64 = 14;
 
 type Outcome<T = ()> = Result<T, VolumeFailure>;
+/// The name of a node, and the error that it returned.
+type NodeFailure = (String, VolumeFailure);
 
 /// One attempt at an operation's current phase.
 pub(super) struct Attempt<'a> {
@@ -204,7 +206,7 @@ impl Attempt<'_> {
             let lease = self.executor.open_channel(source, target);
             let send = VolumeRequest::Send { volume: name.clone(), pass, channel: lease.channel.clone() };
             let receive = VolumeRequest::Receive { staging: self.staging(name)?, channel: lease.channel.clone() };
-            let response = both_ends(self.call(source, send), self.call(target, receive)).await?;
+            let response = both_ends(self.call_node(source, send), self.call_node(target, receive)).await?;
             let VolumeResponse::Transferred { bytes } = response else { return Err(unexpected_response()) };
             volume.transferred_bytes = volume.transferred_bytes.saturating_add(bytes);
         }
@@ -466,14 +468,16 @@ impl Attempt<'_> {
         }
     }
 
-    /// Sends a request with the operation's version, which lets the node reject outdated requests. Adds the node's name
-    /// to an error.
+    /// Sends a request, and adds the node's name to an error.
     async fn call(&self, node: &NodeId, request: VolumeRequest) -> Outcome<VolumeResponse> {
+        self.call_node(node, request).await.map_err(with_node_name)
+    }
+
+    /// Sends a request with the operation's version, which lets the node reject outdated requests.
+    async fn call_node(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, NodeFailure> {
         let fence = Some(OperationFence { operation: self.operation.id.clone(), version: self.operation.meta.version });
-        self.executor.call(node, VolumeCall { fence, request }).await.map_err(|error| VolumeFailure {
-            message: format!("node {}: {error}", node_name(self.snapshot, node)),
-            ..error
-        })
+        let response = self.executor.call(node, VolumeCall { fence, request }).await;
+        response.map_err(|error| (node_name(self.snapshot, node).to_owned(), error))
     }
 
     fn group(&self) -> Outcome<Group<'_>> {
@@ -504,30 +508,36 @@ impl Attempt<'_> {
 /// Runs both ends of a transfer and returns the receiver's response. When one end fails, its peer sees only a retryable
 /// connection error. If either end reports a permanent error, that error is the cause and is returned.
 async fn both_ends(
-    send: impl Future<Output = Outcome<VolumeResponse>>,
-    receive: impl Future<Output = Outcome<VolumeResponse>>,
+    send: impl Future<Output = Result<VolumeResponse, NodeFailure>>,
+    receive: impl Future<Output = Result<VolumeResponse, NodeFailure>>,
 ) -> Outcome<VolumeResponse> {
     let (error, other) = match select(pin!(send), pin!(receive)).await {
-        Either::Left((Ok(_), receive)) => return receive.await,
-        Either::Right((Ok(response), send)) => return send.await.map(|_| response),
-        Either::Left((Err(error), _)) | Either::Right((Err(error), _)) if !error.retryable => return Err(error),
+        Either::Left((Ok(_), receive)) => return receive.await.map_err(with_node_name),
+        Either::Right((Ok(response), send)) => return send.await.map(|_| response).map_err(with_node_name),
+        Either::Left((Err(error), _)) | Either::Right((Err(error), _)) if !error.1.retryable => {
+            return Err(with_node_name(error));
+        }
         Either::Left((Err(error), receive)) => (error, timeout(PEER_ERROR_TIMEOUT, receive).await),
         Either::Right((Err(error), send)) => (error, timeout(PEER_ERROR_TIMEOUT, send).await),
     };
     Err(match other {
-        Ok(Err(other)) if other.retryable => VolumeFailure::transient(join_errors(&error.message, &other.message)),
-        Ok(Err(other)) => other,
-        _ => error,
+        Ok(Err(other)) if other.1.retryable => VolumeFailure::transient(join_errors(&error, &other)),
+        Ok(Err(other)) => with_node_name(other),
+        _ => with_node_name(error),
     })
 }
 
-/// Joins two errors of the form `node NAME: CAUSE`. A cause that they share appears once.
-fn join_errors(first: &str, second: &str) -> String {
-    match (first.split_once(": "), second.split_once(": ")) {
-        (Some((node, cause)), Some((_, other_cause))) if cause == other_cause => format!("{node} and {second}"),
-        (Some((_, cause)), _) if second.ends_with(cause) => first.to_owned(),
-        (_, Some((_, cause))) if first.ends_with(cause) => second.to_owned(),
-        _ => format!("{first}; {second}"),
+fn with_node_name((node, error): NodeFailure) -> VolumeFailure {
+    VolumeFailure { message: format!("node {node}: {error}"), ..error }
+}
+
+/// Describes the errors of two nodes. A cause that they share appears once.
+fn join_errors((node, error): &NodeFailure, (peer, peer_error): &NodeFailure) -> String {
+    match (peer_error.message.ends_with(&error.message), error.message.ends_with(&peer_error.message)) {
+        (true, true) => format!("node {node} and node {peer}: {error}"),
+        (true, false) => format!("node {node}: {error}"),
+        (false, true) => format!("node {peer}: {peer_error}"),
+        (false, false) => format!("node {node}: {error}; node {peer}: {peer_error}"),
     }
 }
 
@@ -548,4 +558,19 @@ fn incomplete(missing: &str) -> VolumeFailure {
     VolumeFailure::permanent(format!(
         "internal error: the volume operation has no {missing}; start the operation again"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_cause_of_two_nodes_appears_once() {
+        let failure = |node: &str, cause: &str| (node.to_owned(), VolumeFailure::transient(cause));
+        let joined = |first: &str, second: &str| join_errors(&failure("a", first), &failure("b", second));
+        assert_eq!(joined("lost", "lost"), "node a and node b: lost");
+        assert_eq!(joined("lost", "cannot read: lost"), "node a: lost");
+        assert_eq!(joined("cannot write: lost", "lost"), "node b: lost");
+        assert_eq!(joined("lost", "busy"), "node a: lost; node b: busy");
+    }
 }

@@ -5,7 +5,6 @@
 
 use super::{DockerEngine, Endpoint};
 use crate::EngineError;
-use crate::error::OVERSIZED_PROGRESS;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::stream::{self, StreamExt as _};
@@ -92,6 +91,10 @@ impl DockerEngine {
             Ok(ProgressOutcome::Failed(EngineError::Rejected(reason))) => Err(self.status_error(400, reason)),
             Ok(ProgressOutcome::Failed(error)) => Err(error),
             Ok(ProgressOutcome::Disconnected(reason)) => Err(self.unreachable(reason)),
+            Ok(ProgressOutcome::Oversized) => {
+                *self.client.lock() = None;
+                Err(EngineError::OversizedProgress(self.endpoint.to_string()))
+            }
             Ok(ProgressOutcome::Stalled) => Err(EngineError::Timeout { call, after: stall }),
             Err(_) => Err(EngineError::Timeout { call, after: total }),
         }
@@ -262,6 +265,7 @@ enum ProgressOutcome {
     Done,
     Failed(EngineError),
     Disconnected(String),
+    Oversized,
     Stalled,
 }
 
@@ -302,7 +306,7 @@ async fn read_progress(
                 line.drain(..=end);
             }
             if line.len() > MAX_LINE_BYTES {
-                return ProgressOutcome::Disconnected(OVERSIZED_PROGRESS.into());
+                return ProgressOutcome::Oversized;
             }
         }
     });

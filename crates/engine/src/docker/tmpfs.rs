@@ -96,8 +96,7 @@ impl TmpfsFiles {
         let dir = self.space(space);
         let _guard = MOUNT_LOCK.lock();
         ensure_dir(&self.base, 0o755).and_then(|()| ensure_dir(&dir, 0o700)).map_err(|error| {
-            let is_file = matches!(&error, EngineError::Rejected(reason) if reason.ends_with("is not a directory"));
-            let advice = if is_file {
+            let advice = if matches!(error, EngineError::Rejected(_)) {
                 "move it away, or "
             } else if rustix::process::geteuid().is_root() {
                 ""
@@ -172,6 +171,7 @@ fn is_in_memory(path: &Path) -> Result<bool, EngineError> {
 }
 
 /// Ensures that `path` is a directory and not a symlink to one.
+/// Fails with [`EngineError::Rejected`] only if another kind of file is in the way.
 fn ensure_dir(path: &Path, mode: u32) -> Result<(), EngineError> {
     match fs::DirBuilder::new().recursive(false).mode(mode).create(path) {
         // Override the umask, which could remove permissions that containers need.

@@ -37,7 +37,11 @@ pub(super) async fn run(args: &[&str], stdout: Stdio) -> io::Result<String> {
     let failed = |reason: &str| io::Error::other(format!("`docker {}` failed: {reason}", args.join(" ")));
     let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await.map_err(|_| failed("timed out"))??;
     if !output.status.success() {
-        return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let error = failed(stderr.trim());
+        // The output of `docker save` goes to a temporary file.
+        let is_write_error = args.first() == Some(&"save") && stderr.contains("/dev/stdout");
+        return Err(if is_write_error { super::spool::cannot_write(error) } else { error });
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -7,7 +7,7 @@
 use super::docker::{self, PrivateTag};
 use super::loopback_registry::{LoopbackRegistry, REPOSITORY};
 use super::platform;
-use super::spool::{Spool, SpooledBlob, cannot_write, temporary_file};
+use super::spool::{Spool, SpooledBlob, temporary_file};
 use crate::client::{ClientError, decode};
 use crate::commands::service::resolve::familiar_name;
 use crate::context::Context;
@@ -166,8 +166,7 @@ async fn export_with_save(name: &str, source: &str, platform: &str, known: &Know
     // `--platform` fails if Docker is older than version 28 or the image lacks that platform. Then retry without it.
     if docker::run(&["save", "--platform", platform, source], archive.try_clone()?.into()).await.is_err() {
         archive = temporary_file()?;
-        let saved = docker::run(&["save", source], archive.try_clone()?.into()).await;
-        saved.map_err(|error| if error.to_string().contains("/dev/stdout") { cannot_write(error) } else { error })?;
+        docker::run(&["save", source], archive.try_clone()?.into()).await?;
     }
     let (name, known) = (name.to_owned(), known.clone());
     // Compress on a separate thread. This can take minutes, and the main thread must keep the connection to the swarm
