@@ -5,12 +5,14 @@
 //!
 //! Commands and their input and output are never logged.
 
+use crate::calls::{self, AgentRequest, HostFactsRequest};
 use crate::requests::{RequestContext, RequestLimiter};
 use crate::{AgentContext, names, volumes};
-use engine::{ContainerState, EngineError, ExecIo, ExecStart, ExecState, NewExec, TerminalSize};
+use engine::{ContainerState, EngineError, ExecIo, ExecStart, ExecState};
 use futures::{StreamExt as _, TryStreamExt as _};
-use model::{NodeTls, ProbeRequest, VolumeFailure, VolumeMessage, persisted};
+use model::{HostFacts, NodeTls, ProbeReport, ProbeRequest, VolumeCall, VolumeFailure, VolumeMessage, persisted};
 use parking_lot::Mutex;
+use proxy::{AccessLogPage, AccessLogQuery};
 use rpc::proto::exec as proto;
 use rpc::proto::exec::agent_message::Body;
 use rpc::proto::exec::call::What;
@@ -81,7 +83,8 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
         }
     };
     let done = if let Some(What::Volume(request)) = &call.what {
-        serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await
+        serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await;
+        Ok(())
     } else if over_limit {
         let reason = format!("the target node is busy with {MAX_CALLS} exec or other requests; try again later");
         Err(call_error(503, &reason))
@@ -109,14 +112,10 @@ async fn serve_volume_call(
     over_limit: bool,
     from_manager: &mut Streaming<proto::ManagerMessage>,
     messages: &MessageSender,
-) -> Result<(), CallError> {
-    let encode =
-        |message: &VolumeMessage| rmp_serde::to_vec_named(message).map_err(|e| call_error(500, &e.to_string()));
+) {
     // Drop a progress message if the buffer is full. The next progress message supersedes it anyway.
     let report = |progress| {
-        if let Ok(encoded) = encode(&VolumeMessage::Progress(progress)) {
-            let _ = messages.try_send(message(Body::VolumeProgress(encoded)));
-        }
+        let _ = messages.try_send(message(Body::VolumeProgress(calls::to_bytes(&VolumeMessage::Progress(progress)))));
     };
     let result = if over_limit {
         Err(volumes::too_many_calls())
@@ -124,13 +123,12 @@ async fn serve_volume_call(
         let disconnected = async { while let Ok(Some(_)) = from_manager.message().await {} };
         tokio::select! {
             biased;
-            () = disconnected => return Ok(()),
+            () = disconnected => return,
             () = root_ca_changed(&node.context) => Err(VolumeFailure::transient("the swarm's root CA was rotated")),
             result = volumes::serve(node, request, report) => result,
         }
     };
-    let _disconnected = messages.send(message(Body::VolumeResult(encode(&VolumeMessage::Result(result))?))).await;
-    Ok(())
+    let _disconnected = messages.send(message(VolumeCall::encode_response(&VolumeMessage::Result(result)))).await;
 }
 
 /// Resolves when this node gets a certificate from a different root CA.
@@ -171,20 +169,21 @@ async fn execute(
                 container = container.name,
                 "running an exec command in the container at a manager's request"
             );
-            Body::Created(engine.exec_create(&container.id, &new_exec(request)).await?)
+            Body::Created(engine.exec_create(&container.id, &calls::create_from_proto(request)).await?)
         }
-        Some(What::Look(request)) => Body::State(state_to_proto(own_exec(node, &request.exec_id).await?)),
+        Some(What::Look(request)) => Body::State(calls::state_to_proto(own_exec(node, &request.exec_id).await?)),
         Some(What::Resize(request)) => {
             own_exec(node, &request.exec_id).await?;
-            engine.exec_resize(&request.exec_id, size(request.size).unwrap_or_default()).await?;
+            engine.exec_resize(&request.exec_id, request.size.map(calls::size_from_proto).unwrap_or_default()).await?;
             Body::Resized(proto::Resized {})
         }
-        Some(What::Probe(request)) => Body::Probed(probe(node, &request).await?),
-        Some(What::DescribeHost(_)) => Body::HostFacts(host_facts(node).await?),
-        Some(What::AccessLog(query)) => Body::AccessLogPage(read_access_log(node, &query).await?),
+        Some(What::Probe(bytes)) => respond("request", &bytes, |request| probe(node, request)).await?,
+        Some(What::DescribeHost(bytes)) => respond("request", &bytes, |_: HostFactsRequest| host_facts(node)).await?,
+        Some(What::AccessLog(bytes)) => respond("query", &bytes, |query| read_access_log(node, query)).await?,
         Some(What::Start(request)) => {
             own_exec(node, &request.exec_id).await?;
-            let start = ExecStart { detach: request.detach, tty: request.tty, size: size(request.size) };
+            let size = request.size.map(calls::size_from_proto);
+            let start = ExecStart { detach: request.detach, tty: request.tty, size };
             let io = engine.exec_start(&request.exec_id, start).await?;
             let _disconnected = messages.send(message(Body::Started(proto::Started {}))).await;
             if let Some(io) = io {
@@ -198,45 +197,38 @@ async fn execute(
     Ok(())
 }
 
+/// Decodes a request, passes it to `handler` and encodes the response. An error message calls the request `noun`.
+async fn respond<R, F>(noun: &str, encoded: &[u8], handler: impl FnOnce(R) -> F) -> Result<Body, CallError>
+where
+    R: AgentRequest,
+    F: Future<Output = Result<R::Response, CallError>>,
+{
+    let advice = "check that it runs the managers' release";
+    let request: R = persisted::decode(encoded)
+        .map_err(|error| call_error(400, &format!("the node cannot decode the {noun}: {error}; {advice}")))?;
+    Ok(R::encode_response(&handler(request).await?))
+}
+
 /// Probes the connectivity to other nodes.
-async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
-    let probe_request: ProbeRequest = persisted::decode(request).map_err(|error| {
-        call_error(
-            400,
-            &format!("the node cannot decode the request: {error}; check that it runs the managers' release"),
-        )
-    })?;
-    if probe_request.peers.len() > ProbeRequest::PEERS_MAX {
+async fn probe(node: &RequestContext, request: ProbeRequest) -> Result<ProbeReport, CallError> {
+    if request.peers.len() > ProbeRequest::PEERS_MAX {
         return Err(call_error(400, &format!("internal error: asked to probe over {} nodes", ProbeRequest::PEERS_MAX)));
     }
-    let found = node
-        .context
-        .connector
-        .probe(probe_request)
-        .await
-        .ok_or_else(|| call_error(501, "internal error: the node cannot run network checks"))?;
-    rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
+    let report = node.context.connector.probe(request).await;
+    report.ok_or_else(|| call_error(501, "internal error: the node cannot run network checks"))
 }
 
 /// Collects the facts about this node's host.
-async fn host_facts(node: &RequestContext) -> Result<Vec<u8>, CallError> {
+async fn host_facts(node: &RequestContext) -> Result<HostFacts, CallError> {
     let facts = node.context.connector.host_facts().await;
-    let facts = facts.ok_or_else(|| call_error(501, "internal error: the node cannot describe its host"))?;
-    rmp_serde::to_vec_named(&facts).map_err(|error| call_error(500, &error.to_string()))
+    facts.ok_or_else(|| call_error(501, "internal error: the node cannot describe its host"))
 }
 
 /// Reads one page of the proxy's access log.
-async fn read_access_log(node: &RequestContext, query: &[u8]) -> Result<Vec<u8>, CallError> {
-    let query = persisted::decode(query).map_err(|error| {
-        call_error(400, &format!("the node cannot decode the query: {error}; check that it runs the managers' release"))
-    })?;
+async fn read_access_log(node: &RequestContext, query: AccessLogQuery) -> Result<AccessLogPage, CallError> {
     let reader = node.context.networks.node.access_log.get();
     let reader = reader.ok_or_else(|| call_error(501, "the node's embedded engine cannot run the HTTP proxy"))?;
-    let page = reader
-        .read(query)
-        .await
-        .map_err(|e| call_error(503, &format!("the node's HTTP proxy does not respond: {e}")))?;
-    rmp_serde::to_vec_named(&page).map_err(|error| call_error(500, &error.to_string()))
+    reader.read(query).await.map_err(|e| call_error(503, &format!("the node's HTTP proxy does not respond: {e}")))
 }
 
 /// Inspects a container, provided that it belongs to one of this node's tasks.
@@ -350,47 +342,5 @@ impl From<EngineError> for CallError {
             EngineError::Unreachable { .. } | EngineError::OversizedProgress(_) | EngineError::Timeout { .. } => 503,
         };
         call_error(status, &error.to_string())
-    }
-}
-
-fn size(size: Option<proto::Size>) -> Option<TerminalSize> {
-    let number = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
-    size.map(|s| TerminalSize { height: number(s.height), width: number(s.width) })
-}
-
-fn new_exec(request: proto::Create) -> NewExec {
-    NewExec {
-        command: request.command,
-        env: request.env,
-        dir: request.dir,
-        user: request.user,
-        tty: request.tty,
-        attach_stdin: request.attach_stdin,
-        attach_stdout: request.attach_stdout,
-        attach_stderr: request.attach_stderr,
-        privileged: request.privileged,
-        detach_keys: request.detach_keys,
-        size: size(request.size),
-    }
-}
-
-fn state_to_proto(state: ExecState) -> proto::State {
-    let config = state.config;
-    proto::State {
-        container_id: state.container,
-        running: state.running,
-        exit_code: state.exit_code,
-        pid: state.pid,
-        made: Some(proto::Create {
-            command: config.command,
-            user: config.user,
-            tty: config.tty,
-            attach_stdin: config.attach_stdin,
-            attach_stdout: config.attach_stdout,
-            attach_stderr: config.attach_stderr,
-            privileged: config.privileged,
-            detach_keys: config.detach_keys,
-            ..proto::Create::default()
-        }),
     }
 }

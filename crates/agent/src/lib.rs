@@ -31,6 +31,7 @@ mod assignment_set;
 mod attach;
 mod attachable;
 mod call_log;
+pub mod calls;
 mod connector;
 mod disk;
 mod exec;

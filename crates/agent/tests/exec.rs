@@ -11,6 +11,7 @@ use rpc::proto::exec::{Create, InputEnd, Inspect, Look, ManagerMessage, Resize, 
 use rpc::proto::logs::{LogOptions, Subscription, subscription_message};
 use std::sync::Arc;
 use std::time::Duration;
+use swarmlite_agent::calls::{AgentRequest as _, HostFactsRequest};
 use swarmlite_agent::{NODE_LABEL, TASK_LABEL};
 
 fn create(container: &str, args: &[&str]) -> What {
@@ -57,6 +58,18 @@ async fn running() -> (Fixture, String) {
     fixture.until_state(1, TaskState::Running).await;
     let container = fixture.manager().status(&task_id(1)).container.expect("the task has a container").id;
     (fixture, container)
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_reaches_its_handler_only_if_it_decodes() {
+    let (fixture, _) = running().await;
+    let unsupported = first_response(&fixture, HostFactsRequest {}.encode()).await;
+    assert_eq!(failure_of(&unsupported), (501, "internal error: the node cannot describe its host"));
+    for (malformed, noun) in [(What::Probe(vec![0xc1]), "request"), (What::AccessLog(vec![0xc1]), "query")] {
+        let response = first_response(&fixture, malformed).await;
+        let (status, message) = failure_of(&response);
+        assert!(status == 400 && message.starts_with(&format!("the node cannot decode the {noun}: ")), "{message}");
+    }
 }
 
 // Promise: exec-anywhere

@@ -5,8 +5,7 @@
 //! arrives at a different manager is forwarded to the agent's manager first.
 //!
 //! A [`RelayProtocol`] defines the messages: task logs (`logs`) or exec calls (`exec`). To add a simple request with
-//! one response, reuse the exec protocol: add variants to `Call` and `AgentMessage` in `proto/exec.proto`. The relay
-//! does not interpret them.
+//! one response, reuse the exec protocol: see `agent/src/calls.rs`. The relay does not interpret the request.
 
 mod exec;
 mod logs;

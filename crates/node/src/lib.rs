@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod addr;
+mod agent_calls;
 mod context;
 pub mod daemon;
 mod image_rpc;
@@ -22,7 +23,6 @@ mod recovery;
 mod storage;
 #[cfg(test)]
 mod testing;
-mod volume_calls;
 
 pub use addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
 pub use context::{InjectedBugs, NodeConfig, NodeContext, ReservingLogOpener, SledLogOpener};

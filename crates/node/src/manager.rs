@@ -3,7 +3,6 @@
 pub(crate) mod accept_removed;
 pub(crate) mod cluster_service;
 pub(crate) mod compaction;
-pub(crate) mod exec;
 pub(crate) mod threads;
 mod usage;
 

@@ -2,7 +2,6 @@
 //! state.
 
 use crate::recovery::backup_file::{BackupKey, BackupSource};
-use crate::volume_calls;
 use async_trait::async_trait;
 use control::volume_operations::{ChannelLease, VolumeExecutor};
 use dispatcher::{ExecCalls, Relay};
@@ -50,7 +49,7 @@ impl ManagerExecutor {
 #[async_trait]
 impl VolumeExecutor for ManagerExecutor {
     async fn call(&self, node: &NodeId, call: VolumeCall) -> Result<VolumeResponse, VolumeFailure> {
-        volume_calls::call(&self.calls, node, &call).await
+        crate::agent_calls::call_volume(&self.calls, node, &call).await
     }
 
     fn open_channel(&self, sender: &NodeId, receiver: &NodeId) -> ChannelLease {

@@ -1,5 +1,6 @@
 //! The node's implementation of the API's [`Swarm`] trait.
 
+use crate::agent_calls;
 use crate::keys::gossip_keys;
 use crate::manager::Manager;
 use crate::member::join::certificate_error;
@@ -184,17 +185,17 @@ impl Swarm for Node {
 
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         let manager = self.relay_manager()?;
-        crate::manager::exec::call_agent(&manager, request).await
+        agent_calls::call_container(&manager.calls, request).await
     }
 
     async fn access_log(&self, node: NodeId, query: proxy::AccessLogQuery) -> Result<proxy::AccessLogPage, ExecError> {
         let manager = self.relay_manager()?;
-        crate::manager::exec::access_log(&manager, &node, &query).await
+        agent_calls::call(&manager.calls, &node, &query).await
     }
 
     async fn probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         let manager = self.relay_manager()?;
-        crate::manager::exec::probe(&manager, &node, &request).await
+        agent_calls::call(&manager.calls, &node, &request).await
     }
 
     async fn host_facts(&self, node: NodeId) -> Result<model::HostFacts, ExecError> {
@@ -206,7 +207,7 @@ impl Swarm for Node {
             return Ok(facts.await);
         }
         let manager = self.relay_manager()?;
-        crate::manager::exec::host_facts(&manager, &node).await
+        agent_calls::call(&manager.calls, &node, &agent::calls::HostFactsRequest {}).await
     }
 
     fn load(&self) -> Option<control::load::SharedLoad> {
@@ -225,7 +226,7 @@ impl Swarm for Node {
 
     async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
         let manager = self.relay_manager().map_err(|error| VolumeFailure::transient(error.message))?;
-        crate::volume_calls::call(&manager.calls, node, &VolumeCall { fence: None, request }).await
+        agent_calls::call_volume(&manager.calls, node, &VolumeCall { fence: None, request }).await
     }
 }
 
