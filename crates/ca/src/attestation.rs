@@ -12,6 +12,7 @@ use rustls_pki_types::CertificateDer;
 use seams::Rand;
 use std::fmt;
 use subtle::ConstantTimeEq as _;
+use text::hex;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
@@ -69,10 +70,6 @@ fn compute_mac(key: &AttestationKey, message: &[u8]) -> [u8; MAC_BYTES] {
     let mut code = [0; MAC_BYTES];
     code.copy_from_slice(&tag.as_ref()[..MAC_BYTES]);
     code
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 /// Parses an attestation name into its index and MAC.

@@ -138,8 +138,7 @@ impl Store {
                 "cannot locate context {name:?}: set HOME or DOCKER_CONFIG to find Docker's contexts"
             ))
         })?;
-        let hash: Vec<String> = Sha256::digest(name).iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(root.join("contexts").join(kind).join(hash.concat()))
+        Ok(root.join("contexts").join(kind).join(text::hex(&Sha256::digest(name))))
     }
 
     async fn read(&self, path: &Path) -> Result<Option<Value>, CliError> {

@@ -103,12 +103,10 @@ impl Tls {
         Ok(Tls(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Performs the TLS handshake and verifies the server against `name`, a hostname or IP address. Fails with
-    /// [`io::ErrorKind::InvalidInput`] if `name` is neither.
+    /// Performs the TLS handshake and verifies the server against `name`, a hostname or IP address.
     pub(crate) async fn connect(&self, name: &str, stream: BoxStream) -> io::Result<BoxStream> {
-        let name = ServerName::try_from(name.to_owned()).map_err(|_| {
-            io::Error::new(io::ErrorKind::InvalidInput, format!("`{name}` is neither a host name nor an IP address"))
-        })?;
+        let name = ServerName::try_from(name.to_owned())
+            .map_err(|_| io::Error::other(format!("`{name}` is neither a host name nor an IP address")))?;
         Ok(Box::new(self.0.connect(name, stream).await?))
     }
 }

@@ -137,7 +137,7 @@ impl FromStr for GoDuration {
 
     fn from_str(text: &str) -> Result<GoDuration, InvalidDuration> {
         let invalid = || InvalidDuration::Invalid(text.chars().take(64).collect());
-        let (negative, mut rest) = match text.as_bytes().first() {
+        let (negative, rest) = match text.as_bytes().first() {
             Some(b'-') => (true, &text[1..]),
             Some(b'+') => (false, &text[1..]),
             _ => (false, text),
@@ -149,11 +149,7 @@ impl FromStr for GoDuration {
             return Err(invalid());
         }
         let mut total: i128 = 0;
-        while !rest.is_empty() {
-            let number = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(rest.len());
-            let (digits, tail) = rest.split_at(number);
-            let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-            let (unit, tail) = tail.split_at(unit_len);
+        for (digits, unit) in text::duration_terms(rest) {
             let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
             if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
                 return Err(invalid());
@@ -170,7 +166,6 @@ impl FromStr for GoDuration {
             if total > i128::from(i64::MAX) + i128::from(negative) {
                 return Err(invalid());
             }
-            rest = tail;
         }
         let signed = if negative { -total } else { total };
         i64::try_from(signed).map(GoDuration).map_err(|_| invalid())

@@ -83,7 +83,7 @@ pub fn digest_of(data: &[u8]) -> Digest {
 }
 
 fn format_digest(digest: ring::digest::Digest) -> Digest {
-    let hex: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = text::hex(digest.as_ref());
     format!("sha256:{hex}").parse().expect("a SHA-256 digest has 64 digits")
 }
 

@@ -143,6 +143,9 @@ impl TaskSpec {
 
     /// Like [`TaskSpec::is_equivalent_to`], but ignores the registry credentials.
     pub fn is_equivalent_ignoring_auth(&self, other: &TaskSpec) -> bool {
+        if self.registry_auth() == other.registry_auth() {
+            return self.is_equivalent_to(other);
+        }
         let mut spec = self.clone();
         spec.set_registry_auth(other.registry_auth().cloned());
         spec.is_equivalent_to(other)

@@ -37,5 +37,5 @@ pub(crate) fn unkeyed_id(address: SocketAddr) -> String {
 }
 
 fn to_id(digest: &[u8]) -> String {
-    digest.iter().take(ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    text::hex(&digest[..ID_BYTES])
 }

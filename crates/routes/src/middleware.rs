@@ -494,25 +494,7 @@ fn parse_number<T: FromStr>(value: &str) -> Result<T, Problem> {
 
 /// Parses a Go duration such as `1m30s`, or a number of seconds.
 fn parse_duration(text: &str) -> Option<Duration> {
-    if let Ok(seconds) = text.parse() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let is_number = |character: char| character.is_ascii_digit() || character == '.';
-    let (mut rest, mut all) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let (number, more) = rest.split_at(rest.find(|character| !is_number(character))?);
-        let (unit, more) = more.split_at(more.find(is_number).unwrap_or(more.len()));
-        let seconds = match unit {
-            "ms" => 0.001,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        (rest, all) = (more, all.checked_add(part)?);
-    }
-    (!text.is_empty()).then_some(all)
+    text.parse().ok().map(Duration::from_secs).or_else(|| text::parse_duration(text))
 }
 
 #[cfg(test)]

@@ -1,11 +1,15 @@
-//! Decoding of text files.
+//! Text formats that several crates share: the encodings of text files, hexadecimal digits and durations.
 //!
 //! **Owns** the conversion of a file's bytes to a string. It accepts UTF-8 and UTF-16, with or without a byte-order
-//! mark.
+//! mark. It also owns the syntax of Go's durations.
 //!
-//! **Must never** interpret the text.
+//! **Must never** know what the text is used for.
 
 #![forbid(unsafe_code)]
+
+mod duration;
+
+pub use duration::{duration_terms, parse_duration};
 
 /// An error for a file that is not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,6 +19,11 @@ pub struct DecodeError {
     pub line: usize,
     /// The problem and how to fix it.
     pub reason: String,
+}
+
+/// Encodes each byte as two lowercase hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Decodes a UTF-8 or UTF-16 file and strips its byte-order mark.
@@ -71,6 +80,11 @@ fn error_after(valid: &str, reason: String) -> DecodeError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hex_is_lowercase_and_padded() {
+        assert_eq!(hex(&[0, 0x0a, 0xff]), "000aff");
+    }
 
     // Promise: cli-env-file
     #[test]

@@ -4,6 +4,7 @@ use control::acme_credentials::Route53Config;
 use http::{Method, Request, Uri, request};
 use ring::{digest, hmac};
 use std::time::Duration;
+use text::hex;
 
 /// The region with which requests to global services are signed.
 const REGION: &str = "us-east-1";
@@ -47,8 +48,4 @@ pub(super) fn signed_request(
 
 fn sha256(text: &str) -> String {
     hex(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

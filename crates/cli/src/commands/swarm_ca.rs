@@ -8,6 +8,7 @@ use docker_api::{GoDuration, Node, Swarm, SwarmSpec, TlsInfo};
 use sha2::{Digest as _, Sha256};
 use std::path::PathBuf;
 use std::time::Duration;
+use text::hex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How many pending nodes the progress output lists by name.
@@ -161,10 +162,6 @@ fn name_of(node: &Node) -> String {
         "ready" => name.clone(),
         other => format!("{name} ({other}: bring it back or remove it)"),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 /// Formats the progress lines. On a terminal, they overwrite the previous ones.

@@ -273,14 +273,5 @@ fn parse_retention(text: &str) -> Option<BackupRetention> {
 
 /// Parses a positive duration in Go's format, such as `90s`, `1.5h` or `1h30m`.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut rest, mut total) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let (_, seconds) = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0)].into_iter().find(|u| u.0 == unit)?;
-        total = total.checked_add(Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?)?;
-        rest = tail;
-    }
-    (!total.is_zero()).then_some(total)
+    text::parse_duration(text).filter(|duration| !duration.is_zero())
 }

@@ -184,9 +184,7 @@ impl Execs for EmbeddedEngine {
     }
 
     async fn exec_create(&self, container: &str, exec: &NewExec) -> Result<String, EngineError> {
-        let mut id = [0; 32];
-        self.inner.rand.fill(&mut id);
-        let id: String = id.iter().map(|b| format!("{b:02x}")).collect();
+        let id = self.new_id();
         self.call(EngineCall::Exec, LATENCY, |s, now| {
             let found = s.containers.get(container, now).ok_or_else(|| no_such_container(container))?;
             if found.phase != ContainerPhase::Running {

@@ -188,7 +188,7 @@ impl EmbeddedEngine {
     fn new_id(&self) -> String {
         let mut id = [0; 32];
         self.inner.rand.fill(&mut id);
-        id.iter().map(|b| format!("{b:02x}")).collect()
+        text::hex(&id)
     }
 
     /// Simulates one call: waits for its latency, applies any injected fault, and runs `work`. A fault may also discard

@@ -42,6 +42,13 @@ const ZONE: &str = "trusted";
 const FIREWALLD_ZONES: [&str; 3] =
     ["org.fedoraproject.FirewallD1", "/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone"];
 
+/// An operation on the assignment of Swarmlite's interfaces to the zone.
+enum ZoneCall {
+    Query,
+    Add,
+    Remove,
+}
+
 /// Reads the state of Swarmlite's firewall rules.
 pub(super) async fn read_state() -> FirewallState {
     let found = rules().await.ok().flatten().map_or(FirewallState::Untouched, |rules| classify(&rules));
@@ -61,20 +68,24 @@ pub(super) async fn is_closed_by_legacy_rules() -> bool {
 async fn is_in_zone() -> Option<bool> {
     let exists = Namespace::at(super::HOST_NAMESPACE).has_table(Family::Inet, FIREWALLD_TABLE).await;
     exists.is_ok_and(|exists| exists).then_some(())?;
-    Some(call_firewalld("query").await == Ok(true))
+    Some(call_firewalld(ZoneCall::Query).await == Ok(true))
 }
 
 /// Queries, adds or removes the assignment of Swarmlite's interfaces to the zone. A query returns whether it exists.
 ///
 /// This prefers systemd's D-Bus client, because `firewall-cmd` takes seconds to start on a small server.
-async fn call_firewalld(verb: &str) -> Result<bool, String> {
-    let (links, method) = (format!("{CONTAINER_LINKS}+"), format!("{verb}Interface"));
-    let call =
-        [&["--auto-start=no", "call"][..], &FIREWALLD_ZONES[..], &[method.as_str(), "ss", ZONE, links.as_str()][..]]
-            .concat();
-    let answer = match run("busctl", &call, "").await {
+async fn call_firewalld(call: ZoneCall) -> Result<bool, String> {
+    let (method, option) = match call {
+        ZoneCall::Query => ("queryInterface", "--query-interface"),
+        ZoneCall::Add => ("addInterface", "--add-interface"),
+        ZoneCall::Remove => ("removeInterface", "--remove-interface"),
+    };
+    let links = format!("{CONTAINER_LINKS}+");
+    let arguments =
+        [&["--auto-start=no", "call"][..], &FIREWALLD_ZONES[..], &[method, "ss", ZONE, links.as_str()][..]].concat();
+    let answer = match run("busctl", &arguments, "").await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            run("firewall-cmd", &["--zone", ZONE, &format!("--{verb}-interface"), &links], "").await.map(|_| true)
+            run("firewall-cmd", &["--zone", ZONE, option, &links], "").await.map(|_| true)
         }
         output => output.map(|output| output.stdout.trim_ascii() == b"b true"),
     };
@@ -82,12 +93,12 @@ async fn call_firewalld(verb: &str) -> Result<bool, String> {
 }
 
 async fn set_zone(desired: FirewallState) {
-    let verb = match (desired, is_in_zone().await) {
-        (FirewallState::Open, Some(false)) => "add",
-        (FirewallState::Untouched, Some(true)) => "remove",
+    let call = match (desired, is_in_zone().await) {
+        (FirewallState::Open, Some(false)) => ZoneCall::Add,
+        (FirewallState::Untouched, Some(true)) => ZoneCall::Remove,
         _ => return,
     };
-    if let Err(error) = call_firewalld(verb).await {
+    if let Err(error) = call_firewalld(call).await {
         tracing::warn!("failed to update the firewalld zone, so firewalld may block published ports: {error}");
     }
 }

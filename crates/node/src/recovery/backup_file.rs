@@ -150,7 +150,7 @@ impl Backup {
 
     /// Encodes and encrypts a state as a backup file.
     pub(crate) fn encrypt(mut header: BackupHeader, state: &Snapshot, key: &Key, rand: &dyn seams::Rand) -> Bytes {
-        header.key_check = hex(&key.seal(rand, KEY_CHECK, &[]));
+        header.key_check = text::hex(&key.seal(rand, KEY_CHECK, &[]));
         let header = serde_json::to_vec(&header).expect("a header is plain data, which always encodes");
         let mut file = BytesMut::with_capacity(header.len() + 64);
         file.put_slice(MAGIC);
@@ -229,10 +229,6 @@ impl BackupHeader {
 
 fn damaged(reason: impl std::fmt::Display) -> BackupError {
     BackupError::Damaged(reason.to_string())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 fn unhex(text: &str) -> Option<Vec<u8>> {

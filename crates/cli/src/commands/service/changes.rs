@@ -9,6 +9,8 @@ use crate::opts::{self, PortSelector, Ports, key, to_map};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
 use std::collections::{BTreeMap, BTreeSet};
 
+const ALLOW_FROM_LABEL: &str = "swarmlite.publish.allow-from";
+
 /// Adds each new entry to the list, replacing an existing entry with the same key.
 fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     for new in add {
@@ -17,6 +19,20 @@ fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
             None => list.push(new),
         }
     }
+}
+
+/// Applies `--label`.
+pub(super) fn labels(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+    removals.remove_each(flags, "label-rm", |named| spec.labels.remove(key(named)).is_some());
+    let pairs = flags.many::<(String, String)>("label");
+    // The last value of a key wins, which for this label would leave the ports of the other values open.
+    if pairs.iter().filter(|(name, _)| name == ALLOW_FROM_LABEL).count() > 1 {
+        return Err(CliError::text(format!(
+            "label {ALLOW_FROM_LABEL} is given more than once: list all entries in one value, separated by commas"
+        )));
+    }
+    spec.labels.extend(pairs);
+    Ok(())
 }
 
 /// Applies `--env`. Setting a variable again replaces its value without changing its position in the list.

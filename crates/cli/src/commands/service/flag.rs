@@ -9,8 +9,6 @@ use clap::{Arg, ArgAction};
 use docker_api::ServiceSpec;
 use std::collections::BTreeMap;
 
-const ALLOW_FROM_LABEL: &str = "swarmlite.publish.allow-from";
-
 /// Applies a flag to a spec. Called only if the flag or its `--…-rm` counterpart was given.
 type ApplyFn = dyn Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), CliError>;
 
@@ -52,14 +50,7 @@ pub(super) fn map(name: &'static str, field: fn(&mut ServiceSpec) -> &mut BTreeM
     Flag::new(name, "list", opts::label).list().on_apply(move |flags, removals, spec| {
         let map = field(spec);
         removals.remove_each(flags, &format!("{name}-rm"), |named| map.remove(opts::key(named)).is_some());
-        let pairs = flags.many::<(String, String)>(name);
-        // The last value of a key wins, which for this label would leave the ports of the other values open.
-        if pairs.iter().filter(|(key, _)| key == ALLOW_FROM_LABEL).count() > 1 {
-            return Err(CliError::text(format!(
-                "label {ALLOW_FROM_LABEL} is given more than once: list all entries in one value, separated by commas"
-            )));
-        }
-        map.extend(pairs);
+        map.extend(flags.many::<(String, String)>(name));
         Ok(())
     })
 }

@@ -49,7 +49,11 @@ fn common_flags() -> Vec<Flag> {
             .help("Do not query the registry to resolve image digest and supported platforms"),
         Flag::switch("with-registry-auth").help("Send registry authentication details to swarm agents"),
         // Replicas and placement.
-        map("label", |s| &mut s.labels).short('l').help("Service label, as KEY=VALUE"),
+        Flag::new("label", "list", opts::label)
+            .list()
+            .on_apply(changes::labels)
+            .short('l')
+            .help("Service label, as KEY=VALUE"),
         Flag::new("replicas", "uint", opts::uint).help("Number of tasks"),
         Flag::new("max-concurrent", "uint", opts::uint)
             .help("Number of job tasks to run concurrently (default equal to --replicas)"),

@@ -223,6 +223,7 @@ fn repeated_source_restriction_is_rejected() {
     let [first, second] = ["swarmlite.publish.allow-from=83=10.0.0.1", "swarmlite.publish.allow-from=84=10.0.0.1"];
     let error = updated(&base_spec(), &["--label-add", first, "--label-add", second]).unwrap_err();
     assert!(error.starts_with("label swarmlite.publish.allow-from is given more than once"), "{error}");
+    assert!(updated(&base_spec(), &["--container-label-add", first, "--container-label-add", second]).is_ok());
 }
 
 #[test]
