@@ -14,7 +14,6 @@ mod http_client;
 mod order;
 mod renewal_info;
 mod retry_after;
-pub mod traefik;
 
 pub use dns::message::DnsResponse;
 pub use retry_after::parse as parse_retry_after;

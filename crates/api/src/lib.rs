@@ -1,8 +1,7 @@
 //! The Docker Engine HTTP API of one node.
 //!
-//! This crate contains the routes, the conversion between Docker's JSON and the model, the proxy to the local engine
-//! (including upgraded connections), events and logs. A route is an entry in [`routes::TABLE`] and the handler that it
-//! names.
+//! This crate contains the routes, the proxy to the local engine (including upgraded connections), events and logs. A
+//! route is an entry in [`routes::TABLE`] and the handler that it names.
 //!
 //! The crate must never make decisions about the swarm. A handler reads a snapshot, calls [`control::change`] to turn
 //! the request into a transaction, proposes the transaction, and reports the outcome. The crate knows nothing of Raft,
@@ -12,26 +11,24 @@
 
 #![forbid(unsafe_code)]
 
-mod convert;
 mod engine_proxy;
 mod extensions;
 mod handlers;
-pub mod import;
 pub mod routes;
 mod state;
 mod swarm;
 mod transport;
-pub mod validate;
 
 pub use control::change::cluster::NewRoot;
+pub use convert::secrets::certificate_scope;
+pub use convert::{ManagerView, RaftView, Reachability};
 pub use engine_proxy::proxy::{EngineDial, UnixEngine};
 pub use extensions::stack_deploy::{ApiConnector, StackDeployer, install_stack_deployer};
-pub use handlers::secrets::certificate_scope;
 pub use swarm::exec::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 pub use swarm::networks::NetworkView;
 pub use swarm::{
-    GossipView, InitOptions, JoinOptions, LocalState, LocalView, LogError, LogLine, LogRequest, ManagerView,
-    NotManager, RaftView, Reachability, Swarm, SwarmError, TlsInfo,
+    GossipView, InitOptions, JoinOptions, LocalState, LocalView, LogError, LogLine, LogRequest, NotManager, Swarm,
+    SwarmError, TlsInfo,
 };
 pub use transport::caller::{AccessLevel, Caller};
 pub use transport::response_counts::ResponseCounts;

@@ -8,7 +8,7 @@ use crate::extensions::pushed_images;
 use crate::extensions::stats;
 use crate::extensions::volumes::{operations, records};
 use crate::extensions::{access_log, route_list};
-use crate::extensions::{alerts, stack_deploy};
+use crate::extensions::{alerts, bulk, stack_deploy};
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
 use crate::transport::caller::AccessLevel::{self, Admin, Viewer};
@@ -163,11 +163,11 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/doctor", Admin, |api, _, _| Box::pin(crate::extensions::doctor::examine(api))),
     // A simulation changes nothing, but is as expensive as a change. It therefore requires an administrator.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
-    write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
+    write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(bulk::validate(api, r))),
     write("POST", "/swarmlite/stacks/{id}/deploy", Admin, |api, r, id| Box::pin(stack_deploy::deploy(api, r, id))),
     read("GET", "/swarmlite/alerts", Viewer, |api, r, _| Box::pin(alerts::list(api, r))),
     write("POST", "/swarmlite/alerts/test", Admin, |api, r, _| Box::pin(alerts::test(api, r))),
-    write("POST", "/swarmlite/import", Admin, |api, r, _| Box::pin(crate::import::import(api, r))),
+    write("POST", "/swarmlite/import", Admin, |api, r, _| Box::pin(bulk::import(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     write("POST", "/swarmlite/backup/upload", Admin, |api, _, _| Box::pin(operations::start_state_backup(api))),
     read("GET", "/swarmlite/routes", Viewer, |api, r, _| Box::pin(route_list::list(api, r))),

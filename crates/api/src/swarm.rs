@@ -5,8 +5,8 @@ pub(crate) mod networks;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use control::RaftGroup;
 use control::change::cluster::NewRoot;
+use convert::RaftView;
 use docker_api::{Failure, errors};
 use exec::{ExecError, ExecRequest, ExecResponse};
 use futures::stream::BoxStream;
@@ -187,38 +187,6 @@ pub enum NotManager {
     DiskFull,
 }
 
-/// One manager's view of the Raft group.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RaftView {
-    /// The leader; `None` when there is none, or none is known.
-    pub leader: Option<NodeId>,
-    /// Every member of the group, by node id.
-    pub managers: BTreeMap<NodeId, ManagerView>,
-}
-
-/// One manager in the Raft group.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ManagerView {
-    /// `host:port` at which other managers reach it.
-    pub addr: String,
-    /// Whether the manager counts toward the quorum. False while it catches up.
-    pub voter: bool,
-    /// Whether the manager is reachable.
-    pub reachability: Reachability,
-}
-
-/// Whether a manager can be reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Reachability {
-    /// Not known.
-    #[default]
-    Unknown,
-    /// The manager responds.
-    Reachable,
-    /// The manager does not respond.
-    Unreachable,
-}
-
 /// This node's gossip status.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -396,21 +364,6 @@ impl LocalState {
             LocalState::Worker => "active/worker",
             LocalState::Manager => "active/manager",
             other => other.as_str(),
-        }
-    }
-}
-
-// === impl RaftView ===
-
-impl RaftView {
-    /// Returns all voters and the subset of reachable voters. A voter with unknown reachability counts as reachable,
-    /// because only a failed contact marks it unreachable.
-    pub fn group(&self) -> RaftGroup {
-        let voters = || self.managers.iter().filter(|(_, m)| m.voter);
-        let reachable = voters().filter(|(_, m)| m.reachability != Reachability::Unreachable);
-        RaftGroup {
-            voters: voters().map(|(id, _)| id.clone()).collect(),
-            reachable: reachable.map(|(id, _)| id.clone()).collect(),
         }
     }
 }

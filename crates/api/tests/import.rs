@@ -46,7 +46,7 @@ async fn invalid_import_changes_nothing() {
 fn rehearsal_rejects_what_a_swarm_would() {
     let new = |pool: &str| {
         let init = json!({"DefaultAddrPool": [pool], "SubnetSize": 24, "DataPathPort": 4789});
-        swarmlite_api::import::Rehearsal::new(serde_json::from_value(init).unwrap(), std::time::Duration::ZERO)
+        convert::import::Rehearsal::new(serde_json::from_value(init).unwrap(), std::time::Duration::ZERO)
     };
     assert!(new("fd00::/16").is_err());
     let rehearsal = new("10.20.0.0/24").unwrap();

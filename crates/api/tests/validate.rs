@@ -62,7 +62,7 @@ async fn skipped_canaries_allow_a_change_of_ports() {
 #[test]
 fn offline_validation_rejects_only_what_every_swarm_would() {
     let errors = |changes: Value| {
-        swarmlite_api::validate::offline(serde_json::from_value(changes).unwrap(), std::time::Duration::ZERO)
+        convert::validate::offline(serde_json::from_value(changes).unwrap(), std::time::Duration::ZERO)
     };
     let network = |name: &str, subnet: &str| json!({"Name": name, "IPAM": {"Config": [{"Subnet": subnet}]}});
     let mut web = with_host_port("web", "ingress");

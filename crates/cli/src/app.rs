@@ -1,6 +1,8 @@
 //! The command tree, and dispatch from a parsed command line to its command.
 
 use crate::client::{Client, Host};
+#[cfg(feature = "daemon")]
+use crate::commands::restore;
 use crate::commands::{
     alert, backup, completion, config, dashboard, doctor, events, image, info, migrate, network, node, route, secret,
     service, simulate, stack, swarm, system, version, volume, why,
@@ -10,7 +12,9 @@ use crate::error::CliError;
 use crate::ssh::dial_stdio;
 use crate::target::TargetArgs;
 use crate::tls::{Tls, TlsArgs, TlsFiles};
-use crate::{daemon, dev, help, opts, usage};
+#[cfg(feature = "daemon")]
+use crate::{daemon, dev};
+use crate::{help, opts, usage};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use seams::Tasks;
 use std::ffi::OsString;
@@ -39,6 +43,7 @@ struct GlobalArgs {
     target: TargetArgs,
     /// Print debug messages
     #[arg(short = 'D', long = "debug")]
+    #[cfg_attr(not(feature = "daemon"), allow(dead_code))] // Only the daemon has debug messages.
     debug: bool,
     #[command(flatten)]
     tls: TlsArgs,
@@ -47,15 +52,19 @@ struct GlobalArgs {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Run the Swarmlite daemon (one per node)
+    #[cfg(feature = "daemon")]
     Daemon(Box<daemon::DaemonArgs>),
     /// Run this node's data path for swarm networks (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
+    #[cfg(feature = "daemon")]
     DataPath(Box<daemon::DataPathArgs>),
     /// Run the HTTP reverse proxy for services with routes (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
+    #[cfg(feature = "daemon")]
     Proxy(Box<daemon::ProxyArgs>),
     /// Stop this host's tasks, each within its stop grace period (started by swarmlite-shutdown.service)
     #[command(hide = true)]
+    #[cfg(feature = "daemon")]
     StopTasks(Box<daemon::DaemonArgs>),
     /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
     #[command(hide = true)]
@@ -120,17 +129,27 @@ enum Command {
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Restore a lost swarm from a backup onto a new manager
-    Restore(backup::RestoreArgs),
+    #[cfg(feature = "daemon")]
+    Restore(restore::RestoreArgs),
     /// Show system information and events
     #[command(subcommand)]
     System(system::SystemCommand),
     /// Run a local cluster on this host for development and testing
+    #[cfg(feature = "daemon")]
     Dev(dev::DevArgs),
     /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
     /// Write the man pages to a directory
     #[command(hide = true)]
     Man(completion::ManArgs),
+    /// Not available in this build, which is only a client
+    #[cfg(not(feature = "daemon"))]
+    #[command(name = "daemon", aliases = ["data-path", "proxy", "stop-tasks", "dev", "restore"])]
+    #[command(hide = true, disable_help_flag = true)]
+    NeedsDaemon {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        _args: Vec<OsString>,
+    },
 }
 
 /// How long background tasks, such as closing connections, may keep running after a command ends.
@@ -179,16 +198,26 @@ fn environment(name: &str) -> Option<String> {
 }
 
 /// Fails if the command acts on the local host, but a remote target is selected. The node's own processes and `dev`
-/// ignore a target that is set in the environment.
+/// ignore a target that is set in the environment. A client build rejects the commands that it lacks.
 fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), CliError> {
     let flags = &cli.global.target;
     match &cli.command {
+        #[cfg(feature = "daemon")]
         Command::Daemon(_) => flags.require_local("daemon"),
+        #[cfg(feature = "daemon")]
         Command::DataPath(_) => flags.require_local("data-path"),
+        #[cfg(feature = "daemon")]
         Command::Proxy(_) => flags.require_local("proxy"),
+        #[cfg(feature = "daemon")]
         Command::StopTasks(_) => flags.require_local("stop-tasks"),
+        #[cfg(feature = "daemon")]
         Command::Dev(_) => flags.require_local("dev"),
+        #[cfg(feature = "daemon")]
         Command::Restore(_) => flags.clone().or_env(env).require_local("restore"),
+        #[cfg(not(feature = "daemon"))]
+        Command::NeedsDaemon { .. } => Err(CliError::text(
+            "this build of swarmlite is only a client: run this command on a Linux host with the full build",
+        )),
         Command::Migrate(args) if args.is_export() => flags.clone().or_env(env).require_local("migrate export"),
         _ => Ok(()),
     }
@@ -199,9 +228,13 @@ fn run(cli: Cli) -> ExitCode {
         eprintln!("{error}");
         return ExitCode::from(error.code());
     }
+    #[cfg(feature = "daemon")]
     if let Command::Proxy(args) = cli.command {
         return daemon::run_proxy(*args, cli.global.debug);
     }
+    #[cfg(not(feature = "daemon"))]
+    let is_server = false;
+    #[cfg(feature = "daemon")]
     let is_server = matches!(cli.command, Command::Daemon(_) | Command::DataPath(_));
     let mut builder = if is_server {
         tokio::runtime::Builder::new_multi_thread()
@@ -232,9 +265,13 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let target = global.target.clone().or_env(environment);
     // Commands that need no daemon run first, so that an invalid SWARMLITE_HOST does not affect them.
     match command {
+        #[cfg(feature = "daemon")]
         Command::Daemon(args) => return Ok(daemon::run(*args, global.debug).await),
+        #[cfg(feature = "daemon")]
         Command::DataPath(args) => return Ok(daemon::run_data_path(*args, global.debug).await),
+        #[cfg(feature = "daemon")]
         Command::StopTasks(args) => return Ok(daemon::stop_tasks(*args, global.debug).await),
+        #[cfg(feature = "daemon")]
         Command::Dev(args) => return dev::command(args).await,
         Command::Completion(args) => return completion::complete(&args).map(|()| ExitCode::SUCCESS),
         Command::Man(args) => return completion::man(&args).map(|()| ExitCode::SUCCESS),
@@ -267,6 +304,7 @@ fn node_command(command: &Command) -> Option<&'static str> {
         Command::Join(_) | Command::Swarm(SwarmCommand::Join(_)) => Some("join"),
         Command::Leave(_) | Command::Swarm(SwarmCommand::Leave(_)) => Some("leave"),
         Command::Swarm(SwarmCommand::Unlock(_)) => Some("swarm unlock"),
+        #[cfg(feature = "daemon")]
         Command::Restore(_) => Some("restore"),
         _ => None,
     }
@@ -298,16 +336,17 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Dashboard(args) => dashboard::run(ctx, args).await,
         Command::Events(args) => events::run(ctx, args).await,
         Command::Backup(command) => backup::run(ctx, command).await,
-        Command::Restore(args) => backup::restore(ctx, args).await,
+        #[cfg(feature = "daemon")]
+        Command::Restore(args) => restore::run(ctx, args).await,
         Command::System(system::SystemCommand::Info(args)) => info::run(ctx, args).await,
         Command::System(system::SystemCommand::Events(args)) => events::run(ctx, args).await,
-        Command::Daemon(_)
-        | Command::DataPath(_)
-        | Command::StopTasks(_)
-        | Command::Proxy(_)
-        | Command::Dev(_)
-        | Command::Completion(_)
-        | Command::Man(_) => Ok(()),
+        #[cfg(feature = "daemon")]
+        Command::Daemon(_) | Command::DataPath(_) | Command::StopTasks(_) | Command::Proxy(_) | Command::Dev(_) => {
+            Ok(())
+        }
+        #[cfg(not(feature = "daemon"))]
+        Command::NeedsDaemon { .. } => Ok(()),
+        Command::Completion(_) | Command::Man(_) => Ok(()),
     }
 }
 

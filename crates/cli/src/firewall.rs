@@ -2,7 +2,7 @@
 //!
 //! The commands only add rules. They never enable, disable or reload a firewall, and they are safe to repeat.
 
-use node::Protocol;
+use model::Protocol;
 use std::fmt;
 use std::net::IpAddr;
 

@@ -30,7 +30,7 @@ fn grouped_template(root: &Command) -> String {
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         template.push_str(&format!("\n{header}{heading}:{header:#}\n"));
-        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)).filter(|c| !c.is_hide_set()) {
             template.push_str(&format!("  {literal}{:width$}{literal:#}  {}\n", command.get_name(), about(command)));
         }
     }

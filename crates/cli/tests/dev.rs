@@ -77,7 +77,7 @@ impl DevCluster {
     /// Runs a command against the first manager.
     fn swarmlite(&self, args: &[&str]) -> CommandOutput {
         let socket = self.dir.0.join("manager1/swarmlite.sock");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
+        let mut command = Command::new(crate::support::binary(args));
         command.arg("-H").arg(format!("unix://{}", socket.display())).args(args);
         let output = command.output().expect("failed to run swarmlite");
         (text(&output.stdout), text(&output.stderr), output.status.code())

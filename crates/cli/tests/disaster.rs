@@ -18,7 +18,7 @@ struct TestCluster {
 
 impl TestCluster {
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
+        let mut command = Command::new(crate::support::binary(args));
         command
             .args(args)
             .current_dir(&self.dir)

@@ -15,7 +15,6 @@ mod error;
 mod exec;
 mod files;
 mod images;
-pub mod logins;
 mod networks;
 mod plugins;
 pub mod staging;

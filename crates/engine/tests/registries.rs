@@ -5,7 +5,7 @@
 
 use crate::mock_engine::{MockResponse, mock_engine};
 use std::time::Duration;
-use swarmlite_engine::{DockerEngine, DockerOptions, Engine as _, logins};
+use swarmlite_engine::{DockerEngine, DockerOptions, Engine as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;

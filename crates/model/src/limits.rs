@@ -183,3 +183,5 @@ const _: () = assert!(TRANSACTION_BYTES_MAX < RPC_MESSAGE_BYTES_MAX);
 
 /// The default UDP port for gossip.
 pub const GOSSIP_PORT: u16 = 7946;
+/// The default UDP port of the data path.
+pub const DATA_PATH_PORT: u16 = 4789;

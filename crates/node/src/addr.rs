@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The default control port, the same as Docker's.
 pub const CONTROL_PORT: u16 = 2377;
+/// The default data path port, the same as Docker's.
+pub use model::limits::DATA_PATH_PORT;
 /// The default gossip port, the same as Docker's.
 pub use model::limits::GOSSIP_PORT;
-/// The default data path port, the same as Docker's.
-pub const DATA_PATH_PORT: u16 = 4789;
 
 /// The maximum length of a host name (RFC 1035, section 2.3.4).
 const MAX_HOST_NAME_BYTES: usize = 253;

@@ -226,7 +226,7 @@ async fn open_engine(
         EngineChoice::Docker { host, run_dir, .. } => {
             let prefer_offline_images = std::env::var("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE").is_ok_and(|v| v == "1");
             let (engine_host, run_dir, generic) = (host.clone(), run_dir.clone(), config.generic.clone());
-            let docker_config = engine::logins::config_path();
+            let docker_config = logins::config_path();
             let options = DockerOptions { host: engine_host, prefer_offline_images, run_dir, generic, docker_config };
             (Arc::new(DockerEngine::new(&options)?), Some(engine_dial(host)))
         }

@@ -37,7 +37,7 @@ pub use daemon::{DaemonConfig, EngineChoice};
 pub use manager::threads::ManagerThreads;
 pub use manager::{ManagerError, RaftLogOpener};
 pub use member::{Member, MemberError};
-pub use model::{GenericResource, InvalidGenericResource, Protocol, encrypted_port};
+pub use model::{GenericResource, InvalidGenericResource};
 pub use node::observe::ManagerWatch;
 pub use node::{Node, OpenError};
 pub use recovery::backup;

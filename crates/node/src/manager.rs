@@ -13,7 +13,7 @@ use crate::manager::accept_removed::AcceptRemovedNodes;
 use crate::manager::cluster_service::{ClusterService, report_locally};
 use crate::manager::threads::ManagerThreads;
 use crate::manager::usage::{UsageParts, UsageService};
-use crate::recovery::backup_file::BackupSource;
+use crate::recovery::backup_source::BackupSource;
 use crate::storage::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::storage::state::Layout;
 use crate::storage::store_machine::{StoreBugs, StoreMachine};

@@ -8,11 +8,36 @@ const TEST_ONLY: [&str; 3] = ["injected-bugs", "testing", "unsealed"];
 /// The sample of packages to check. For each, `cargo test -p` must reuse the dependencies of a workspace build instead
 /// of recompiling them with other features.
 const SAMPLED_PACKAGES: [&str; 4] = ["swarmlite-control", "swarmlite-api", "swarmlite-proxy", "swarmlite"];
+/// Packages that the client, which is `swarmlite` without its default features, must not depend on.
+const DAEMON_ONLY: [&str; 14] = [
+    "swarmlite-acme",
+    "swarmlite-agent",
+    "swarmlite-api",
+    "swarmlite-engine",
+    "swarmlite-network",
+    "swarmlite-node",
+    "swarmlite-proxy",
+    "swarmlite-raft",
+    "swarmlite-rpc",
+    "bollard",
+    "openraft",
+    "rtnetlink",
+    "sled",
+    "tonic",
+];
 
-/// Returns one line for each test-only feature in a release build, and for each dependency that is compiled twice.
+/// Returns one line for each test-only feature in a release build, for each package of the daemon in the client, and
+/// for each dependency that is compiled twice.
 pub(crate) fn violations() -> Vec<String> {
     let check = || -> Result<Vec<String>, String> {
         let mut found = test_only_features(&tree(&["--package", "swarmlite", "--edges", "normal"])?);
+        found.extend(daemon_packages(&tree(&[
+            "--package",
+            "swarmlite",
+            "--edges",
+            "normal",
+            "--no-default-features",
+        ])?));
         let workspace = tree(&["--workspace"])?;
         for package in SAMPLED_PACKAGES {
             found.extend(rebuilt_dependencies(package, &tree(&["--package", package])?, &workspace));
@@ -40,6 +65,17 @@ fn rebuilt_dependencies(package: &str, listing: &str, workspace: &str) -> Vec<St
     builds(listing).difference(&builds(workspace)).map(describe).collect()
 }
 
+fn daemon_packages(listing: &str) -> Vec<String> {
+    let is_listed = |package: &&str| listing.lines().any(|line| line.split(' ').next() == Some(*package));
+    let describe = |package: &str| {
+        format!(
+            "the client depends on {package}, which only the feature `daemon` may enable; see \
+             `cargo tree -p swarmlite --no-default-features --edges normal --invert {package}`"
+        )
+    };
+    DAEMON_ONLY.into_iter().filter(is_listed).map(describe).collect()
+}
+
 fn test_only_features(listing: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (package, features) in listing.lines().filter_map(|line| line.split_once('\t')) {
@@ -65,6 +101,13 @@ mod tests {
         let expected =
             "swarmlite-model: release builds enable the feature `injected-bugs`; enable it only in dev-dependencies";
         assert_eq!(test_only_features(listing), [expected]);
+    }
+
+    #[test]
+    fn daemon_package_in_the_client_is_reported_once() {
+        let found = daemon_packages("swarmlite-docker-api v0.1.0 (/a)\t\nsled v0.34.7\t\nsled v0.34.7\t (*)\n");
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].starts_with("the client depends on sled,"), "{found:?}");
     }
 
     #[test]

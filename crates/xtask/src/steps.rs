@@ -78,6 +78,7 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("clients", "Traefik, Portainer, the examples and the manual", Foreground, 21, |c| {
         end_to_end(c, "conformance", CLIENT_TESTS)
     }),
+    step("client", "the CLI's tests with a build that has no daemon", Foreground, 45, client),
     step("chaos-slow", "faults under traffic and during key rotations", Foreground, 15, |c| {
         end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
     }),
@@ -187,6 +188,27 @@ fn unit(context: Context) -> StepResult {
     let mut env = vec![("DOCKER_HOST", context.resources.docker_host()?)];
     env.extend(seed.as_deref().map(|seed| ("PROPTEST_RNG_SEED", seed)));
     Ok(unit::run(context.resources.full_build()?, &env, context.timeout))
+}
+
+/// Builds the client, and reruns the CLI's integration tests with it. Their daemons are still those of the full build.
+fn client(context: Context) -> StepResult {
+    let built = context.resources.full_build()?;
+    let tests = built.iter().find(|test| test.target() == "integration" && test.package_dir.ends_with("cli"));
+    let tests = tests.ok_or_else(|| Outcome::failed("the CLI's integration tests were not built".into()))?;
+    // The client has its own target directory, because it would replace the binary that the other steps run.
+    let target = run::target().join("client");
+    let mut build = run::cargo(&["build", "--package", "swarmlite", "--no-default-features", "--target-dir"]);
+    let build = context.logging_to("client-build").check(build.arg(&target));
+    if build.failed > 0 {
+        return Err(build);
+    }
+    let client = target.join("debug/swarmlite");
+    if !run::output(Command::new(&client).args(["dev", "--help"])).is_err_and(|error| error.contains("only a client")) {
+        return Err(Outcome::failed("the client does not reject `swarmlite dev`".into()));
+    }
+    let mut command = tests.command();
+    command.env("SWARMLITE_TEST_CLIENT", client).env("DOCKER_HOST", context.resources.docker_host()?);
+    Ok(context.tests(&mut command))
 }
 
 fn power_cut(context: Context) -> StepResult {

@@ -4,7 +4,7 @@ use super::{InputRunner, Target, ensure, texts};
 
 pub(super) const TARGET: Target = Target {
     name: "acme",
-    about: "DNS responses and Traefik's acme.json: acme::DnsResponse, acme::traefik::read",
+    about: "DNS responses and Traefik's acme.json: acme::DnsResponse, convert::traefik::read",
     corpus,
     dictionary: &[b"\xc0\x0c", b"\0\x02", b"\0\x06", b"\0\x1c", b"\0\x29", b"\"Certificates\"", b"null", b"[]", b"{}"],
     bytes_max: 4096,
@@ -29,7 +29,7 @@ fn start() -> InputRunner {
             let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
             ensure(is_plain, || format!("the name {name:?} needs escaping"))?;
         }
-        for error in acme::traefik::read(input).into_iter().flatten().filter_map(Result::err) {
+        for error in convert::traefik::read(input).into_iter().flatten().filter_map(Result::err) {
             ensure(error.starts_with("invalid entry for "), || error.clone())?;
         }
         Ok(())

@@ -6,7 +6,7 @@
 use crate::engine_proxy::proxy::rewrite_json;
 use crate::transport::reply::{Reply, full};
 use crate::transport::request::Request;
-use crate::{Api, convert};
+use crate::Api;
 use bytes::Bytes;
 use docker_api::{Failure, ServiceSpec};
 use engine::NetworkState;

@@ -36,7 +36,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
     let Some((node, container)) = find_remote_container(api, target).await? else { return local };
     if request.query.is_on("size") {
         let node = match api.store() {
-            Ok(store) => crate::convert::node_with_hostname(&store.local(), &node, "").hostname,
+            Ok(store) => convert::node_with_hostname(&store.local(), &node, "").hostname,
             Err(_) => node.to_string(),
         };
         return Err(Failure::bad_request(format_args!(

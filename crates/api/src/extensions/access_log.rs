@@ -2,12 +2,12 @@
 //! *pass* reads and sends the new entries of every node. A request with `follow` repeats the pass until the client
 //! disconnects.
 
+use crate::Api;
 use crate::handlers::logs::tail;
-use crate::state::lookup;
 use crate::transport::reply::{Reply, lines};
 use crate::transport::request::{Request, unix_ns};
-use crate::{Api, convert};
 use bytes::Bytes;
+use convert::lookup;
 use docker_api::{AccessLogMessage, AccessLogRecord, Failure};
 use futures::future::{BoxFuture, join_all};
 use model::{Node, NodeId, NodeState, Timestamp};

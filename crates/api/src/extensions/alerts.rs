@@ -1,12 +1,12 @@
 //! `/swarmlite/alerts`: the list of alerts, and the test of the webhook and the heartbeat URL.
 
 use crate::Api;
-use crate::convert::time;
-use crate::handlers::secrets::certificate_scope;
-use crate::state::rejection::no_cluster;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use control::alerts::{self, AlertInputs, AlertSettings, AlertStatus, severity};
+use convert::rejection::no_cluster;
+use convert::secrets::certificate_scope;
+use convert::time;
 use docker_api::{AlertList, AlertSummary, Failure, WebhookStatus};
 use model::AlertState;
 use store::Snapshot;

@@ -1,12 +1,13 @@
 //! The endpoints that report on a canary deployment and promote it. A canary deployment runs a few tasks (the canaries)
 //! with a service's new spec. Promotion rolls that spec out to all tasks.
 
+use crate::Api;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::canary::{self, AnalysisResult, CanaryStatus};
 use control::load::Load;
 use control::promotion;
+use convert::lookup;
 use docker_api::{CanaryReport, Failure, ReleaseStats};
 use model::{RequestCounts, Service, ServiceSpec, Timestamp};
 

@@ -1,10 +1,11 @@
 //! Diagnosis endpoints. `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why` explain why tasks have
 //! not reached their desired state, and `GET /swarmlite/services/{id}/way` traces the network path to another service.
 
+use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::why;
+use convert::lookup;
 use docker_api::{DiagnosedService, Diagnosis, Failure};
 
 /// `GET /swarmlite/services/{id}/why`

@@ -2,11 +2,11 @@
 
 use super::network_check;
 use crate::Api;
-use crate::handlers::secrets::certificate_scope;
 use crate::transport::reply::{Reply, json};
 use control::alerts::AlertInputs;
 use control::doctor::{self, Evidence, Finding, MissingRules, NoFacts};
 use control::why::connectivity;
+use convert::secrets::certificate_scope;
 use docker_api::{DoctorFinding, DoctorHost, DoctorReport, Failure, FirewallChange, FirewallRule};
 use futures::future::join_all;
 use model::{HostFacts, NodeId, Protocol, Timestamp};

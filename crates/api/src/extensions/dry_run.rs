@@ -1,11 +1,12 @@
 //! Dry runs: `?plan=1` on a route that changes state. The usual handler runs, but its transactions are recorded instead
 //! of proposed to Raft. The response predicts their effect. Nothing is changed.
 
+use crate::Api;
 use crate::extensions::volumes::plan;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::{Request, WriteFn};
-use crate::{Api, convert, state::store_access};
 use control::dry_run::{DryRunOptions, simulate};
+use convert::rejection::propose_failure;
 use docker_api::Failure;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl ChangeRecorder {
             return Ok(());
         }
         // Reject a transaction that is too large for the Raft log, as the real request would.
-        change.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
+        change.encode().map_err(|too_large| propose_failure(too_large.into()))?;
         self.changes.lock().push(change);
         Ok(())
     }
@@ -71,7 +72,7 @@ pub(crate) async fn respond_with(
     let now = api.now();
     let state = before.clone();
     let found = api.compute(move || simulate(&state, &changes, now, &options)).await?;
-    let found = found.map_err(|conflict| store_access::propose_failure(conflict.into()))?;
+    let found = found.map_err(|conflict| propose_failure(conflict.into()))?;
     let moves = plan::measure_all(api, &before, &found.volume_moves).await;
     Ok(json(&convert::dry_run_report(found, moves)))
 }

@@ -1,12 +1,13 @@
 //! `/swarmlite/logins`: credentials for using the dashboard without a certificate. A login's secret is returned once,
 //! at creation. The swarm stores only a digest of the secret.
 
+use crate::Api;
 use crate::extensions::tokens::{change_cluster, issue, ttl};
-use crate::state::rejection::no_cluster;
 use crate::transport::reply::{Reply, json, json_with};
 use crate::transport::request::Request;
-use crate::{Api, state::lookup};
 use control::change::login::{self, NewLogin};
+use convert::lookup;
+use convert::rejection::no_cluster;
 use docker_api::{Failure, GoTime, LoginCreateRequest, LoginCreateResponse, LoginSummary};
 use http::StatusCode;
 use model::{Cluster, Login, Timestamp};

@@ -3,6 +3,7 @@
 pub(crate) mod access_log;
 pub(crate) mod alerts;
 pub(crate) mod backup;
+pub(crate) mod bulk;
 pub(crate) mod canary;
 pub(crate) mod diagnosis;
 pub(crate) mod doctor;

@@ -2,12 +2,13 @@
 //! concurrently. Users select nodes, never addresses, so only the addresses recorded for the swarm's own nodes are
 //! probed.
 
+use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use crate::{Api, state::lookup};
 use control::why::connectivity::{
     self, ConnectivityReport, NodeConnectivity, PathCount, ProbeFailure, ProbePlan, ProbeResponse,
 };
+use convert::lookup;
 use docker_api::{CheckedNode, Failure, NetworkCheck, NetworkCheckRequest, PathCounts};
 use futures::future::join_all;
 use model::{NodeId, ProbeRequest};

@@ -1,11 +1,12 @@
 //! `/swarmlite/images`: endpoints for pushed images, which the managers store so that the swarm needs no registry.
 //! Clients can push, list and remove such images, and resolve their names to digests.
 
+use crate::Api;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::change::image::{self, ImageRejection};
+use convert::lookup;
 use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage, errors};
 use images::{Hold, ImageError, PushStage, Repository};
 use model::{Digest, Image, Meta, Platform, Timestamp, image_key};

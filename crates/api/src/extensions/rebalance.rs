@@ -1,11 +1,12 @@
 //! `POST /swarmlite/rebalance`: requests a rebalance of services. The control loops then move their tasks, one at a
 //! time.
 
-use crate::state::rejection::ChangeError;
+use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use crate::{Api, state::lookup};
 use control::change;
+use convert::lookup;
+use convert::rejection::ChangeError;
 use docker_api::{Failure, RebalanceRequest};
 use model::Service;
 use std::collections::BTreeMap;

@@ -1,12 +1,13 @@
 //! `GET /swarmlite/routes` lists the routes of the built-in proxy. `POST /swarmlite/routes/check` reports whether the
 //! built-in proxy can replace an existing Traefik service.
 
-use crate::handlers::secrets::certificate_scope;
+use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::why::route_list::{self, RouteStatus};
 use control::why::traefik_check;
+use convert::lookup;
+use convert::secrets::certificate_scope;
 use docker_api::{Failure, RouteCertificate, RouteCheck, RouteCheckRequest, RouteFinding, RouteSummary};
 
 /// `GET /swarmlite/routes`

@@ -3,8 +3,9 @@
 
 use crate::transport::reply::Reply;
 use crate::transport::request::Request;
-use crate::{Api, extensions::dry_run, state::lookup};
+use crate::{Api, extensions::dry_run};
 use control::dry_run::{DryRunOptions, WhatIfError, what_if};
+use convert::lookup;
 use docker_api::{Failure, SimulateRequest};
 use model::NodeId;
 use std::collections::BTreeMap;

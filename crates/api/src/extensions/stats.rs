@@ -6,11 +6,11 @@ mod prometheus;
 
 use crate::Api;
 use crate::extensions::dry_run::run_bounded;
-use crate::state::lookup;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, full, json};
 use crate::transport::request::Request;
 use control::load::{HistoryRange, Load, Subject};
+use convert::lookup;
 use docker_api::{Failure, StatsDeployment, StatsHistory, StatsPoint};
 use http::{HeaderValue, header};
 use model::Timestamp;

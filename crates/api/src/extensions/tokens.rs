@@ -1,12 +1,13 @@
 //! `/swarmlite/tokens`: join tokens with an expiry time or a limited number of uses. Only a digest is stored; the token
 //! is returned once, at creation.
 
-use crate::state::rejection::{ChangeError, no_cluster};
+use crate::Api;
 use crate::transport::reply::{Reply, json, json_with};
 use crate::transport::request::Request;
-use crate::{Api, state::lookup};
 use control::change::Rejection;
 use control::change::token::{self, NewToken, root_digest};
+use convert::lookup;
+use convert::rejection::{ChangeError, no_cluster};
 use docker_api::errors::Code;
 use docker_api::{Failure, GoDuration, GoTime, Secret, TokenCreateRequest, TokenCreateResponse, TokenSummary};
 use http::StatusCode;

@@ -1,11 +1,11 @@
 //! `GET /swarmlite/watch`: streams a summary of the swarm, followed by incremental updates. Clients need not poll, and
 //! the cost of a change does not grow with the size of the swarm.
 
-use crate::convert::{self, ChangeSet};
 use crate::transport::reply::{Reply, lines};
 use crate::transport::request::Request;
 use crate::{Api, Swarm};
 use bytes::Bytes;
+use convert::ChangeSet;
 use docker_api::Failure;
 use model::Timestamp;
 use seams::Clock;

@@ -1,14 +1,14 @@
 //! Handlers of Docker's `/swarm` endpoints: init, join, leave, inspect and update. An update can also rotate the join
 //! tokens.
 
-use crate::state::rejection::no_cluster;
 use crate::swarm::{InitOptions, JoinOptions, LocalState};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, handlers::swarm_ca};
+use crate::{Api, handlers::swarm_ca};
 use control::backup_settings::REPOSITORY_LABEL;
 use control::change;
 use control::change::cluster::ClusterUpdate;
+use convert::rejection::no_cluster;
 use docker_api::errors::LeaveRisk;
 use docker_api::{Failure, InitRequest, JoinRequest, SwarmSpec, SwarmUpdate};
 use http::header;
@@ -45,8 +45,8 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
         data_path_port: data_path_port(sent.data_path_port)?,
         force_new_cluster: sent.force_new_cluster,
         availability: availability(&sent.availability)?,
-        default_addr_pool: addr_pools(sent.default_addr_pool.unwrap_or_default())?,
-        subnet_size: subnet_size(sent.subnet_size)?,
+        default_addr_pool: convert::addr_pools(sent.default_addr_pool.unwrap_or_default())?,
+        subnet_size: convert::subnet_size(sent.subnet_size)?,
         force_rotate,
         spec,
     };
@@ -99,26 +99,6 @@ fn data_path_port(port: u32) -> Result<u16, Failure> {
         _ => Err(Failure::bad_request(format_args!(
             "Datapath port number is out of range, use range 1024 to 49151: {port}"
         ))),
-    }
-}
-
-/// Validates the prefix length. SwarmKit accepts up to 29.
-pub(crate) fn subnet_size(bits: u32) -> Result<u32, Failure> {
-    if bits > 29 {
-        return Err(Failure::bad_request(format_args!("subnet size is out of range: {bits}")));
-    }
-    Ok(bits)
-}
-
-pub(crate) fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
-    // Require the canonical form, because clients reject a pool whose numbers have a sign or leading zeros.
-    let is_cidr = |p: &str| p.parse::<ipnet::Ipv4Net>().is_ok_and(|pool| pool.to_string() == p);
-    match pools.iter().find(|p| !is_cidr(p)) {
-        Some(bad) => Err(Failure::bad_request(format_args!(
-            "invalid CIDR address: {}",
-            bad.chars().take(64).collect::<String>()
-        ))),
-        None => Ok(pools),
     }
 }
 

@@ -1,12 +1,13 @@
 //! Handles `GET /info`. The handler queries the local container engine and replaces the `Swarm` block of its response.
 //! If the engine's API is unavailable, the handler builds a minimal response itself.
 
-use crate::swarm::{LocalState, Reachability};
+use crate::Api;
+use crate::swarm::LocalState;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use crate::{Api, convert};
 use control::autopilot;
 use control::backup_health::{self, BackupHealth};
+use convert::Reachability;
 use docker_api::{Failure, GoTime, Peer, SwarmInfo};
 use model::limits::STATE_BYTES_MAX;
 use model::{NodeDescription, Role, Timestamp};

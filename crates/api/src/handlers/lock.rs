@@ -1,10 +1,10 @@
 //! The autolock endpoints: `/swarm/unlock` unlocks a manager, and `/swarm/unlockkey` returns the unlock key.
 
 use crate::Api;
-use crate::state::rejection::no_cluster;
 use crate::swarm::LocalState;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
+use convert::rejection::no_cluster;
 use docker_api::{Failure, UnlockKey};
 use seal::{Key, KeyFormat};
 

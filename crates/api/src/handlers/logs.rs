@@ -4,11 +4,12 @@ mod collector;
 mod format;
 mod tail_buffer;
 
+use crate::Api;
 use crate::transport::reply::{Reply, empty};
 use crate::transport::request::{ApiVersion, Request, unix_ns};
-use crate::{Api, state::lookup};
 use bytes::Bytes;
 use collector::{LogCollector, LogSource};
+use convert::lookup;
 use docker_api::Failure;
 use format::LogFormat;
 use http::{HeaderValue, header};

@@ -14,3 +14,4 @@ pub(crate) mod services;
 pub(crate) mod swarm_ca;
 pub(crate) mod system;
 pub(crate) mod tasks;
+mod versions;

@@ -9,12 +9,13 @@ mod status;
 
 use crate::engine_proxy::attachable::SWARM_NETWORK_LABEL;
 use crate::engine_proxy::proxy::{engine_knows, rewrite_json, rewrite_list};
-use crate::state::rejection::name_taken;
 use crate::swarm::networks::NetworkView;
 use crate::transport::reply::{Reply, empty, json, json_with};
 use crate::transport::request::{ApiVersion, Request, unix_ns, with_query};
-use crate::{Api, convert, engine_proxy::attachable, state::lookup};
+use crate::{Api, engine_proxy::attachable};
 use control::change::network;
+use convert::lookup;
+use convert::rejection::name_taken;
 use docker_api::{
     Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkKind, NetworkPruneResponse, parse_time_arg_utc,
 };
@@ -139,7 +140,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
         }
     } else {
         let view = api.deps().swarm.networks();
-        match lookup::network_view(&view, target) {
+        match network_view(&view, target) {
             Some(view) => Ok(api.describe_network(&view.network, NetworkMembers::from_view(view), verbose).await),
             None => Err(Failure::not_found("network", target)),
         }
@@ -262,4 +263,11 @@ fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Failure
         ))
     })?;
     Ok(Some(Timestamp(unix_ns("until", &seconds)?.unwrap_or(0))))
+}
+
+/// Finds one of this node's networks by ID, name or ID prefix.
+fn network_view<'a>(views: &'a [NetworkView], target: &str) -> Option<&'a NetworkView> {
+    let find = |is: &dyn Fn(&Network) -> bool| views.iter().find(|t| is(&t.network));
+    let exact = find(&|n| n.id.as_str() == target).or_else(|| find(&|n| n.spec.name.as_str() == target));
+    exact.or_else(|| find(&|n| !target.is_empty() && n.id.as_str().starts_with(target)))
 }

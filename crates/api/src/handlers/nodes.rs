@@ -1,11 +1,12 @@
 //! `/nodes`: list, inspect, update (availability, labels, role), remove.
 
+use crate::Api;
 use crate::extensions::pushed_images;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::RaftGroup;
 use control::change::node::{self, NodeUpdate};
+use convert::lookup;
 use docker_api::{Failure, Filters};
 use model::{Node, Role};
 

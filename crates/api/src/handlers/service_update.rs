@@ -3,17 +3,18 @@
 use crate::handlers::services::{add_warnings, local_state_with, registry_auth};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, handlers::digests, state::lookup};
+use crate::{Api, handlers::digests, handlers::versions};
 use control::change::image;
 use control::change::registry_auth::renew;
 use control::change::service::{self, AuthFrom, ServiceUpdate};
+use convert::lookup;
 use docker_api::{Failure, ServiceUpdateResponse};
 use store::Transaction;
 
 /// `POST /services/{id}/update`
 pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let mut sent: docker_api::ServiceSpec = request.json().await?;
-    convert::adjust_for_version(request.path.version, &mut sent);
+    versions::adjust_for_version(request.path.version, &mut sent);
     api.resolve_predefined_networks(&mut sent).await;
     let version = request.query.version("service")?;
     let rollback = match request.query.get("rollback") {

@@ -2,9 +2,10 @@
 
 use crate::transport::reply::{Reply, empty, json, json_bytes, json_with};
 use crate::transport::request::{ApiVersion, Request};
-use crate::{Api, convert, handlers::digests, state::json_cache, state::lookup};
+use crate::{Api, handlers::digests, handlers::versions, state::json_cache};
 use base64::Engine as _;
 use control::change;
+use convert::lookup;
 use docker_api::{Failure, Filters, ServiceCreateResponse, ServiceStatus};
 use http::StatusCode;
 use model::{Mode, NodeState, RegistryAuth, Service, ServiceId, TaskState};
@@ -116,7 +117,7 @@ pub(crate) fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<
 /// `POST /services/create`
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut sent: docker_api::ServiceSpec = request.json().await?;
-    convert::adjust_for_version(request.path.version, &mut sent);
+    versions::adjust_for_version(request.path.version, &mut sent);
     api.resolve_predefined_networks(&mut sent).await;
     let auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;

@@ -2,7 +2,8 @@
 
 use crate::transport::reply::{Reply, json_bytes};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::json_cache, state::lookup};
+use crate::{Api, state::json_cache};
+use convert::lookup;
 use docker_api::{Failure, Filters};
 use http::StatusCode;
 use model::{NodeId, ServiceId, Task, TaskState};

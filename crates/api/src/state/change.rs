@@ -1,8 +1,8 @@
 //! The loop that applies a user's change: validate it against a snapshot with [`control::change`], propose the
 //! transaction, and validate again after a conflict.
 
-use crate::state::rejection::ChangeError;
-use crate::{Api, state::store_access};
+use crate::Api;
+use convert::rejection::{ChangeError, propose_failure};
 use docker_api::Failure;
 use model::Timestamp;
 use std::future::ready;
@@ -60,7 +60,7 @@ impl Api {
             match store.propose(Transaction { by, by_user, ..tx }).await {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::Conflict(conflict)) if attempt < MAX_ATTEMPTS && is_retryable(&conflict) => {}
-                Err(e) => return Err(store_access::propose_failure(e)),
+                Err(e) => return Err(propose_failure(e)),
             }
         }
         unreachable!("the last attempt returns")

@@ -33,7 +33,7 @@ impl JsonCache {
     /// Returns the JSON of a service.
     pub(crate) fn service(&self, snapshot: &Snapshot, s: &Service) -> Bytes {
         let exists = |id: &ServiceId| snapshot.service(id).is_some();
-        self.services.lock().get(&s.id, s.meta.version, exists, || encode(&crate::convert::service(s)))
+        self.services.lock().get(&s.id, s.meta.version, exists, || encode(&convert::service(s)))
     }
 
     /// Returns the JSON of a task. The JSON also describes the task's networks. Those never change, so the task's
@@ -41,10 +41,10 @@ impl JsonCache {
     /// JSON is cached only if `desired` is the stored state.
     pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task, desired: TaskState) -> Bytes {
         if desired != t.desired {
-            return encode(&crate::convert::task(snapshot, &Task { desired, ..t.clone() }));
+            return encode(&convert::task(snapshot, &Task { desired, ..t.clone() }));
         }
         let exists = |id: &TaskId| snapshot.task(id).is_some();
-        self.tasks.lock().get(&t.id, t.meta.version, exists, || encode(&crate::convert::task(snapshot, t)))
+        self.tasks.lock().get(&t.id, t.meta.version, exists, || encode(&convert::task(snapshot, t)))
     }
 
     /// Returns the JSON list of all services that run containers. Docker lists only these services unless the request

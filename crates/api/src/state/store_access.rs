@@ -1,13 +1,11 @@
-//! Reads from the store, and converts store errors to API errors.
+//! Reads from the store, and converts read errors to API errors.
 
 use crate::Api;
-use crate::state::rejection::name_taken;
 use crate::transport::request::Request;
-use docker_api::errors::Code;
 use docker_api::{Failure, TlsInfo, errors};
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Conflict, Kind, ObjectId, ProposeError, ReadError, Snapshot, StoreClient};
+use store::{ReadError, Snapshot, StoreClient};
 use tokio::time::timeout;
 
 /// How long to wait for a leader when the request can also be served without one. Longer than an election.
@@ -80,37 +78,5 @@ pub(crate) fn read_failure(e: ReadError) -> Failure {
     match e {
         ReadError::NoLeader { .. } => Failure::new(500, e),
         ReadError::NotManager => Failure::new(503, errors::MANAGER_NOT_READY),
-    }
-}
-
-/// Converts the error of a proposal that failed or whose outcome is unknown.
-pub(crate) fn propose_failure(e: ProposeError) -> Failure {
-    match e {
-        ProposeError::Conflict(conflict) => conflict_failure(conflict),
-        ProposeError::TooLarge(too_large) => Failure::rpc(Code::InvalidArgument, too_large),
-        ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::Deposed { .. } => {
-            Failure::new(500, e)
-        }
-        ProposeError::NotManager => Failure::new(503, errors::MANAGER_NOT_READY),
-    }
-}
-
-fn conflict_failure(conflict: Conflict) -> Failure {
-    match conflict {
-        Conflict::Changed { .. } => Failure::out_of_sequence(),
-        Conflict::Missing(id) => Failure::not_found(kind_name(&id), id.as_str()),
-        Conflict::NameTaken { kind, name } => name_taken(kind, &name),
-        // The request tried to remove an object that is in use. Validation normally catches this and names the services
-        // that use the object. This conflict occurs only if a reference was added after validation.
-        other @ Conflict::Referenced { .. } => Failure::rpc(Code::InvalidArgument, other),
-        full @ Conflict::Full { .. } => Failure::rpc(Code::ResourceExhausted, full),
-        other @ (Conflict::Exists(_) | Conflict::AddressTaken { .. }) => Failure::rpc(Code::AlreadyExists, other),
-    }
-}
-
-fn kind_name(id: &ObjectId) -> &'static str {
-    match id.kind() {
-        Kind::Cluster => "swarm",
-        kind => kind.as_str(),
     }
 }

@@ -4,6 +4,7 @@ use crate::Api;
 use crate::transport::caller::Caller;
 use crate::transport::reply::{Body, Reply};
 use bytes::Bytes;
+use convert::body_size::{check_body_size, too_large};
 use docker_api::{Failure, Filters};
 use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap, Method, Uri, Version, header};
@@ -307,42 +308,6 @@ pub(crate) fn unix_ns(name: &str, text: &str) -> Result<Option<u64>, Failure> {
     }
 }
 
-/// Rejects a JSON body that has too many bytes or too many values.
-pub(crate) fn check_body_size(json: &[u8]) -> Result<(), Failure> {
-    if json.len() > limits::API_BODY_BYTES_MAX {
-        return Err(too_large());
-    }
-    if count_values(json) > limits::API_BODY_VALUES_MAX {
-        let max = limits::API_BODY_VALUES_MAX;
-        let text = format!(
-            "the request body holds too many values: at most {max} elements of arrays and members of objects are accepted"
-        );
-        return Err(Failure::bad_request(text));
-    }
-    Ok(())
-}
-
-fn too_large() -> Failure {
-    let max = limits::API_BODY_BYTES_MAX;
-    Failure::new(413, format_args!("the request body is too large: at most {max} bytes are accepted"))
-}
-
-/// Estimates the number of values in JSON text by counting commas and opening brackets outside strings. This is much
-/// cheaper than parsing.
-fn count_values(json: &[u8]) -> usize {
-    let (mut values, mut in_string, mut escaped) = (0, false, false);
-    for byte in json {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' if in_string => escaped = true,
-            b'"' => in_string = !in_string,
-            b',' | b'[' | b'{' if !in_string => values += 1,
-            _ => {}
-        }
-    }
-    values
-}
-
 /// Parses JSON, with Docker's error messages.
 pub(crate) fn parse_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, Failure> {
     if bytes.iter().all(u8::is_ascii_whitespace) {
@@ -446,20 +411,6 @@ mod tests {
         assert_eq!(q.get("e"), "x");
         for bad in ["", "version=", "version=-1", "version=1x", "version=%2B1", "version=18446744073709551616"] {
             assert_eq!(Query::parse(Some(bad)).version("node").map_err(|f| f.status), Err(400), "{bad}");
-        }
-    }
-
-    // Promise: limit-body
-    #[test]
-    fn value_count_ignores_string_contents() {
-        for (json, values) in [
-            ("{}", 1),
-            (r#"{"a,b[{":"\\\",[{"}"#, 1),
-            (r#"{"a\\":["x",1,{}],"b":[]}"#, 7),
-            (r#"[[[["#, 4),
-            (r#"",,,,"#, 0),
-        ] {
-            assert_eq!(count_values(json.as_bytes()), values, "{json}");
         }
     }
 

@@ -1,14 +1,13 @@
-//! The `backup`, `restore` and `swarm rotate-gossip-key` commands.
+//! The `backup` and `swarm rotate-gossip-key` commands.
 
 use super::volume::{self, WaitFlags};
 use crate::client::decode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::count;
+use backup_file::{BACKUP_BYTES_MAX, Backup, BackupKey};
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
-use node::backup::{BACKUP_BYTES_MAX, Backup, BackupKey, RestoreError};
-use node::{AddrError, DATA_PATH_PORT, GOSSIP_PORT, NodeConfig};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -65,29 +64,6 @@ pub(crate) struct KeyArgs {
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Backup file, or - for standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-}
-
-/// Arguments of `restore`.
-#[derive(Args, Debug)]
-pub(crate) struct RestoreArgs {
-    #[command(flatten)]
-    key: KeyArgs,
-    /// Data directory for the new manager; must be empty or not exist
-    #[arg(long, env = "SWARMLITE_DATA_DIR", value_name = "DIR", default_value = "/var/lib/swarmlite")]
-    data_dir: PathBuf,
-    /// Listen address for connections from other nodes, as <ip|interface>[:port]
-    #[arg(long, env = "SWARMLITE_LISTEN_ADDR", value_name = "ADDR", default_value = "0.0.0.0:2377")]
-    listen_addr: String,
-    /// Address advertised to other nodes, as <ip|interface>[:port]; workers reconnect automatically if it is the
-    /// address of a former manager
-    #[arg(long, env = "SWARMLITE_ADVERTISE_ADDR", value_name = "ADDR", default_value = "", hide_default_value = true)]
-    advertise_addr: String,
-    /// UDP port for gossip between nodes, on the listen address
-    #[arg(long, env = "SWARMLITE_GOSSIP_PORT", value_name = "PORT", default_value_t = GOSSIP_PORT)]
-    gossip_port: u16,
     /// Backup file, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -175,58 +151,11 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Prepares a data directory from a backup. This command does not need a daemon. The directory must not be in use.
-pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliError> {
-    let key = args.key.read(ctx).await?;
-    let file = read(ctx, &args.file).await?;
-    let data_dir = absolute(&args.data_dir)?;
-    let config = NodeConfig {
-        listen_addr: args.listen_addr,
-        advertise_addr: args.advertise_addr,
-        gossip_port: args.gossip_port,
-        data_path_port: DATA_PATH_PORT,
-        ..NodeConfig::new(&data_dir)
-    };
-    let restored = node::backup::restore_on_host(&file, &key, &config).await;
-    let restored = restored.map_err(|e| {
-        let needs_address = matches!(e, RestoreError::Addr(AddrError::Ambiguous(_) | AddrError::NoAddress));
-        let hint = if needs_address { " - specify one with --advertise-addr" } else { "" };
-        CliError::text(format!("{e}{hint}"))
-    })?;
-    // Decrypt the file again to list the former managers. The restored state lists only the new manager.
-    let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
-    ctx.line(describe(&backup))?;
-    let start = if data_dir == Path::new("/var/lib/swarmlite") {
-        format!("systemctl start swarmlite     # or swarmlite daemon --data-dir {}", data_dir.display())
-    } else {
-        format!("swarmlite daemon --data-dir {}", data_dir.display())
-    };
-    ctx.line(format_args!(
-        "Restored into {}: node {} is the swarm's only manager, at {}.\n\n\
-         Start the daemon on that directory:\n\n    {start}\n",
-        data_dir.display(),
-        restored.node_id,
-        restored.advertise_addr
-    ))?;
-    if backup.state.volumes().next().is_some() {
-        ctx.err_bytes(
-            b"Warning: the backup records the node of each volume. If a volume was moved or restored to another node after the backup was created, its service will start with the stale copy on the old node. Restore the newest backup, and check the locations with `swarmlite volume ls`.\n",
-        )?;
-    }
-    if backup.state.cluster().is_some_and(|c| c.security.unlock_key.is_some()) {
-        ctx.line("The swarm is locked: unlock the manager with `swarmlite swarm unlock` after it starts.")?;
-    }
-    ctx.line(
-        "Keep the former managers stopped until you reset them (see \"Starting over\" in the backup and disaster \
-         recovery guide). Otherwise they can run the old swarm alongside the restored one.",
-    )
-}
-
 // === impl KeyArgs ===
 
 impl KeyArgs {
     /// Reads the key from a flag or, if there is none, from the environment.
-    async fn read(&self, ctx: &Context) -> Result<BackupKey, CliError> {
+    pub(super) async fn read(&self, ctx: &Context) -> Result<BackupKey, CliError> {
         match (&self.key, &self.key_file) {
             (Some(text), _) => parse_key(text),
             (None, Some(file)) => parse_key(&ctx.read_text(file).await?),
@@ -242,12 +171,12 @@ fn parse_key(text: &str) -> Result<BackupKey, CliError> {
     BackupKey::parse(text).map_err(|e| CliError::text(e.to_string()))
 }
 
-fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+pub(super) fn absolute(path: &Path) -> Result<PathBuf, CliError> {
     std::path::absolute(path).map_err(|e| CliError::text(format!("invalid path {}: {e}", path.display())))
 }
 
 /// Reads a backup file, or standard input for `-`.
-async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
+pub(super) async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
     if path == Path::new("-") {
         return read_stdin().await;
     }
@@ -280,7 +209,7 @@ async fn open(ctx: &Context, path: &Path, key: &KeyArgs) -> Result<Backup, CliEr
     Backup::decrypt(&file, &key).map_err(|e| CliError::text(format!("{}: {e}", source.display())))
 }
 
-fn describe(backup: &Backup) -> String {
+pub(super) fn describe(backup: &Backup) -> String {
     let (head, state) = (&backup.header, &backup.state);
     let at = i64::try_from(head.created_at).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
     let managers: Vec<&str> = state.managers().map(|(_, m)| m.addr.as_str()).collect();

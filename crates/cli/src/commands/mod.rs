@@ -16,6 +16,8 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod rebalance;
+#[cfg(feature = "daemon")]
+pub(crate) mod restore;
 pub(crate) mod route;
 pub(crate) mod secret;
 mod secret_or_config;

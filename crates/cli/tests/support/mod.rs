@@ -153,9 +153,17 @@ impl Drop for FakeDaemon {
     }
 }
 
+/// Returns the binary that runs these arguments. If `SWARMLITE_TEST_CLIENT` names a client build, that build runs every
+/// command that it has.
+pub(crate) fn binary(args: &[&str]) -> PathBuf {
+    let needs_daemon = matches!(args, ["daemon" | "dev" | "restore", ..]);
+    let client = std::env::var_os("SWARMLITE_TEST_CLIENT").filter(|_| !needs_daemon);
+    client.map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_swarmlite")), PathBuf::from)
+}
+
 /// Returns a CLI command without a daemon address.
 pub(crate) fn swarmlite(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
+    let mut command = Command::new(binary(args));
     command.args(args).env_remove("SWARMLITE_HOST").env_remove("DOCKER_HOST").kill_on_drop(true);
     // Select the default context, so that tests never connect to a real swarm through the developer's saved contexts.
     command.env("SWARMLITE_CONTEXT", "default");

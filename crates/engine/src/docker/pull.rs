@@ -13,7 +13,7 @@
 
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT};
-use crate::{EngineError, logins};
+use crate::EngineError;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures::StreamExt as _;
 use parking_lot::Mutex;

@@ -1,8 +1,9 @@
 //! Performs the I/O of volume operations on the leader: requests to agents, data channels and backups of the swarm's
 //! state.
 
-use crate::recovery::backup_file::{BackupKey, BackupSource};
+use crate::recovery::backup_source::BackupSource;
 use async_trait::async_trait;
+use backup_file::BackupKey;
 use control::volume_operations::{ChannelLease, VolumeExecutor};
 use dispatcher::{ExecCalls, Relay};
 use model::{

@@ -1,6 +1,6 @@
 //! Creates a backup of the replicated state, and restores a cluster from one.
 
-pub use crate::recovery::backup_file::{BACKUP_BYTES_MAX, Backup, BackupError, BackupHeader, BackupKey};
+pub use backup_file::{BACKUP_BYTES_MAX, Backup, BackupError, BackupHeader, BackupKey};
 
 use crate::addr::AddrError;
 use crate::context::{NodeConfig, NodeContext, SledLogOpener};

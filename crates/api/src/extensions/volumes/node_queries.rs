@@ -2,7 +2,7 @@
 //! does not respond in time, its sizes and progress are omitted, and the API request still succeeds.
 
 use crate::Api;
-use crate::convert::{self, CopySizes};
+use convert::CopySizes;
 use docker_api::GoDuration;
 use engine::staging::FreeSpace;
 use futures::{StreamExt as _, stream};

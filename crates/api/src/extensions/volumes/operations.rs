@@ -1,10 +1,11 @@
 //! Starts, lists and cancels volume operations. A handler only stores the operation; the leader carries it out.
 
 use super::node_queries;
+use crate::Api;
 use crate::transport::reply::{Reply, json, json_with};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::volume_operations::{self, OperationError, Removal, Started};
+use convert::lookup;
 use docker_api::{Failure, VolumeMoveRequest, VolumeRestoreRequest, VolumeRevertRequest};
 use http::StatusCode;
 use model::{NodeId, Timestamp, VolumeName, VolumeOperationId};

@@ -2,7 +2,7 @@
 //! Also asks the target whether the tasks could start there.
 
 use super::node_queries::{self, CONCURRENT_CALLS_MAX, hostname};
-use crate::{Api, convert};
+use crate::Api;
 use control::volume_operations;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;

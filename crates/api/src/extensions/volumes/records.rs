@@ -1,10 +1,11 @@
 //! `GET /swarmlite/volumes`: the swarm's volume records, and a volume's backups in the restic repository.
 
 use super::node_queries;
+use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use crate::{Api, convert, state::lookup};
 use control::backup_settings;
+use convert::lookup;
 use docker_api::{Failure, SwarmVolume};
 use model::{NodeId, Volume, VolumeName, VolumeRequest, VolumeResponse};
 use std::sync::Arc;

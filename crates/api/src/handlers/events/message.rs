@@ -1,7 +1,6 @@
 //! Converts changes in the store to Docker event messages.
 
 use super::volume;
-use crate::convert;
 use docker_api::{Actor, EventMessage};
 use model::Timestamp;
 use std::collections::BTreeMap;

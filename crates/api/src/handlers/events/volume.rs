@@ -2,7 +2,6 @@
 //! as the engine's events about local volumes do. Clients can recognize them by the scope `swarm` and by the actions
 //! `operation_start` and `operation_end`, which the engine does not use.
 
-use crate::convert;
 use docker_api::{Actor, GoDuration, GoTime};
 use model::{OperationKind, OperationOutcome, Timestamp, VolumeOperation};
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! The members of a swarm network as `inspect` shows them: this node's containers, the peer nodes, and the services
 //! with their tasks.
 
+use crate::Api;
 use crate::engine_proxy::attachable::SWARM_NETWORK_LABEL;
 use crate::swarm::networks::NetworkView;
-use crate::{Api, convert};
 use docker_api::{EndpointResource, NetworkPeer, NetworkService, NetworkServiceTask};
 use model::{Network, NodeId, PortConfig, ServiceId, TaskState};
 use std::collections::BTreeMap;

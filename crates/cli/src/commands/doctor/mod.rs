@@ -12,7 +12,7 @@ use crate::firewall::{Firewall, Rule};
 use crate::format::{count, json};
 use clap::Args;
 use docker_api::{DoctorFinding, DoctorReport, FirewallChange, FirewallRule};
-use node::Protocol;
+use model::Protocol;
 use std::ops::RangeInclusive;
 
 /// Arguments of `doctor`.

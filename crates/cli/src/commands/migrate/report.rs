@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::error::CliError;
-use api::import::Rehearsal;
+use convert::import::Rehearsal;
 use docker_api::{Failure, Service, ServiceSpec};
 use migrate::{DockerSwarm, Findings, NodeIds};
 use std::collections::{BTreeMap, BTreeSet};

@@ -49,6 +49,12 @@ impl PackageFlag {
     pub(crate) async fn load(&self, ctx: &Context) -> Result<Vec<Software>, CliError> {
         let mut paths = self.package.clone();
         if paths.is_empty() {
+            if !cfg!(feature = "daemon") {
+                return Err(CliError::text(
+                    "this build of swarmlite is only a client, so it cannot run on a node: pass a Swarmlite binary or \
+                     .deb file with --package",
+                ));
+            }
             let not_found = |e| {
                 CliError::text(format!(
                     "cannot find this program's binary ({e}): pass a Swarmlite binary or .deb file with --package"

@@ -3,8 +3,8 @@
 use crate::context::{Context, cannot_read};
 use crate::error::CliError;
 use crate::format::count;
-use acme::traefik::{self, IMPORTED};
 use clap::Args;
+use convert::traefik::{self, IMPORTED};
 use docker_api::{Data, SecretOrConfig, SecretOrConfigSpec};
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -3,7 +3,6 @@
 
 use crate::context::Context;
 use crate::error::CliError;
-use engine::logins;
 
 /// Returns the `X-Registry-Auth` header for an image. As in Docker, the credentials are empty if the user never logged
 /// in.

@@ -4,8 +4,8 @@ use super::flags::Flags;
 use crate::client::ClientError;
 use crate::context::Context;
 use docker_api::{Platform, PushedImage, ServiceSpec};
-use engine::logins::{is_login, registry_of};
 pub(crate) use images::familiar_name;
+use logins::{is_login, registry_of};
 use serde::Deserialize;
 use std::time::Duration;
 

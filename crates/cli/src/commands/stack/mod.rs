@@ -6,6 +6,7 @@ mod deploy;
 mod drift;
 mod files;
 mod host_ip;
+#[cfg(feature = "daemon")]
 pub(crate) mod inline;
 mod list;
 mod ports;

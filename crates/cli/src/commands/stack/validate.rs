@@ -3,7 +3,7 @@
 use crate::client::{ClientError, decode, without_rpc_prefix};
 use crate::context::Context;
 use crate::error::CliError;
-use api::validate::{fits_in_request, offline};
+use convert::validate::{fits_in_request, offline};
 use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
 use stack::{Diagnostic, Stack};
 use std::collections::BTreeSet;

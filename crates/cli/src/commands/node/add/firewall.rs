@@ -15,7 +15,8 @@ use crate::ssh::Destination;
 use crate::terminal::stdin_is_terminal;
 use clap::ValueEnum;
 use docker_api::{ClusterInfo, Node};
-use node::{DATA_PATH_PORT, GOSSIP_PORT, Protocol, encrypted_port};
+use model::limits::{DATA_PATH_PORT, GOSSIP_PORT};
+use model::{Protocol, encrypted_port};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 

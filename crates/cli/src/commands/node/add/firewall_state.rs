@@ -246,7 +246,7 @@ fn contains(subnet: &str, address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node::Protocol;
+    use model::Protocol;
 
     /// Returns what a machine at 10.0.0.1 on `eth1` lacks, of 4789/udp from `peer` and 80/tcp from everywhere.
     fn missing(output: &str, peer: &str) -> Vec<String> {

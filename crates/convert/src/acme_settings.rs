@@ -1,0 +1,38 @@
+//! Validates the ACME settings for DNS-01 challenges and external account binding. The managers must support the
+//! settings, and the referenced secrets must be valid. The checks run only when a setting changes, so that they never
+//! block an unrelated update.
+
+use super::backup_settings::{check_managers, is_new};
+use control::acme_settings::{AcmeSettings, LABELS};
+use docker_api::Failure;
+use model::{Cluster, Data, Dependency, DependencyKind};
+use store::{Check, Kind, Snapshot, Transaction};
+
+/// Checks changed ACME settings: every manager must support them, and the referenced secrets must be valid. Makes
+/// `transaction` fail if a secret changes before the commit.
+///
+/// # Errors
+/// Returns the error with which the API rejects the request.
+pub fn check_acme_settings(state: &Snapshot, cluster: &Cluster, transaction: &mut Transaction) -> Result<(), Failure> {
+    let (before, labels) = (state.cluster().map(|cluster| &cluster.spec.labels), &cluster.spec.labels);
+    let Some(label) = LABELS.into_iter().find(|label| is_new(before, labels, label)) else { return Ok(()) };
+    check_managers(state, "this setting", Some(label.to_owned()))?;
+    let settings = AcmeSettings::from_labels(labels).map_err(Failure::invalid)?;
+    settings.dns_credentials(state).map_err(Failure::invalid)?;
+    settings.external_account(state).map_err(Failure::invalid)?;
+    for secret in settings.secrets().filter_map(|(name, _)| state.named(Kind::Secret, name)) {
+        transaction.check(Check::Unchanged { id: secret.id(), version: secret.meta().version });
+    }
+    Ok(())
+}
+
+/// Checks the new data of a secret if the swarm's ACME settings name that secret.
+///
+/// # Errors
+/// Returns the error with which the API rejects the request.
+pub fn check_acme_secret(state: &Snapshot, secret: &Dependency, data: &Data) -> Result<(), Failure> {
+    if secret.id.kind() != DependencyKind::Secret {
+        return Ok(());
+    }
+    AcmeSettings::of(state).check_secret(secret.spec.name.as_str(), data.expose()).map_err(Failure::invalid)
+}

@@ -1,0 +1,220 @@
+//! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the swarm's state. The client can
+//! then abort an invalid deployment before any change is made. [`offline`] runs the checks that need no swarm, for
+//! `stack config`.
+
+use crate::body_size::check_body_size;
+use crate::rejection::{ChangeError, propose_failure};
+use crate::{lookup, secrets};
+use control::change::service::{AuthFrom, ServiceUpdate};
+use control::change::{network, secret, service};
+use docker_api::{Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
+use ipnet::IpNet;
+use model::{DependencyKind, Meta, Network, Timestamp, Vni, limits};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Kind, Snapshot, Store, Transaction};
+
+/// The maximum number of errors that one validation reports.
+const ERRORS_MAX: usize = 20;
+
+/// A private copy of the state, to which the changes are applied one by one.
+struct DryRun {
+    store: Arc<Store>,
+    /// Whether the state was copied from a real swarm. If not, validation skips the checks that need the swarm's policy
+    /// or its existing objects.
+    has_swarm: bool,
+    now: Timestamp,
+    /// The number of ids generated so far.
+    ids: u64,
+    /// The ids of the new networks, by name.
+    networks: BTreeMap<String, String>,
+    /// The subnets of the new networks, with the network's name. Used only without a swarm.
+    subnets: BTreeMap<IpNet, String>,
+    errors: Vec<ValidationError>,
+}
+
+/// Validates `changes` on a copy of a swarm's state, and returns the errors.
+pub fn against(state: Snapshot, changes: ValidateRequest, now: Timestamp) -> Vec<ValidationError> {
+    DryRun::new(state, true, now).run(changes)
+}
+
+/// Validates `changes` without a swarm, and returns the errors that any swarm would report. Networks, secrets and
+/// configs that are referenced but not defined in `changes` are assumed to exist.
+pub fn offline(changes: ValidateRequest, unix_now: Duration) -> Vec<ValidationError> {
+    DryRun::new(Snapshot::default(), false, Timestamp::from_unix(unix_now)).run(changes)
+}
+
+/// Returns whether the API accepts a request body of this size.
+pub fn fits_in_request(body: &impl Serialize) -> bool {
+    check_size(body).is_ok()
+}
+
+fn check_size(body: &impl Serialize) -> Result<(), Failure> {
+    check_body_size(&serde_json::to_vec(body).map_err(Failure::bad_request)?)
+}
+
+// === impl DryRun ===
+
+impl DryRun {
+    fn new(state: Snapshot, has_swarm: bool, now: Timestamp) -> DryRun {
+        let (networks, subnets, errors) = Default::default();
+        DryRun { store: state.into(), has_swarm, now, ids: 0, networks, subnets, errors }
+    }
+
+    fn run(mut self, changes: ValidateRequest) -> Vec<ValidationError> {
+        let ValidateRequest { networks, secrets, configs, removed_services, services, skip_canaries } = changes;
+        for network in networks {
+            self.check("network", network.name.clone(), |run| run.create_network(network));
+        }
+        for (kind, objects) in [(DependencyKind::Secret, secrets), (DependencyKind::Config, configs)] {
+            for object in objects {
+                self.check(kind.as_str(), object.name.clone(), |run| run.put_dependency(kind, object));
+            }
+        }
+        // Stop here: services that refer to a rejected network, secret or config would only add "not found" errors.
+        if self.has_swarm && !self.errors.is_empty() {
+            return self.errors;
+        }
+        for name in removed_services {
+            if let Some(id) = lookup::service_exact(&self.store.snapshot(), &name).map(|found| found.id.clone()) {
+                self.check("service", name, |run| run.apply(&service::remove(&id, run.now)));
+            }
+        }
+        for spec in services {
+            self.check("service", spec.name.clone(), |run| run.put_service(spec, skip_canaries));
+        }
+        self.errors
+    }
+
+    fn check(&mut self, kind: &str, name: String, change: impl FnOnce(&mut DryRun) -> Result<(), ChangeError>) {
+        if self.errors.len() < ERRORS_MAX
+            && let Err(error) = change(self)
+        {
+            self.errors.push(ValidationError { kind: kind.to_owned(), name, message: Failure::from(error).message });
+        }
+    }
+
+    fn apply(&self, change: &Transaction) -> Result<(), ChangeError> {
+        change.encode().map_err(|too_large| propose_failure(too_large.into()))?;
+        let applied = self.store.apply(self.store.snapshot().index() + 1, change);
+        Ok(applied.map_err(|conflict| propose_failure(conflict.into()))?)
+    }
+
+    /// Generates an id that exists only in this copy.
+    fn next_id(&mut self) -> String {
+        self.ids += 1;
+        format!("new{:022}", self.ids)
+    }
+
+    fn create_network(&mut self, sent: NetworkCreate) -> Result<(), ChangeError> {
+        check_size(&sent)?;
+        let (name, spec) = (sent.name.clone(), crate::network_spec(sent)?);
+        if !self.has_swarm {
+            let mut subnets = spec.subnets.iter().filter_map(|subnet| subnet.subnet);
+            return Ok(subnets.try_for_each(|subnet| self.reserve_subnet(subnet, &name))?);
+        }
+        let id = self.next_id();
+        let state = self.store.snapshot();
+        self.apply(&network::create(&state, id.parse().expect("next_id returns a valid ID"), spec, self.now)?)?;
+        self.networks.insert(name, id);
+        Ok(())
+    }
+
+    /// Reserves a subnet, or rejects it if it overlaps an earlier one. The reserved subnets are disjoint, so it is
+    /// enough to check the two neighbors of `subnet` in sort order.
+    fn reserve_subnet(&mut self, subnet: IpNet, network: &str) -> Result<(), Failure> {
+        // A subnet such as `0.0.0.0/24` specifies only a size, so it cannot overlap another.
+        if subnet.addr().is_unspecified() {
+            return Ok(());
+        }
+        let neighbors = self.subnets.range(..subnet).next_back().into_iter().chain(self.subnets.range(subnet..).next());
+        for (other, owner) in neighbors {
+            if other.contains(&subnet) || subnet.contains(other) {
+                return Err(Failure::bad_request(format_args!(
+                    "subnet {subnet} overlaps subnet {other} of network {owner}: choose another subnet"
+                )));
+            }
+        }
+        self.subnets.insert(subnet, network.to_owned());
+        Ok(())
+    }
+
+    fn put_dependency(&mut self, kind: DependencyKind, sent: SecretOrConfigSpec) -> Result<(), ChangeError> {
+        let state = self.store.snapshot();
+        if let Some(old) = state.named(kind.into(), &sent.name).and_then(|object| object.dependency()) {
+            return self.apply(&secrets::build_update(&state, &old, &sent, old.meta.version, self.now)?);
+        }
+        let (new, data) = secrets::parse_new(kind, &self.next_id(), sent, self.now)?;
+        if self.has_swarm { self.apply(&secret::create(&state, new, data, self.now)?) } else { Ok(()) }
+    }
+
+    fn put_service(&mut self, mut sent: ServiceSpec, skip_canaries: bool) -> Result<(), ChangeError> {
+        self.resolve_references(&mut sent)?;
+        check_size(&sent)?;
+        let state = self.store.snapshot();
+        if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
+            let spec = crate::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
+            let update = ServiceUpdate { version: old.meta.version, spec, rollback: false };
+            let build = if skip_canaries { service::update_without_canaries } else { service::update };
+            return self.apply(&build(&state, old, update, self.now)?);
+        }
+        let spec = crate::service_spec(&state, sent, None)?;
+        if self.has_swarm {
+            let id = self.next_id().parse().expect("next_id returns a valid ID");
+            return self.apply(&service::create(&state, id, spec, self.now)?);
+        }
+        let labels: usize = spec.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+        match store::bytes_of_task(&spec.task) + labels as u64 {
+            bytes if bytes > limits::TRANSACTION_BYTES_MAX as u64 => Err(Failure::bad_request(format_args!(
+                "the service definition is too large ({bytes} bytes, limit {}): move large values into configs",
+                limits::TRANSACTION_BYTES_MAX
+            ))
+            .into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the ids of the networks, secrets and configs that a service refers to by name.
+    fn resolve_references(&mut self, sent: &mut ServiceSpec) -> Result<(), ChangeError> {
+        for attachment in &mut sent.task_template.networks {
+            let name = &mut attachment.target;
+            if !self.has_swarm && crate::predefined(name).is_none() && !self.networks.contains_key(name) {
+                self.assume_network(name)?;
+            }
+            if let Some(id) = self.networks.get(name) {
+                name.clone_from(id);
+            }
+        }
+        let Some(container) = &mut sent.task_template.container_spec else { return Ok(()) };
+        let secrets = container.secrets.iter_mut().map(|r| (Kind::Secret, &r.secret_name, &mut r.secret_id));
+        let configs = container.configs.iter_mut().map(|r| (Kind::Config, &r.config_name, &mut r.config_id));
+        let state = self.store.snapshot();
+        for (kind, name, id) in secrets.chain(configs).filter(|(.., id)| id.is_empty()) {
+            *id = match state.named(kind, name).and_then(|object| object.dependency()) {
+                Some(found) => found.id.as_str().to_owned(),
+                None if !self.has_swarm => self.next_id(),
+                None => return Err(Failure::references_not_found(&kind.to_string(), std::slice::from_ref(name)).into()),
+            };
+        }
+        Ok(())
+    }
+
+    /// Stores a placeholder for a network that is assumed to exist. The placeholder uses its ID as its name, because
+    /// `name` may be invalid. `create_network` reports an invalid name, and that error must not be repeated for each
+    /// service.
+    fn assume_network(&mut self, name: &str) -> Result<(), ChangeError> {
+        let id = self.next_id();
+        let mut change = Transaction::new(self.now);
+        change.create(Network {
+            id: id.parse().expect("next_id returns a valid ID"),
+            meta: Meta::default(),
+            spec: model::NetworkSpec::named(id.parse().expect("an id is a valid name")),
+            vni: Vni::FIRST,
+            subnets: Vec::new(),
+        });
+        self.networks.insert(name.to_owned(), id);
+        self.apply(&change)
+    }
+}

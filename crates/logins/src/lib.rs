@@ -1,0 +1,9 @@
+//! The registry credentials that `docker login` stored, for the CLI and the engine.
+//!
+//! **Must never** put a credential into an error.
+
+#![forbid(unsafe_code)]
+
+mod logins;
+
+pub use logins::{LoginError, config_path, header, is_login, registry_of};
