@@ -17,7 +17,7 @@ fn stored(world: &World) -> Service {
 async fn with_bound_ports() -> World {
     let world = with_networks().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = model::persisted::FORMAT_WITH_HOST_IPS;
+    node.description.as_mut().expect("a description").reads_format = model::Feature::HostIps.format();
     change(&world, |tx| _ = tx.update(node)).await;
     let mut spec = minimal("web", 1);
     spec["Labels"] = json!({ HOST_IP_LABEL: LABEL });

@@ -4,7 +4,6 @@
 use crate::support::{World, manager, minimal, node_id};
 use engine::{Networks as _, NewNetwork};
 use ipnet::IpNet;
-use model::persisted::FORMAT_WITH_NETWORKS;
 use model::testing::{self, id};
 use model::{Attachment, Endpoint, Network, NetworkId, Node, Role, Service, Subnet, Task, VirtualIp, Vni};
 use serde_json::{Value, json};
@@ -29,7 +28,7 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
 pub(crate) async fn with_networks() -> World {
     let world = manager().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = FORMAT_WITH_NETWORKS;
+    node.description.as_mut().expect("a description").reads_format = model::Feature::Networks.format();
     change(&world, |tx| _ = tx.update(node)).await;
     world.put(network("ingress", "r4f2vs99whvgfqxlnzukaoh7e", "10.0.0.0/24", 4096)).await;
     world.put(network("private", PRIVATE, "10.0.5.0/24", 4104)).await;
@@ -248,13 +247,10 @@ async fn invalid_network_returns_docker_error() {
 async fn networks_require_all_managers_upgraded() {
     let world = with_networks().await;
     world.add_node(2, Role::Manager).await;
-    let expected_message = format!(
-        "rpc error: code = FailedPrecondition desc = manager {} runs an older release that does not support \
-         overlay networks; upgrade it first",
-        node_id(2)
-    );
-    world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, &expected_message);
-    world.post("/networks/create", &json!({"Name": "n", "Driver": "overlay"})).await.is(400, &expected_message);
+    let expected_message = "rpc error: code = FailedPrecondition desc = manager host2 runs an earlier release that does not support \
+         overlay networks; upgrade it first";
+    world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, expected_message);
+    world.post("/networks/create", &json!({"Name": "n", "Driver": "overlay"})).await.is(400, expected_message);
 }
 
 #[tokio::test]
@@ -301,7 +297,7 @@ async fn allow_from_label_restricts_ports_once_all_nodes_support_it() {
     spec["Labels"] = json!({ LABEL: "8080=203.0.113.0/24" });
     set_format(3).await;
     let message = world.post("/services/create", &spec).await.message();
-    assert!(message.contains("cannot restrict a published port to source addresses: node"), "{message}");
+    assert!(message.contains("does not support restricting a published port to source addresses"), "{message}");
     set_format(4).await;
     world.post("/services/create", &spec).await.ok(201);
     assert_eq!(sources(), ["203.0.113.0/24"]);
@@ -360,9 +356,9 @@ async fn host_ip_label_binds_ports_once_all_nodes_support_it() {
         spec
     };
     let rejection = async |spec: Value| world.post("/services/create", &spec).await.message();
-    assert!(rejection(with_label("127.0.0.1:8080")).await.contains("runs an older release"));
+    assert!(rejection(with_label("127.0.0.1:8080")).await.contains("runs an earlier release"));
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = model::persisted::FORMAT_WITH_HOST_IPS;
+    node.description.as_mut().expect("a description").reads_format = model::Feature::HostIps.format();
     change(&world, |tx| _ = tx.update(node)).await;
     assert!(rejection(with_label("127.0.0.1:8081")).await.contains("does not publish port 8081/tcp"));
     let with_field = publishing("db", json!([{"TargetPort": 80, "HostIPs": ["127.0.0.1"]}]));

@@ -353,8 +353,8 @@ async fn backup_labels_require_valid_values_and_upgraded_managers() {
     for (label, value, part) in [
         ("swarmlite.backup.schedule", "often", "swarmlite.backup.schedule"),
         ("swarmlite.backup.shedule", "0 3 * * *", "unknown service label"),
-        ("swarmlite.backup.schedule", "0 3 * * *", "manager host1 runs an older release"),
-        ("swarmlite.volume.on-node-loss", "restore", "manager host1 runs an older release"),
+        ("swarmlite.backup.schedule", "0 3 * * *", "manager host1 runs an earlier release"),
+        ("swarmlite.volume.on-node-loss", "restore", "manager host1 runs an earlier release"),
     ] {
         let mut spec = minimal("db", 1);
         spec["Labels"] = json!({label: value});
@@ -363,7 +363,7 @@ async fn backup_labels_require_valid_values_and_upgraded_managers() {
         assert!(errors.to_string().contains(part), "{errors}");
     }
     let response = set_labels(&world, json!({REPOSITORY: "/srv/backups", SECRET: "backup"})).await;
-    fails(&response, 400, "manager host1 runs an older release");
+    fails(&response, 400, "manager host1 runs an earlier release");
 }
 
 #[tokio::test]

@@ -84,7 +84,7 @@ fn five_thousand_routed_services_get_addresses() {
 fn growth_waits_for_upgrades_and_keeps_running_tasks() {
     let mut world = swarm("10.0.0.0/8", 28, &[]);
     let old = world.node_ids()[0].clone();
-    set_format(&mut world, &old, persisted::FORMAT_WITH_NETWORKS);
+    set_format(&mut world, &old, model::Feature::Networks.format());
     let web = routed(&mut world, "web", 20);
     world.run();
     let before = world.running(&web);

@@ -228,7 +228,7 @@ fn retries_after_a_registry_outage_respect_the_parallelism() {
 
 #[test]
 fn no_standby_is_created_until_managers_are_upgraded() {
-    for (format, serving) in [(persisted::FORMAT_WITH_NETWORKS, 0), (persisted::FORMAT, 1)] {
+    for (format, serving) in [(model::Feature::Networks.format(), 0), (persisted::FORMAT, 1)] {
         let mut world = World::with_nodes(2);
         // Make the first node a manager. `format` is the newest state format that its release can read. The second node
         // stays a worker on an older release, because only managers need to support standbys.

@@ -5,7 +5,7 @@
 use super::backup_settings::{check_managers, is_new};
 use control::acme_settings::{AcmeSettings, LABELS};
 use docker_api::Failure;
-use model::{Cluster, Data, Dependency, DependencyKind};
+use model::{Cluster, Data, Dependency, DependencyKind, Feature};
 use store::{Check, Kind, Snapshot, Transaction};
 
 /// Checks changed ACME settings: every manager must support them, and the referenced secrets must be valid. Makes
@@ -16,7 +16,7 @@ use store::{Check, Kind, Snapshot, Transaction};
 pub fn check_acme_settings(state: &Snapshot, cluster: &Cluster, transaction: &mut Transaction) -> Result<(), Failure> {
     let (before, labels) = (state.cluster().map(|cluster| &cluster.spec.labels), &cluster.spec.labels);
     let Some(label) = LABELS.into_iter().find(|label| is_new(before, labels, label)) else { return Ok(()) };
-    check_managers(state, "this setting", Some(label.to_owned()))?;
+    check_managers(state, Feature::Acme, Some(label.to_owned()))?;
     let settings = AcmeSettings::from_labels(labels).map_err(Failure::invalid)?;
     settings.dns_credentials(state).map_err(Failure::invalid)?;
     settings.external_account(state).map_err(Failure::invalid)?;

@@ -5,7 +5,7 @@ use super::backup_settings::{check_managers, is_new};
 use control::alerts::{AlertSettings, LABELS, parse_url};
 use docker_api::Failure;
 use docker_api::errors::Code;
-use model::{Cluster, Data, Dependency, DependencyKind};
+use model::{Cluster, Data, Dependency, DependencyKind, Feature};
 use store::Snapshot;
 
 /// Checks changed alert settings: every manager must support them, and their secrets must contain URLs.
@@ -19,16 +19,13 @@ pub fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), F
     }
     let before = state.cluster().map(|cluster| &cluster.spec.labels);
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
-    check_managers(state, "alerts", changed.map(str::to_owned))?;
+    check_managers(state, Feature::Alerts, changed.map(str::to_owned))?;
     if let Some((setting, old)) =
-        control::alerts::format_4_setting(&cluster.spec.labels).zip(state.manager_before_format_4())
+        control::alerts::format_4_setting(&cluster.spec.labels).zip(state.manager_without(Feature::NewerAlerts))
     {
-        let name = old.description.as_ref().map_or(old.id.as_str(), |description| description.hostname.as_str());
         return Err(Failure::rpc(
             Code::FailedPrecondition,
-            format_args!(
-                "cannot {setting}: manager {name} runs an older release that does not support it; upgrade it first"
-            ),
+            format_args!("cannot {setting}: {}", Feature::NewerAlerts.missing_on(old)),
         ));
     }
     let mut urls = settings.webhook(state).map(|webhook| webhook.url).into_iter().chain(settings.heartbeat_url(state));

@@ -1,11 +1,10 @@
 //! Validates backup settings against the swarm's managers and secrets. The checks run only when a setting changes, so
 //! that they never block an unrelated update.
 
-use super::volume::node_with_hostname;
 use control::backup_settings::{Credentials, SERVICE_LABELS, STATE_SCHEDULE_LABEL, SWARM_LABELS, SwarmBackup};
 use docker_api::Failure;
 use docker_api::errors::Code;
-use model::{Cluster, Data, Dependency, DependencyKind, OnNodeLoss, Role, ServiceName};
+use model::{Cluster, Data, Dependency, DependencyKind, Feature, OnNodeLoss, ServiceName};
 use seal::{Key, KeyFormat};
 use std::collections::BTreeMap;
 use store::{Check, Kind, Snapshot, Transaction};
@@ -15,7 +14,7 @@ type LabelMap = BTreeMap<String, String>;
 /// Checks that every manager supports the backup settings that a new or updated service adds or changes.
 pub(super) fn check_service_settings(state: &Snapshot, name: &ServiceName, labels: &LabelMap) -> Result<(), Failure> {
     let before = state.service_named(name).map(|service| &service.spec.labels);
-    check_managers(state, "backups", new_setting(before, labels, &SERVICE_LABELS, OnNodeLoss::LABEL))
+    check_managers(state, Feature::Backups, new_setting(before, labels, &SERVICE_LABELS, OnNodeLoss::LABEL))
 }
 
 /// Checks changed backup settings of the swarm: every manager must support them, and the secret must be valid. Makes
@@ -25,7 +24,7 @@ pub(super) fn check_service_settings(state: &Snapshot, name: &ServiceName, label
 /// Returns the error with which the API rejects the request.
 pub fn check_swarm_settings(state: &Snapshot, cluster: &Cluster, transaction: &mut Transaction) -> Result<(), Failure> {
     let (before, labels) = (state.cluster().map(|cluster| &cluster.spec.labels), &cluster.spec.labels);
-    check_managers(state, "backups", new_setting(before, labels, &SWARM_LABELS, OnNodeLoss::POLICY_LABEL))?;
+    check_managers(state, Feature::Backups, new_setting(before, labels, &SWARM_LABELS, OnNodeLoss::POLICY_LABEL))?;
     let Some(settings) = SwarmBackup::from_labels(labels).map_err(Failure::invalid)? else { return Ok(()) };
     if !SWARM_LABELS.iter().any(|label| is_new(before, labels, label)) {
         return Ok(());
@@ -94,15 +93,11 @@ fn new_setting(
 
 /// Rejects a new setting if a manager, or a node that is being promoted to manager, runs an older release. That node
 /// would ignore the setting if it became the leader.
-pub(super) fn check_managers(state: &Snapshot, feature: &str, setting: Option<String>) -> Result<(), Failure> {
+pub(super) fn check_managers(state: &Snapshot, feature: Feature, setting: Option<String>) -> Result<(), Failure> {
     let Some(setting) = setting else { return Ok(()) };
-    let mut managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
-    let Some(old) = managers.find(|node| node.description.is_some() && !node.supports_volumes()) else { return Ok(()) };
+    let Some(old) = state.manager_known_to_lack(feature) else { return Ok(()) };
     Err(Failure::rpc(
         Code::FailedPrecondition,
-        format_args!(
-            "cannot set the label {setting}: manager {} runs an older release that does not support {feature}; upgrade it first",
-            node_with_hostname(state, &old.id, "").hostname
-        ),
+        format_args!("cannot set the label {setting}: {}", feature.missing_on(old)),
     ))
 }

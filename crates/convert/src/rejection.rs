@@ -94,24 +94,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
             let name = container.map(|(name, node)| format!(" (container {name} on node {node})")).unwrap_or_default();
             Failure::rpc(Code::FailedPrecondition, format_args!("network {network} is in use by {by}{name}"))
         }
-        Rejection::OldManager(node) => Failure::rpc(
-            Code::FailedPrecondition,
-            format_args!(
-                "manager {node} runs an older release that does not support overlay networks; upgrade it first"
-            ),
-        ),
-        Rejection::HostIpUnsupported(node) => Failure::rpc(
-            Code::FailedPrecondition,
-            format_args!(
-                "cannot bind a published port to a host IP: node {node} runs an older release; upgrade or remove that node first"
-            ),
-        ),
-        Rejection::AllowFromUnsupported(node) => Failure::rpc(
-            Code::FailedPrecondition,
-            format_args!(
-                "cannot restrict a published port to source addresses: node {node} runs an older release; upgrade or remove that node first"
-            ),
-        ),
+        Rejection::UpgradeRequired(reason) => Failure::rpc(Code::FailedPrecondition, reason),
         Rejection::TooOldToManage(node) => Failure::rpc(
             Code::FailedPrecondition,
             format_args!(

@@ -11,7 +11,7 @@
 //! nodes normally get the long timeout ([`LONG_GRACE_PERIODS`]).
 
 use crate::{DispatcherBugs, FIRST_SESSION_TIMEOUT, GRACE_PERIODS, LONG_GRACE_PERIODS, MASS_FAILURE_PERIODS};
-use model::{Node, NodeDescription, NodeId, NodeState, Role, Timestamp, persisted};
+use model::{Feature, Node, NodeDescription, NodeId, NodeState, Role, Timestamp};
 use rpc::proto::cluster::SessionReport;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -336,12 +336,11 @@ fn restart_timeout(period: Duration) -> Duration {
 }
 
 /// Returns whether the node's daemon can restart within [`restart_timeout`]. A manager cannot, because it takes longer
-/// to start. A worker is also too slow if it runs the release whose newest store format is `FORMAT_WITH_NETWORKS`. That
-/// release's systemd unit waits a second before restarting. Older releases need no check: they send no fast gossip
-/// heartbeats, so they are never detected as crashed.
+/// to start. A worker is also too slow if it runs the release that added networks. That release's systemd unit waits a
+/// second before restarting. Older releases need no check: they send no fast gossip heartbeats, so they are never
+/// detected as crashed.
 fn restarts_quickly(node: &Node) -> bool {
-    let format = node.description.as_ref().map(|description| description.reads_format);
-    node.manager.is_none() && format != Some(persisted::FORMAT_WITH_NETWORKS)
+    node.manager.is_none() && (node.supports(Feature::QuickRestarts) || !node.supports(Feature::Networks))
 }
 
 /// Returns whether the node's daemon has died. Both of these conditions must hold:

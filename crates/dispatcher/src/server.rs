@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use model::{NodeDescription, NodeId};
+use model::{Feature, NodeDescription, NodeId};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher::dispatcher_server::Dispatcher as Service;
 use rpc::proto::dispatcher::session_request::Body;
@@ -538,7 +538,7 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
     // A manager of an earlier release would drop these fields, and its state would then differ.
     let has_new_fields = description.start_failures.is_some() || description.is_proxy_port_published;
-    if has_new_fields && snapshot.manager_before_format_4().is_some() {
+    if has_new_fields && snapshot.manager_without(Feature::StartFailures).is_some() {
         description.start_failures = None;
         description.is_proxy_port_published = false;
     }

@@ -7,7 +7,7 @@ use crate::liveness::{gossips, heartbeat_period};
 use crate::needs;
 use control::canary::traffic_percent;
 use control::routing;
-use model::{NodeId, RoutePolicy};
+use model::{Feature, NodeId, RoutePolicy};
 use rpc::proto::dispatcher::{GossipKey, Manager, RoutedService, Routing, SessionMessage};
 use store::{Delta, Object, Snapshot};
 
@@ -46,13 +46,9 @@ fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
             .flat_map(|policy| &policy.trusted_proxies)
             .map(ToString::to_string)
             .collect(),
-        keyed_cookies: !snapshot.nodes().any(|node| lacks_keyed_cookies(node)),
+        // The proxy of an earlier release would lose a sticky session whose cookie is keyed.
+        keyed_cookies: !snapshot.nodes().any(|node| node.is_known_to_lack(Feature::KeyedCookies)),
     }
-}
-
-/// Returns whether the node's proxy would lose a sticky session whose cookie is keyed.
-fn lacks_keyed_cookies(node: &model::Node) -> bool {
-    node.description.is_some() && !node.supports_format_4()
 }
 
 /// Builds the part of the session message that does not depend on the node's spec.
@@ -85,6 +81,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
         (Some(Object::Node(before)), Some(Object::Node(after))) => {
+            let lacks_keyed_cookies = |node: &model::Node| node.is_known_to_lack(Feature::KeyedCookies);
             before.manager != after.manager || lacks_keyed_cookies(before) != lacks_keyed_cookies(after)
         }
         // Adding or removing a node affects the other nodes, because the swarm's size determines which nodes take part

@@ -537,11 +537,11 @@ async fn outage_is_unconfirmed_while_a_manager_is_overdue() {
 
 #[tokio::test(start_paused = true)]
 async fn crash_timeout_spares_majorities_and_earlier_releases() {
-    use model::persisted::{FORMAT, FORMAT_WITH_NETWORKS};
+    use model::persisted::FORMAT;
     for (name, format, first_crashed, expected) in [
         ("one worker", FORMAT, 4, 1),
         ("a majority, a few milliseconds apart", FORMAT, 2, 0),
-        ("a worker of the earlier release", FORMAT_WITH_NETWORKS, 4, 0),
+        ("a worker of the earlier release", model::Feature::Networks.format(), 4, 0),
     ] {
         let mut swarm = Swarm::with_format(5, format);
         swarm.heartbeats(0..5, 1..=3);

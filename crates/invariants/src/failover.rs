@@ -2,7 +2,7 @@
 //! keeps it otherwise.
 
 use crate::Violation;
-use model::{Availability, Node, NodeState, Service, Task, TaskState};
+use model::{Availability, Feature, Node, NodeState, Service, Task, TaskState};
 use store::{Commit, Object, Snapshot};
 
 // Promise: S47
@@ -54,7 +54,7 @@ fn fails_over(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
     matches!(replacements[..], [new] if new.desired == TaskState::Running && before.task(&new.id).is_none())
         && node_of(before, task).is_some_and(|node| node.status.state == NodeState::Down)
         && before.service(&task.service_id).is_some_and(|service| service.progress.canary.is_none())
-        && before.manager_before_format_4().is_none()
+        && before.manager_without(Feature::KeptTasks).is_none()
 }
 
 /// Returns true if nothing speaks against keeping the task. Jobs, canaries, volumes and limits per node give further
@@ -70,7 +70,7 @@ fn could_stay(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
         |other: &&Task| other.should_run() || task.failover.lost_at.is_some_and(|at| other.meta.created_at >= at);
     let suits = |node: &Node| node.spec.availability != Availability::Drain && task.spec.is_allowed_on(node);
     [before, after].iter().all(|state| state.service(&task.service_id).is_some_and(|service| is_plain(service)))
-        && !before.has_known_manager_before_format_4()
+        && before.manager_known_to_lack(Feature::KeptTasks).is_none()
         && task.job_iteration.is_none()
         && !task.spec.has_local_volumes()
         && task.spec.placement.as_ref().is_none_or(|placement| placement.max_replicas == 0)

@@ -8,7 +8,7 @@
 use crate::Violation;
 use crate::volume_operations::succeeded;
 use model::{
-    NodeId, NodeState, OnNodeLoss, OperationKind, Role, Service, ServiceName, Task, Timestamp, VolumeName,
+    Feature, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, Timestamp, VolumeName,
     VolumeOperation,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,7 +110,7 @@ impl VolumeChecker {
             let is_first_visit = history.visited.insert(node.clone());
             // Using a stale copy is a violation only for a pinned task. Any other task may use the copy, which makes
             // the copy current again. So may a `start-empty` task while nodes of earlier releases take part.
-            let is_upgraded = || before.nodes().all(|node| node.supports_format_4());
+            let is_upgraded = || before.nodes().all(|node| node.supports(Feature::SettingCopiesAside));
             if history.stale.remove(node) && (waits || is_upgraded()) && mount.is_pinned_in(&service.spec.mode) {
                 let message =
                     format!("task {} was placed on node {node}, whose copy of volume {} is stale", task.id, mount.name);
@@ -143,8 +143,7 @@ impl VolumeChecker {
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
         // The swarm writes no volume records while any manager runs a release that cannot read them. The swarm cannot
         // be expected to remember the location in that case, so the checker does not remember it either.
-        let is_recorded =
-            after.nodes().all(|n| n.supports_volumes() || n.manager.is_none() && n.spec.role == Role::Worker);
+        let is_recorded = after.manager_without(Feature::Volumes).is_none();
         for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {
             let locations = &mut self.volumes.entry(mount.name.clone()).or_default().locations;
             locations.retain(|_, location| location.node == node.id);

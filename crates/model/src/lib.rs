@@ -29,6 +29,7 @@ mod disk;
 mod dns;
 mod docker_socket;
 mod expand;
+mod feature;
 mod generic;
 mod host_facts;
 mod id;
@@ -85,6 +86,7 @@ pub use disk::{DiskPolicy, ImageCleanup};
 pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
+pub use feature::{Feature, UpgradeRequired};
 pub use generic::InvalidGenericResource;
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};
 pub use id::{

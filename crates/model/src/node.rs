@@ -1,6 +1,6 @@
 //! The node object: its spec, description and status.
 
-use crate::{GenericResource, Meta, NodeId, StartFailures, Timestamp, persisted};
+use crate::{Feature, GenericResource, Meta, NodeId, StartFailures, Timestamp};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -238,25 +238,19 @@ impl NodeState {
 // === impl Node ===
 
 impl Node {
-    /// Returns true if the node's release can read stored networks.
-    pub fn supports_networks(&self) -> bool {
-        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
+    /// Returns true if the node has reported a release that has the feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.description.as_ref().is_some_and(|d| d.reads_format >= feature.format())
     }
 
-    /// Returns true if the node's release supports standby tasks. A standby task is a replacement task that is created
-    /// in advance. The leader must not start it while the old task is still running.
-    pub fn supports_standby_tasks(&self) -> bool {
-        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
+    /// Returns true if the node has reported a release without the feature. A node that is still joining has not.
+    pub fn is_known_to_lack(&self, feature: Feature) -> bool {
+        self.description.is_some() && !self.supports(feature)
     }
 
-    /// Returns true if the node's release can read volume records.
-    pub fn supports_volumes(&self) -> bool {
-        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
-    }
-
-    /// Returns true if the node's release is newer than 0.2.0, and therefore reads the fields of format 4.
-    pub fn supports_format_4(&self) -> bool {
-        self.description.as_ref().is_some_and(|d| d.reads_format >= 4)
+    /// Returns true if the node is in the Raft group, or is being promoted.
+    pub fn is_or_becomes_manager(&self) -> bool {
+        self.manager.is_some() || self.spec.role == Role::Manager
     }
 
     /// Returns the address at which the node receives overlay traffic. The node reports this address, but managers that

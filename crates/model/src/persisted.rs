@@ -6,25 +6,6 @@ use serde::Deserialize;
 /// The newest store format that this release can read. The first release used format 1.
 pub const FORMAT: u32 = 4;
 
-/// The first format with networks. State without networks is written in format 1, which older managers can read. No
-/// network is created while any manager can read only format 1 ([`crate::Node::supports_networks`]).
-pub const FORMAT_WITH_NETWORKS: u32 = 2;
-
-/// The first format with standby tasks: replacement tasks that are created in advance and wait for the old task to
-/// stop. A leader of an older release would start a standby task immediately. Updates therefore create standby tasks
-/// only if all managers support this format ([`crate::Node::supports_standby_tasks`]).
-pub const FORMAT_WITH_STANDBY_TASKS: u32 = 3;
-
-/// The first format in which a published port can be bound to host addresses ([`crate::PortConfig::host_ips`]).
-pub const FORMAT_WITH_HOST_IPS: u32 = 3;
-
-/// The first format in which the ingress network can gain subnets. Older agents cannot start tasks in an added subnet.
-pub const FORMAT_WITH_INGRESS_GROWTH: u32 = 3;
-
-/// The first format with records of volumes and pushed images. These records are written only if all managers can read
-/// them ([`crate::Node::supports_volumes`]).
-pub const FORMAT_WITH_VOLUMES: u32 = 3;
-
 /// The maximum nesting depth of arrays and maps. The deepest object in the model has about 15 levels. The decoder is
 /// recursive, and `rmp_serde` allows 1024 levels by default. With that default, a 2 KB message from a worker could
 /// overflow a manager's stack.

@@ -3,8 +3,8 @@
 use crate::object::{Objects, snapshot_getters};
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
-    Cluster, Dependency, DependencyId, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId, Service,
-    ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName, VolumeOperation,
+    Cluster, Dependency, DependencyId, Feature, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId,
+    Service, ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName, VolumeOperation,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
@@ -86,17 +86,15 @@ impl Snapshot {
         self.objects.clusters.values().next()
     }
 
-    /// Returns a current or future manager that runs release 0.2.0 or earlier. Such a manager drops the fields of
-    /// format 4 and cannot decode its enum variants. The cost is linear in the number of nodes.
-    pub fn manager_before_format_4(&self) -> Option<&Arc<Node>> {
-        self.nodes().find(|n| (n.manager.is_some() || n.spec.role == model::Role::Manager) && !n.supports_format_4())
+    /// Returns a current or future manager that is not known to support the feature. The cost is linear in the number
+    /// of nodes.
+    pub fn manager_without(&self, feature: Feature) -> Option<&Arc<Node>> {
+        self.nodes().find(|node| node.is_or_becomes_manager() && !node.supports(feature))
     }
 
-    /// Returns true if a manager has reported a release that does not read format 4. A manager that is still joining
-    /// has not reported its release, and does not count.
-    pub fn has_known_manager_before_format_4(&self) -> bool {
-        let mut managers = self.nodes().filter(|n| n.manager.is_some() || n.spec.role == model::Role::Manager);
-        managers.any(|n| n.description.is_some() && !n.supports_format_4())
+    /// Like [`Self::manager_without`], but ignores managers that have not reported their release yet.
+    pub fn manager_known_to_lack(&self, feature: Feature) -> Option<&Arc<Node>> {
+        self.nodes().find(|node| node.is_or_becomes_manager() && node.is_known_to_lack(feature))
     }
 
     /// Returns true if the state has fields of format 4 that must not be dropped: without them, a manager would delete

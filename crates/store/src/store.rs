@@ -3,8 +3,8 @@
 
 use crate::changes::{ChangeFeed, Changes, Commit, Delta};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
-use model::persisted::{FORMAT, FORMAT_WITH_NETWORKS, FORMAT_WITH_VOLUMES};
-use model::{Meta, NetworkId};
+use model::persisted::FORMAT;
+use model::{Feature, Meta, NetworkId};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -105,12 +105,12 @@ impl Store {
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         // The oldest format that can hold the state, so that managers of earlier releases can install the snapshot.
-        let format = if snapshot.needs_format_4() && snapshot.manager_before_format_4().is_none() {
-            4
+        let format = if snapshot.needs_format_4() && snapshot.manager_without(Feature::ProtectedFields).is_none() {
+            Feature::ProtectedFields.format()
         } else if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() > 0 {
-            FORMAT_WITH_VOLUMES
+            Feature::Volumes.format()
         } else if snapshot.networks().len() > 0 {
-            FORMAT_WITH_NETWORKS
+            Feature::Networks.format()
         } else {
             1
         };

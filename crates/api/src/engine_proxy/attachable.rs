@@ -3,10 +3,10 @@
 //! In the engine, a swarm network is represented by a local *backing network* with the same name and a different ID.
 //! Clients use and see only the swarm network's ID.
 
+use crate::Api;
 use crate::engine_proxy::proxy::rewrite_json;
 use crate::transport::reply::{Reply, full};
 use crate::transport::request::Request;
-use crate::Api;
 use bytes::Bytes;
 use docker_api::{Failure, ServiceSpec};
 use engine::NetworkState;

@@ -3,8 +3,7 @@
 use crate::allocator::address;
 use crate::allocator::endpoint::ingress;
 use ipnet::IpNet;
-use model::persisted::FORMAT_WITH_INGRESS_GROWTH;
-use model::{Cluster, Network, Node, NodeState, Service, ServiceId, Subnet, Timestamp, UpdateState};
+use model::{Cluster, Feature, Network, Node, NodeState, Service, ServiceId, Subnet, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot, Transaction};
 
@@ -42,8 +41,7 @@ pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) 
 /// Returns true if the node runs an earlier release, whose agent cannot start tasks in an added subnet. A node that is
 /// down is ignored, because it may never return.
 fn blocks_growth(node: &Node) -> bool {
-    let is_old = node.description.as_ref().is_some_and(|d| d.reads_format < FORMAT_WITH_INGRESS_GROWTH);
-    is_old && node.status.state != NodeState::Down
+    node.is_known_to_lack(Feature::IngressGrowth) && node.status.state != NodeState::Down
 }
 
 /// Finds the largest free subnet with one of the prefix lengths, preferably one that no node has a route to.

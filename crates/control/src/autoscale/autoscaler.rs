@@ -7,7 +7,7 @@ use super::policy::{AutoscalePolicy, set_bounded_count};
 use super::recommendation::{Observation, ProxyCoverage};
 use crate::injected_bugs::InjectedBugs;
 use crate::load::Load;
-use model::{ScalingStep, Service, ServiceId, Timestamp, UpdateState};
+use model::{Feature, ScalingStep, Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
@@ -144,7 +144,8 @@ impl Autoscaler {
                 let updated = Service { spec_version: service.spec_version + 1, ..Service::clone(service) };
                 transactions.push(scale(&updated, to, reason, BTreeMap::new(), now));
             } else if to != current {
-                let chooses_tasks = (1..current).contains(&to) && snapshot.manager_before_format_4().is_none();
+                let chooses_tasks =
+                    (1..current).contains(&to) && snapshot.manager_without(Feature::BusySlots).is_none();
                 let busy = if chooses_tasks { busy_slots(snapshot, service, load, now) } else { BTreeMap::new() };
                 transactions.push(scale(service, to, reason, busy, now));
             }

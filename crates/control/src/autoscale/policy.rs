@@ -1,7 +1,7 @@
 //! The autoscaling settings of a service: parsing and validation of the label `swarmlite.autoscale`.
 
 use crate::backup_settings::parse_duration;
-use model::{AUTOSCALE_LABEL, Mode, Role, Service, ServiceSpec, limits};
+use model::{AUTOSCALE_LABEL, Feature, Mode, Service, ServiceSpec, limits};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -104,13 +104,8 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     if state.service(&service.id).is_some_and(|old| old.spec.labels.contains_key(AUTOSCALE_LABEL)) {
         return Ok(());
     }
-    let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
-    match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
-        Some(old) => {
-            Err(format!("manager {} runs an older release without autoscaling; upgrade it first", old.hostname))
-        }
-        None => Ok(()),
-    }
+    let old = state.manager_known_to_lack(Feature::Autoscaling);
+    old.map_or(Ok(()), |old| Err(Feature::Autoscaling.missing_on(old).to_string()))
 }
 
 /// Rejects a target if the resource limit keeps a task's usage from exceeding the scale-up threshold (the target plus

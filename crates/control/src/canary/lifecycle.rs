@@ -5,8 +5,8 @@
 
 use super::policy::{CanaryError, CanaryPolicy};
 use model::{
-    CanaryDeployment, CanaryPhase, PendingChange, PublishMode, Role, Service, ServiceRevision, ServiceSpec, Timestamp,
-    UpdateDetails, UpdateState, UpdateStatus,
+    CanaryDeployment, CanaryPhase, Feature, PendingChange, PublishMode, Service, ServiceRevision, ServiceSpec,
+    Timestamp, UpdateDetails, UpdateState, UpdateStatus,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,14 +36,9 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
         return unsupported(format!("canaries and old tasks would both need the host port {}", port.published_port));
     }
-    // A leader of an earlier release would treat the deployment as an ordinary update. Such releases also lack volume
-    // records, so `supports_volumes` is false for them.
-    let managers = state.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
-    match managers.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
-        Some(old) => unsupported(format!(
-            "manager {} runs an earlier release without canaries and must be upgraded",
-            old.hostname
-        )),
+    // A leader of an earlier release would treat the deployment as an ordinary update.
+    match state.manager_known_to_lack(Feature::Canaries) {
+        Some(old) => unsupported(Feature::Canaries.missing_on(old).to_string()),
         None => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 //! changes that lift a restriction.
 
 use super::Rejection;
-use model::{FailureAction, Node, PortConfig, ServiceSpec};
+use model::{FailureAction, Feature, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -18,11 +18,9 @@ pub(super) fn check_supported(
     if restricted(spec).is_subset(&old.map(restricted).unwrap_or_default()) {
         return Ok(());
     }
-    let is_old = |node: &Node| node.description.is_some() && !node.supports_format_4();
-    match state.manager_before_format_4().or_else(|| state.nodes().find(|node| is_old(node))) {
-        Some(node) => Err(Rejection::AllowFromUnsupported(node.id.clone())),
-        None => Ok(()),
-    }
+    let feature = Feature::AllowFrom;
+    let outdated = state.manager_without(feature).or_else(|| state.nodes().find(|n| n.is_known_to_lack(feature)));
+    outdated.map_or(Ok(()), |node| Err(Rejection::UpgradeRequired(feature.missing_on(node))))
 }
 
 /// Returns a warning if `new` opens to all sources what `old` restricts.

@@ -1,8 +1,7 @@
-//! Checks that the nodes support publishing a port on specific host addresses. Older releases lack this feature.
+//! Checks that the nodes support publishing a port on specific host addresses.
 
 use super::Rejection;
-use model::persisted::FORMAT_WITH_HOST_IPS;
-use model::{Node, NodeState, PortConfig, ServiceSpec};
+use model::{Feature, NodeState, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -17,15 +16,12 @@ pub(super) fn check_supported(
     if bound_ports(spec).is_subset(&old.map(bound_ports).unwrap_or_default()) {
         return Ok(());
     }
-    let is_outdated = |node: &Node| match &node.description {
-        Some(description) if description.reads_format >= FORMAT_WITH_HOST_IPS => false,
-        Some(_) => node.manager.is_some() || node.status.state != NodeState::Down,
-        None => node.manager.is_some(),
-    };
-    state
-        .nodes()
-        .find(|node| is_outdated(node))
-        .map_or(Ok(()), |node| Err(Rejection::HostIpUnsupported(node.id.clone())))
+    let feature = Feature::HostIps;
+    let outdated = state.nodes().find(|node| match node.manager {
+        Some(_) => !node.supports(feature),
+        None => node.is_known_to_lack(feature) && node.status.state != NodeState::Down,
+    });
+    outdated.map_or(Ok(()), |node| Err(Rejection::UpgradeRequired(feature.missing_on(node))))
 }
 
 fn bound_ports(spec: &ServiceSpec) -> BTreeSet<&PortConfig> {

@@ -2,7 +2,7 @@
 //! itself instead of in a registry.
 
 use crate::images::needed_with_tasks;
-use model::{ContainerSpec, Image, NodeState, Role, TaskSpec, Timestamp, image_key};
+use model::{ContainerSpec, Feature, Image, NodeState, TaskSpec, Timestamp, UpgradeRequired, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +32,9 @@ pub enum ImageRejection {
     /// Like [`Self::InUse`], but the image has no tag that `--force` could remove.
     #[error("cannot remove image {0}: {1} needs it; try again when nothing uses it")]
     UntaggedInUse(String, String),
-    /// The named node runs an earlier release, which cannot store or download pushed images.
-    #[error("node {0} runs an earlier release that does not support pushed images: upgrade that node first")]
-    OldNode(String),
+    /// A node cannot store or download pushed images.
+    #[error(transparent)]
+    UpgradeRequired(UpgradeRequired),
     /// There are too many images or tags.
     #[error("the limit of {0} {1} has been reached: remove some with `swarmlite image rm`")]
     Limit(usize, &'static str),
@@ -75,13 +75,9 @@ pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: 
 
 /// Checks that all managers, and all workers that are not down, support pushed images.
 pub fn check_supported(state: &Snapshot) -> Result<(), ImageRejection> {
-    let relevant = state.nodes().filter(|node| {
-        node.manager.is_some() || node.spec.role == Role::Manager || node.status.state != NodeState::Down
-    });
-    match relevant.filter(|node| !node.supports_volumes()).find_map(|node| node.description.as_ref()) {
-        Some(old) => Err(ImageRejection::OldNode(old.hostname.clone())),
-        None => Ok(()),
-    }
+    let mut relevant = state.nodes().filter(|n| n.is_or_becomes_manager() || n.status.state != NodeState::Down);
+    let old = relevant.find(|node| node.is_known_to_lack(Feature::PushedImages));
+    old.map_or(Ok(()), |old| Err(ImageRejection::UpgradeRequired(Feature::PushedImages.missing_on(old))))
 }
 
 /// Records a pushed image. Any other image that has one of its tags loses that tag. Also removes untagged images that

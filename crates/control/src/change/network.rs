@@ -3,7 +3,7 @@
 use super::{Rejection, SubnetError};
 use crate::{allocator::address, allocator::endpoint};
 use ipnet::IpNet;
-use model::{Cluster, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
+use model::{Cluster, Feature, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
@@ -71,8 +71,8 @@ fn ingress_spec() -> NetworkSpec {
 
 /// Rejects the change if a manager runs an older release that cannot decode networks.
 pub(super) fn check_managers(state: &Snapshot) -> Result<(), Rejection> {
-    let old = state.nodes().find(|n| n.manager.is_some() && !n.supports_networks());
-    old.map_or(Ok(()), |old| Err(Rejection::OldManager(old.id.clone())))
+    let old = state.nodes().find(|n| n.manager.is_some() && !n.supports(Feature::Networks));
+    old.map_or(Ok(()), |old| Err(Rejection::UpgradeRequired(Feature::Networks.missing_on(old))))
 }
 
 fn build_network(
@@ -225,7 +225,6 @@ fn free_vni(state: &Snapshot, cluster: &Cluster) -> Vni {
 mod tests {
     use super::super::testing::{NOW, after, state};
     use super::*;
-    use model::persisted::FORMAT_WITH_NETWORKS;
     use model::testing::{self, cluster, id};
     use model::{Attachment, ManagerStatus, Service, Task, TaskState};
 
@@ -300,11 +299,11 @@ mod tests {
         };
         let old = state([testing::cluster().into(), manager(1).into()]);
         assert_eq!(create_ingress_after_upgrade(&old, id(2), NOW), None);
-        let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
+        let upgraded = state([testing::cluster().into(), manager(Feature::Networks.format()).into()]);
         let upgraded = after(&upgraded, &create_ingress_after_upgrade(&upgraded, id(2), NOW).unwrap()).unwrap();
         assert!(upgraded.network(&id(2)).unwrap().spec.ingress);
         // A user has already created a network named `ingress`.
-        let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
+        let upgraded = state([testing::cluster().into(), manager(Feature::Networks.format()).into()]);
         let with_own = with(&upgraded, 3, spec("ingress", &[]));
         let both = after(&with_own, &create_ingress_after_upgrade(&with_own, id(2), NOW).unwrap()).unwrap();
         assert_eq!(both.network(&id(2)).unwrap().spec.name.as_str(), "ingress-mesh");

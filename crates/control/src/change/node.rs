@@ -3,7 +3,7 @@
 use super::Rejection;
 use crate::RaftGroup;
 use crate::alert_kind::format_4_setting;
-use model::{Availability, Cluster, Node, NodeSpec, NodeState, Role, Timestamp, limits};
+use model::{Availability, Cluster, Feature, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
@@ -59,12 +59,13 @@ pub fn update(
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
     let has_settings =
         state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
-    let needs_format_3 = has_settings || state.volumes().len() + state.images().len() > 0;
     let has_new_alerts = state.cluster().is_some_and(|c| format_4_setting(&c.spec.labels).is_some());
-    let needs_format_4 = || has_new_alerts || state.needs_format_4();
-    node.description.is_none()
-        || node.supports_format_4()
-        || (node.supports_volumes() || !needs_format_3) && !needs_format_4()
+    let lacks = |feature| node.is_known_to_lack(feature);
+    !(lacks(Feature::RouteSettings) && has_settings
+        || lacks(Feature::Volumes) && state.volumes().len() > 0
+        || lacks(Feature::PushedImages) && state.images().len() > 0
+        || lacks(Feature::NewerAlerts) && has_new_alerts
+        || lacks(Feature::ProtectedFields) && state.needs_format_4())
 }
 
 /// Rejects a demotion that would remove the last manager or break the quorum. Also makes the transaction check that the

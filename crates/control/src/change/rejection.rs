@@ -2,7 +2,8 @@
 
 use ipnet::IpNet;
 use model::{
-    DependencySpec, HostAccessDenied, NetworkId, NetworkName, NodeId, ReservedHost, ServiceId, ServiceName, limits,
+    DependencySpec, HostAccessDenied, NetworkId, NetworkName, NodeId, ReservedHost, ServiceId, ServiceName,
+    UpgradeRequired, limits,
 };
 use store::{Kind, ObjectId};
 
@@ -102,12 +103,8 @@ pub enum Rejection {
         /// recognize the attachment ID.
         container: Option<(String, String)>,
     },
-    /// A manager runs an older release that could not decode the change.
-    OldManager(NodeId),
-    /// A node of an older release cannot bind a published port to a host address.
-    HostIpUnsupported(NodeId),
-    /// A node of an older release cannot restrict a published port to source addresses.
-    AllowFromUnsupported(NodeId),
+    /// A node lacks a feature that the change needs.
+    UpgradeRequired(UpgradeRequired),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
     /// The swarm has the maximum number of join tokens. The permanent worker and manager tokens do not count.

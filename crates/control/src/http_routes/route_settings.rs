@@ -5,7 +5,7 @@
 //! data also updates that copy. As a result, only the API parses the file, and only valid data reaches the proxies.
 
 use crate::http_routes::routing::{apply_settings, service_labels};
-use model::{Cluster, Data, Dependency, Node, Role, RoutePolicy};
+use model::{Cluster, Data, Dependency, Feature, Node, RoutePolicy};
 use routes::{Labels, ParsedLabels, ROUTE_LABEL, Resolution, Route, RouteSettings};
 use std::collections::BTreeSet;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
@@ -102,16 +102,10 @@ fn validate(state: &Snapshot, cluster: &Cluster) -> Result<(), String> {
     if is_unchanged || *settings == RouteSettings::default() {
         return Ok(());
     }
-    let is_involved = |node: &Node| {
-        let is_manager = node.manager.is_some() || node.spec.role == Role::Manager;
-        is_manager || settings.needs_current_proxy() && policy.is_route_node(node)
-    };
-    let mut outdated = state.nodes().filter(|node| !node.supports_volumes() && is_involved(node));
-    if let Some(node) = outdated.find_map(|node| node.description.as_ref()) {
-        return Err(format!(
-            "cannot change the route settings: node {} runs an earlier release, which does not support them; upgrade it first",
-            node.hostname
-        ));
+    let is_involved =
+        |node: &Node| node.is_or_becomes_manager() || settings.needs_current_proxy() && policy.is_route_node(node);
+    if let Some(node) = state.nodes().find(|node| node.is_known_to_lack(Feature::RouteSettings) && is_involved(node)) {
+        return Err(Feature::RouteSettings.missing_on(node).to_string());
     }
     if settings.file == before.routes.traefik.file && settings.middlewares == before.routes.traefik.middlewares {
         return Ok(());

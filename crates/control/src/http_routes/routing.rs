@@ -4,7 +4,7 @@
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::plural::pluralize;
-use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
+use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
 use routes::{
     AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable,
 };
@@ -61,7 +61,7 @@ pub fn is_users_file(object: &store::Object) -> bool {
 /// names the node. That node rejects all requests to such a route.
 pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
     let policy = &snapshot.cluster().filter(|_| route.middlewares.needs_users_file())?.spec.policy;
-    let outdated = snapshot.nodes().filter(|node| !node.supports_volumes());
+    let outdated = snapshot.nodes().filter(|node| !node.supports(Feature::UsersFiles));
     let mut involved = outdated.filter(|node| node.manager.is_some() || policy.is_route_node(node));
     let name = &involved.find_map(|node| node.description.as_ref())?.hostname;
     Some(format!("upgrade node {name}: its release rejects all requests to routes with basicauth.usersfile"))

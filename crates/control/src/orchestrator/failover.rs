@@ -8,7 +8,7 @@
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask, Slots, StopMode};
 use crate::volume_location::{Evidence, observe, operation_in_progress, pinned_volumes};
-use model::{Availability, Failover, Mode, Node, NodeId, NodeState, OperationKind, SlotKey, Task, TaskState};
+use model::{Availability, Failover, Feature, Mode, Node, NodeId, NodeState, OperationKind, SlotKey, Task, TaskState};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -33,7 +33,7 @@ pub(crate) fn stop_mode(context: &ServiceContext<'_>, task: &Task) -> StopMode {
         && matches!(task.status.state, TaskState::Starting | TaskState::Running)
         && !context.bugs.drop_lost_tasks.is_on()
         // A manager of an earlier release would pass the stop on.
-        && *context.has_format_4.get_or_init(|| snapshot.manager_before_format_4().is_none());
+        && *context.can_keep_tasks.get_or_init(|| snapshot.manager_without(Feature::KeptTasks).is_none());
     if is_provisional { StopMode::Provisional(context.now) } else { StopMode::Shutdown }
 }
 
@@ -88,7 +88,7 @@ fn decide(context: &mut ServiceContext<'_>, slots: &Slots, key: &SlotKey, task: 
         && suits(context, node, task)
         && has_its_volumes(context, node, task)
         && fits_its_run(context, slots, key)
-        && !context.snapshot.has_known_manager_before_format_4()
+        && context.snapshot.manager_known_to_lack(Feature::KeptTasks).is_none()
     {
         Verdict::Keep
     } else {

@@ -13,7 +13,7 @@ use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
 use crate::volume_location::PlacementTarget;
 use model::{
-    NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
+    Feature, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
 };
 use std::collections::BTreeMap;
 
@@ -35,10 +35,11 @@ pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut TaskDistribution) {
 }
 
 /// Returns true if the service's updates can use standby tasks. Plugins cannot, because preparing one already replaces
-/// the installed plugin. All managers must also support standby tasks.
+/// the installed plugin. All managers must also support standby tasks, because a leader of an earlier release would
+/// start one immediately.
 pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
     let mut managers = context.snapshot.nodes().filter(|n| n.manager.is_some());
-    context.service.spec.task.container().is_some() && managers.all(|n| n.supports_standby_tasks())
+    context.service.spec.task.container().is_some() && managers.all(|n| n.supports(Feature::StandbyTasks))
 }
 
 /// Stops each old task whose standby is ready. If the update is paused, stops the standbys instead. `service` includes

@@ -2,8 +2,8 @@
 
 use crate::backup_settings::REPOSITORY_LABEL;
 use model::{
-    Availability, Cluster, Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualIp, VolumeName,
-    VolumeOperation,
+    Availability, Cluster, Feature, Node, OnNodeLoss, RebalancePolicy, ServiceId, Task, TaskState, VirtualIp,
+    VolumeName, VolumeOperation,
 };
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
@@ -42,7 +42,7 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     // Volume locations are not recorded until every manager runs a release that supports them. All services must
     // therefore be reconciled when an outdated manager is upgraded, demoted or removed.
-    let is_outdated_manager = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
+    let is_outdated_manager = |n: &Node| n.is_or_becomes_manager() && !n.supports(Feature::Volumes);
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), c.spec.labels.get(REPOSITORY_LABEL).cloned());
     match (delta.before.as_ref()?, &delta.after) {
         (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())

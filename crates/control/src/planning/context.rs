@@ -30,8 +30,8 @@ pub(crate) struct ServiceContext<'a> {
     pub(crate) blocked_reason: Option<&'a str>,
     /// The settings that new tasks inherit from the service and the cluster, in addition to their spec.
     pub(crate) inherited: OnceCell<Option<Arc<Inherited>>>,
-    /// Whether all managers read store format 4. Computed lazily, because that reads all nodes.
-    pub(crate) has_format_4: OnceCell<bool>,
+    /// Whether all managers support kept tasks. Computed lazily, because that reads all nodes.
+    pub(crate) can_keep_tasks: OnceCell<bool>,
 }
 
 // === impl ServiceContext ===
@@ -53,7 +53,7 @@ impl<'a> ServiceContext<'a> {
             spec_cache: SpecMatchCache::default(),
             blocked_reason: None,
             inherited: OnceCell::new(),
-            has_format_4: OnceCell::new(),
+            can_keep_tasks: OnceCell::new(),
         }
     }
 

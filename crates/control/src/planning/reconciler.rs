@@ -116,7 +116,7 @@ fn converge(
         spec_cache: SpecMatchCache::default(),
         blocked_reason: if let DependencyStatus::Blocked(reason) = dependencies { Some(reason) } else { None },
         inherited: OnceCell::new(),
-        has_format_4: OnceCell::new(),
+        can_keep_tasks: OnceCell::new(),
     };
     let (more, updated) = run_loops(&mut context, slots, planner);
     context.wakes.iter().for_each(|at| planner.wake(&effective.id, *at));

@@ -1,6 +1,6 @@
 //! Finds the anonymous volumes of tasks.
 
-use model::{NodeId, Task, VolumeOperation};
+use model::{Feature, NodeId, Task, VolumeOperation};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -15,8 +15,8 @@ pub(crate) fn anonymous_paths(task: &Task) -> Vec<&str> {
 
 /// Returns true if the node and all managers can pass anonymous volumes on to another task.
 pub(crate) fn is_supported_on(snapshot: &Snapshot, node: Option<&NodeId>) -> bool {
-    node.and_then(|id| snapshot.node(id)).is_some_and(|node| node.supports_format_4())
-        && snapshot.manager_before_format_4().is_none()
+    node.and_then(|id| snapshot.node(id)).is_some_and(|node| node.supports(Feature::AnonymousVolumes))
+        && snapshot.manager_without(Feature::AnonymousVolumes).is_none()
 }
 
 /// Returns the tasks that have data on the operation's source node and mount one of its volumes.

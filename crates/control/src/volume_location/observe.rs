@@ -6,7 +6,7 @@
 use super::pinned_volumes;
 use crate::orchestrator::eligibility::{down_since, is_down};
 use model::{
-    Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
+    Availability, Feature, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
     ServiceName, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
 };
 use std::cmp::Reverse;
@@ -181,7 +181,7 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
 fn recall_forgotten(snapshot: &Snapshot, volume: &mut Volume) {
     for copy in std::mem::take(&mut volume.forgotten) {
         let node = rejoined(snapshot, &copy).or_else(|| snapshot.node(&copy.node));
-        match node.filter(|node| node.status.state == NodeState::Ready && node.supports_volumes()) {
+        match node.filter(|node| node.status.state == NodeState::Ready && node.supports(Feature::Volumes)) {
             None => volume.forgotten.push(copy),
             Some(node) if volume.copies.iter().any(|known| known.node == node.id) => {}
             Some(node) => volume.copies.insert(0, VolumeCopy { node: node.id.clone(), ..copy }),
@@ -191,7 +191,8 @@ fn recall_forgotten(snapshot: &Snapshot, volume: &mut Volume) {
 
 /// Returns true if the swarm can rename a stale copy on the node, to make room for an empty volume.
 pub(crate) fn can_set_aside(snapshot: &Snapshot, node: &NodeId) -> bool {
-    snapshot.node(node).is_none_or(|node| node.supports_volumes()) && snapshot.manager_before_format_4().is_none()
+    snapshot.node(node).is_none_or(|node| node.supports(Feature::VolumeOperations))
+        && snapshot.manager_without(Feature::SettingCopiesAside).is_none()
 }
 
 /// Returns the new node of the copy's host, if the host left and joined again.

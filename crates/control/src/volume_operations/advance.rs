@@ -16,9 +16,9 @@ use model::OperationPhase::{
     Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
 };
 use model::{
-    Availability, BackupInfo, BackupMethod, NodeId, NodeState, OperationKind, OperationOutcome, OperationPhase,
-    OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation,
-    VolumeOperationId, limits,
+    Availability, BackupInfo, BackupMethod, Feature, NodeId, NodeState, OperationKind, OperationOutcome,
+    OperationPhase, OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName,
+    VolumeOperation, VolumeOperationId, limits,
 };
 use seams::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
@@ -424,7 +424,8 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         status.last_success = of_volume.or_else(|| result.state_backup.clone());
         status.repository.clone_from(&result.repository);
         status.last_failure = None;
-        status.secret = result.secret.clone().filter(|_| snapshot.manager_before_format_4().is_none());
+        status.secret =
+            result.secret.clone().filter(|_| snapshot.manager_without(Feature::BackupSecretRecords).is_none());
     });
     transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
     transaction

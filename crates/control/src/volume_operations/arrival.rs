@@ -12,8 +12,8 @@ use super::target::require_reachable;
 use crate::orchestrator::eligibility::is_down;
 use crate::volume_location::node_name;
 use model::{
-    Availability, NodeId, OperationKind, OperationPhase, RestoreFrom, Service, ServiceId, Task, TaskState, Timestamp,
-    UpdateState, VolumeOperation, VolumeOperationId, limits,
+    Availability, Feature, NodeId, OperationKind, OperationPhase, RestoreFrom, Service, ServiceId, Task, TaskState,
+    Timestamp, UpdateState, VolumeOperation, VolumeOperationId, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -77,7 +77,7 @@ pub(super) fn awaited_services(snapshot: &Snapshot, operation: &VolumeOperation)
         && !is_down(operation.source.as_ref().and_then(|id| snapshot.node(id)))
         && operation.details.undoes.is_none()
         && operation.details.restore_from == RestoreFrom::Backup
-        && snapshot.manager_before_format_4().is_none();
+        && snapshot.manager_without(Feature::MoveReturns).is_none();
     let running = unfinished_tasks(snapshot, operation).filter(|task| {
         can_return && task.node_id == operation.source && task.job_iteration.is_none() && is_running(task)
     });

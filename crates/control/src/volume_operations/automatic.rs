@@ -13,7 +13,7 @@ use crate::backup_settings::BackupSchedule;
 use crate::orchestrator::eligibility::{down_since, is_down};
 use crate::volume_location::{can_set_aside, node_name, on_node_loss};
 use model::{
-    Availability, BackupMethod, BackupStatus, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome,
+    Availability, BackupMethod, BackupStatus, Feature, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome,
     OperationPhase, OperationTrigger, RestoreFrom, Timestamp, Volume, VolumeName, VolumeOperation, VolumeOperationId,
 };
 use seams::Backoff;
@@ -92,8 +92,8 @@ pub(crate) fn drain_plan(
     if is_down(snapshot.node(node)) {
         return Err(format!("node {hostname} is down"));
     }
-    if snapshot.node(node).is_some_and(|node| !node.supports_volumes()) {
-        return Err(format!("node {hostname} runs an earlier release that cannot move volumes; upgrade it"));
+    if let Some(old) = snapshot.node(node).filter(|node| !node.supports(Feature::VolumeOperations)) {
+        return Err(Feature::VolumeOperations.missing_on(old).to_string());
     }
     require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
     if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {

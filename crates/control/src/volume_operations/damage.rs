@@ -5,7 +5,9 @@
 
 use super::{records, settings};
 use crate::backup_settings::SwarmBackup;
-use model::{Cluster, OperationKind, OperationOutcome, RepositoryDamage, Timestamp, VolumeFailure, VolumeOperation};
+use model::{
+    Cluster, Feature, OperationKind, OperationOutcome, RepositoryDamage, Timestamp, VolumeFailure, VolumeOperation,
+};
 use store::{Snapshot, Transaction};
 
 /// The maximum length of the stored error, in characters.
@@ -30,7 +32,7 @@ pub(super) fn record(
     }
     let mut transaction = Transaction::new(now);
     let error = failure.message.chars().take(ERROR_CHARS_MAX).collect::<String>();
-    if snapshot.manager_before_format_4().is_some() {
+    if snapshot.manager_without(Feature::BackupDamage).is_some() {
         // An earlier manager cannot store the damage. Report it as a failure of the affected backups instead.
         for volume in operation.volumes.keys().filter_map(|name| snapshot.volume(name)) {
             if volume.backup.last_success.is_some() && volume.backup.last_failure.is_none() {
@@ -58,7 +60,7 @@ pub(super) fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Opt
         cluster.state_backup.verified_after != damage.number
     } else {
         // An earlier release would ignore the request to verify.
-        snapshot.node(operation.source.as_ref()?)?.supports_format_4() && is_unverified(snapshot, operation)
+        snapshot.node(operation.source.as_ref()?)?.supports(Feature::BackupDamage) && is_unverified(snapshot, operation)
     };
     (is_needed && operation.outcome == Some(OperationOutcome::Succeeded)).then_some(damage.number)
 }

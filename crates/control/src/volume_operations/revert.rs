@@ -6,7 +6,7 @@ use super::start::{Started, create, new_operation, only_copy, relevant_copies, r
 use super::target::{Targets, require_reachable};
 use crate::volume_location::node_name;
 use model::{
-    NodeId, OperationKind, OperationPhase, RestoreFrom, Timestamp, Volume, VolumeName, VolumeOperation,
+    Feature, NodeId, OperationKind, OperationPhase, RestoreFrom, Timestamp, Volume, VolumeName, VolumeOperation,
     VolumeOperationId,
 };
 use std::collections::BTreeMap;
@@ -25,11 +25,8 @@ pub fn start_revert(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
-    if let Some(old) = snapshot.manager_before_format_4() {
-        return Err(Conflict(format!(
-            "cannot revert volume {name}: manager {} runs an earlier release; upgrade all managers first",
-            node_name(snapshot, &old.id)
-        )));
+    if let Some(old) = snapshot.manager_without(Feature::VolumeReverts) {
+        return Err(Conflict(format!("cannot revert volume {name}: {}", Feature::VolumeReverts.missing_on(old))));
     }
     let volume = locate(snapshot, name);
     let (target, copy) = select_copy(snapshot, &volume, node, copy)?;

@@ -10,8 +10,8 @@ use super::{records, settings};
 use crate::backup_settings::credentials;
 use crate::volume_location::{host, node_name};
 use model::{
-    BackupMethod, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
-    Role, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
+    BackupMethod, Feature, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger,
+    OperationVolume, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -265,12 +265,8 @@ pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) 
 
 /// Fails if a manager, or a node being promoted, runs a release that cannot decode volume operations.
 pub(super) fn require_upgraded_managers(snapshot: &Snapshot) -> Result<(), OperationError> {
-    let mut managers = snapshot.nodes().filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
-    let Some(old) = managers.find(|node| !node.supports_volumes()) else { return Ok(()) };
-    Err(Conflict(format!(
-        "manager {} runs an earlier release, which does not support volume operations; upgrade all managers first",
-        node_name(snapshot, &old.id)
-    )))
+    let Some(old) = snapshot.manager_without(Feature::VolumeOperations) else { return Ok(()) };
+    Err(Conflict(Feature::VolumeOperations.missing_on(old).to_string()))
 }
 
 /// Returns a queued operation that a user requested, without a source or a target.

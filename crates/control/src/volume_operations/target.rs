@@ -5,7 +5,7 @@ use super::group::{Group, current_copies, locate};
 use crate::node_fault;
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::node_name;
-use model::{Node, NodeId, NodeState, Service, Volume, VolumeOperation};
+use model::{Feature, Node, NodeId, NodeState, Service, Volume, VolumeOperation};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -81,7 +81,7 @@ impl<'a> Targets<'a> {
         if !node.is_schedulable() {
             return Some(format!("it does not accept tasks ({})", unavailable(node)));
         }
-        if !node.supports_volumes() {
+        if !node.supports(Feature::VolumeOperations) {
             return Some("it runs an earlier release of Swarmlite".into());
         }
         if node.is_disk_full() {
@@ -128,7 +128,9 @@ pub(super) fn require_reachable(snapshot: &Snapshot, id: &NodeId, hostname: &str
         Some(node) if node.status.state != NodeState::Ready => {
             Err(format!("node {hostname} is not ready: {}; bring the node back", unavailable(node)))
         }
-        Some(node) if !node.supports_volumes() => Err(format!("node {hostname} runs an earlier release; upgrade it")),
+        Some(node) if !node.supports(Feature::VolumeOperations) => {
+            Err(Feature::VolumeOperations.missing_on(node).to_string())
+        }
         Some(_) => Ok(()),
     }
 }

@@ -5,7 +5,7 @@
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
 use crate::volume_location::{Evidence, observe};
-use model::{Node, Role, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
+use model::{Feature, Node, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     if snapshot.volumes().len() > 0 {
         return None;
     }
-    snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes())
+    snapshot.manager_without(Feature::Volumes)
 }
 
 /// Records where a service's volumes are. If a task has started, its volumes are on that task's node. Returns false if

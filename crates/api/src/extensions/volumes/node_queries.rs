@@ -7,8 +7,8 @@ use docker_api::GoDuration;
 use engine::staging::FreeSpace;
 use futures::{StreamExt as _, stream};
 use model::{
-    Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation, VolumeOperationId,
-    VolumeRequest, VolumeResponse, VolumeUsage,
+    Feature, Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation,
+    VolumeOperationId, VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) const CONCURRENT_CALLS_MAX: usize = 64;
 
 /// Returns whether the node can answer requests about volumes.
 pub(super) fn is_available(node: &Node) -> bool {
-    node.status.state == NodeState::Ready && node.supports_volumes()
+    node.status.state == NodeState::Ready && node.supports(Feature::VolumeOperations)
 }
 
 /// Sends a request to a node. The error states the cause, but does not name the node.

@@ -9,7 +9,7 @@ use engine::VolumeSize;
 use engine::staging::{FreeSpace, inodes_needed, space_needed};
 use futures::{StreamExt as _, future, stream};
 use model::{
-    NodeId, OperationKind, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
+    Feature, NodeId, OperationKind, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -138,7 +138,7 @@ async fn start_obstacles(
     operation: &VolumeOperation,
     target: &NodeId,
 ) -> Result<Vec<String>, String> {
-    if !state.node(target).is_some_and(|node| node.supports_format_4()) {
+    if !state.node(target).is_some_and(|node| node.supports(Feature::TaskChecks)) {
         return Err("the node runs an earlier release".into());
     }
     let request = VolumeRequest::CheckTasks { tasks: volume_operations::arriving_tasks(state, operation) };

@@ -6,8 +6,8 @@ use crate::volume_operations::arrival::arriving_tasks;
 use crate::volume_operations::group::{current_copies, locate, unfinished_tasks};
 use crate::volume_operations::target::require_reachable;
 use model::{
-    NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse,
-    VolumeUsage,
+    Feature, NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
+    VolumeResponse, VolumeUsage,
 };
 
 /// The ways around a target that cannot run a service, apart from correcting the cause.
@@ -21,7 +21,7 @@ impl Attempt<'_> {
     /// that node a moment ago.
     pub(super) async fn check_tasks(&self) -> Outcome {
         let (target, tasks) = (self.target()?, arriving_tasks(self.snapshot, self.operation));
-        let can_check = self.snapshot.node(target).is_some_and(|node| node.supports_format_4());
+        let can_check = self.snapshot.node(target).is_some_and(|node| node.supports(Feature::TaskChecks));
         if tasks.is_empty() || !can_check || self.operation.details.undoes.is_some() {
             return Ok(());
         }
