@@ -1,11 +1,7 @@
-//! The kinds of alerts, and the alert settings that only managers of format 4 understand.
+//! The kinds of alerts.
 
-use std::collections::BTreeMap;
-
-/// The swarm label that names the secret with the heartbeat URL.
-pub(crate) const HEARTBEAT_SECRET_LABEL: &str = "swarmlite.alert.heartbeat-secret";
-/// The swarm label that lists the muted alerts.
-pub(crate) const MUTE_LABEL: &str = "swarmlite.alert.mute";
+/// The subject of the summary alert that replaces the omitted alerts of a kind.
+pub(crate) const OVERFLOW_SUBJECT: &str = "(others)";
 
 /// A kind of problem. Messages list alerts in the order of these variants, which puts causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,15 +52,6 @@ pub enum AlertKind {
     CertificateFailing,
     /// A backup failed or is overdue.
     BackupFailing,
-}
-
-/// Describes an alert setting in the swarm's labels that release 0.2.0 does not understand, if there is one.
-pub fn format_4_setting(labels: &BTreeMap<String, String>) -> Option<String> {
-    let get = |label: &str| labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
-    let entries = get(MUTE_LABEL).into_iter().flat_map(|list| list.split(','));
-    let mut kinds = entries.filter_map(|entry| AlertKind::parse(entry.trim().split(':').next()?));
-    let mute = kinds.find(|kind| !kind.is_before_format_4()).map(|kind| format!("mute {}", kind.as_str()));
-    mute.or_else(|| get(HEARTBEAT_SECRET_LABEL).map(|_| "set a heartbeat URL".to_owned()))
 }
 
 // === impl AlertKind ===
@@ -128,7 +115,7 @@ impl AlertKind {
 
     /// Returns true if release 0.2.0 knows this kind. That release sends no alerts at all if the settings mute a kind
     /// that it does not know.
-    fn is_before_format_4(self) -> bool {
+    pub(crate) fn is_before_format_4(self) -> bool {
         use AlertKind::*;
         matches!(self, QuorumLost | NodeDown | QuorumAtRisk | DiskFull | CapacityMissing)
             || matches!(self, UpdateFailed | ServiceDegraded | CertificateFailing | BackupFailing)

@@ -51,7 +51,7 @@ pub fn of_volume(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Backup
         mounts.any(|mount| mount.per_slot || mount.name == volume.id)
     });
     let schedules: Vec<BackupSchedule> =
-        services.filter_map(|service| ServiceBackup::from_labels(&service.spec.labels).ok()?.schedule).collect();
+        services.filter_map(|service| ServiceBackup::of(&service.spec)?.schedule).collect();
     evaluate(snapshot, &volume.backup, &schedules, SwarmBackup::of(snapshot).as_ref(), now)
 }
 

@@ -44,6 +44,8 @@ pub mod volumes;
 pub mod why;
 
 mod alert_kind;
+mod alert_settings;
+mod autoscale_settings;
 mod image_access;
 mod images;
 mod injected_bugs;

@@ -385,7 +385,8 @@ fn settings_that_release_0_2_rejects_are_detected() {
         ("heartbeat-secret", "monitor", true),
     ] {
         let labels = [(format!("swarmlite.alert.{setting}"), value.into())].into();
-        assert_eq!(format_4_setting(&labels).is_some(), is_new, "{value}");
+        let spec = ClusterSpec { labels, ..ClusterSpec::default() };
+        assert_eq!(format_4_setting(&spec).is_some(), is_new, "{value}");
     }
 }
 

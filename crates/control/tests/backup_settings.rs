@@ -27,6 +27,16 @@ fn service_labels_are_parsed() {
 }
 
 #[test]
+fn invalid_stored_settings_are_requested_but_not_in_effect() {
+    let mut spec = model::testing::service("db").spec;
+    spec.labels = labels(&[(SCHEDULE_LABEL, " 0 3 * * * ")]);
+    assert!(ServiceBackup::of(&spec).is_some());
+    spec.labels.insert(KEEP_LABEL.into(), "some".into());
+    assert_eq!(ServiceBackup::of(&spec), None);
+    assert_eq!(ServiceBackup::requested_schedule(&spec), Some("0 3 * * *"));
+}
+
+#[test]
 fn invalid_service_labels_are_rejected() {
     for (label, value, error) in [
         ("swarmlite.backup.scedule", "@daily", "did you mean swarmlite.backup.schedule?"),

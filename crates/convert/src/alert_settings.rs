@@ -21,7 +21,7 @@ pub fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), F
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
     check_managers(state, Feature::Alerts, changed.map(str::to_owned))?;
     if let Some((setting, old)) =
-        control::alerts::format_4_setting(&cluster.spec.labels).zip(state.manager_without(Feature::NewerAlerts))
+        control::alerts::format_4_setting(&cluster.spec).zip(state.manager_without(Feature::NewerAlerts))
     {
         return Err(Failure::rpc(
             Code::FailedPrecondition,

@@ -42,7 +42,7 @@ pub fn check_swarm_settings(state: &Snapshot, cluster: &Cluster, transaction: &m
 /// Returns the error with which the API rejects the request.
 pub fn check_backup_secret(state: &Snapshot, secret: &Dependency, data: &Data) -> Result<(), Failure> {
     let name = secret.spec.name.as_str();
-    let settings = state.cluster().and_then(|cluster| SwarmBackup::from_labels(&cluster.spec.labels).ok().flatten());
+    let settings = SwarmBackup::of(state);
     let Some(settings) = settings.filter(|s| secret.id.kind() == DependencyKind::Secret && s.secret == name) else {
         return Ok(());
     };

@@ -3,7 +3,7 @@
 
 use super::time;
 use control::backup_health::{self, BackupHealth};
-use control::backup_settings::{self, ServiceBackup};
+use control::backup_settings::ServiceBackup;
 use docker_api::{BackupSummary, FailedAttempt, RemovedCopy, SwarmVolume, VolumeBackup, VolumeNode};
 use model::{
     BackupInfo, BackupMethod, NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom, Service, Timestamp,
@@ -71,12 +71,11 @@ pub fn newest_first<'a>(operations: impl Iterator<Item = &'a Arc<VolumeOperation
 fn backup_summary(state: &Snapshot, volume: &Volume, services: &[&Arc<Service>], now: Timestamp) -> BackupSummary {
     let health = backup_health::of_volume(state, volume, now);
     let scheduled = services.iter().find_map(|service| {
-        let labels = &service.spec.labels;
-        Some((labels.get(backup_settings::SCHEDULE_LABEL)?, ServiceBackup::from_labels(labels).ok()?.schedule?))
+        Some((ServiceBackup::requested_schedule(&service.spec)?, ServiceBackup::of(&service.spec)?.schedule?))
     });
     BackupSummary {
         health: health.as_str().into(),
-        schedule: scheduled.as_ref().map(|(text, _)| text.trim().to_owned()).unwrap_or_default(),
+        schedule: scheduled.as_ref().map(|(text, _)| *text).unwrap_or_default().to_owned(),
         next_at: scheduled.and_then(|(_, schedule)| schedule.next_after(now)).map(time),
         due_at: if let BackupHealth::Overdue { due } = &health { Some(time(*due)) } else { None },
         error: if let BackupHealth::Failed { error } = health { error } else { String::new() },

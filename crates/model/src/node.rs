@@ -238,6 +238,11 @@ impl NodeState {
 // === impl Node ===
 
 impl Node {
+    /// Returns true if the node is marked as a spare manager. Any value of the label other than `true` means no.
+    pub fn is_spare_manager(&self) -> bool {
+        self.spec.labels.get(crate::SPARE_MANAGER_LABEL).is_some_and(|value| value == "true")
+    }
+
     /// Returns true if the node has reported a release that has the feature.
     pub fn supports(&self, feature: Feature) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= feature.format())

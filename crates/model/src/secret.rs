@@ -5,7 +5,7 @@
 //! data is updated, the transaction needs to hold only the new version.
 
 use crate::text::checked_text;
-use crate::{ConfigId, InvalidId, Meta, SecretId, limits};
+use crate::{ConfigId, InvalidId, Meta, SecretId, ServiceSpec, limits};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -348,10 +348,11 @@ impl UpdateBy {
 
     /// Returns how a service reacts to a data update of one of its secrets or configs. An invalid label is ignored: the
     /// API rejects it, but an older release may have stored it.
-    pub fn effective(
-        service_labels: &BTreeMap<String, String>,
-        dependency_labels: &BTreeMap<String, String>,
-    ) -> UpdateBy {
+    pub fn of(service: &ServiceSpec, dependency: &DependencySpec) -> UpdateBy {
+        UpdateBy::effective(&service.labels, &dependency.labels)
+    }
+
+    fn effective(service_labels: &BTreeMap<String, String>, dependency_labels: &BTreeMap<String, String>) -> UpdateBy {
         let parse = |labels| UpdateBy::from_labels(labels).unwrap_or_default();
         parse(service_labels).or_else(|| parse(dependency_labels)).unwrap_or_default()
     }

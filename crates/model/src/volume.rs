@@ -194,7 +194,8 @@ impl OnNodeLoss {
         OnNodeLoss::from_labels(Some(service), cluster).unwrap_or(initial)
     }
 
-    /// Returns the behavior that a label selects. The service's label takes precedence over the swarm's.
+    /// Returns the behavior that a label selects. The service's label takes precedence over the swarm's, even if its
+    /// value is invalid and so selects nothing.
     ///
     /// The setting is stored only in labels, because an older manager that rewrites an object keeps its labels but
     /// drops unknown fields.
@@ -202,6 +203,11 @@ impl OnNodeLoss {
         let of_service = service.and_then(|s| s.labels.get(Self::LABEL));
         let text = of_service.or_else(|| cluster?.spec.labels.get(Self::POLICY_LABEL))?;
         Self::VALUES.iter().find(|(name, _)| *name == text.trim()).map(|(_, value)| *value)
+    }
+
+    /// Returns true if the service has its own setting, even an invalid one.
+    pub fn is_requested(service: &ServiceSpec) -> bool {
+        service.labels.contains_key(Self::LABEL)
     }
 
     /// The behavior of swarms that were created before this setting existed.

@@ -5,7 +5,7 @@ use crate::swarm::{InitOptions, JoinOptions, LocalState};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, handlers::swarm_ca};
-use control::backup_settings::REPOSITORY_LABEL;
+use control::backup_settings::{REPOSITORY_LABEL, SwarmBackup};
 use control::change;
 use control::change::cluster::ClusterUpdate;
 use convert::rejection::no_cluster;
@@ -29,7 +29,7 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
     let spec = convert::apply_swarm_spec(sent.spec.clone(), ClusterSpec::default())?;
     // `--force-new-cluster` keeps the existing spec, and the request's settings are applied on top of it.
     let is_manager = api.deps().swarm.local().state == LocalState::Manager;
-    if !sent.force_new_cluster && spec.labels.contains_key(REPOSITORY_LABEL) {
+    if !sent.force_new_cluster && SwarmBackup::requested_location(&spec).is_some() {
         return Err(Failure::invalid(format_args!(
             "cannot set the swarm label {REPOSITORY_LABEL} on a new swarm, which has no secret with the credentials yet: initialize the swarm, create the secret, and then set the label with `swarmlite swarm update`"
         )));

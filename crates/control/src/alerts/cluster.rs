@@ -1,7 +1,7 @@
 //! The alert rules for the swarm itself: its managers, certificates, networks, state and webhook.
 
 use super::condition::{AlertKind, Condition, long_delay};
-use super::settings::AlertSettings;
+use crate::alert_settings::AlertSettings;
 use crate::managers::quorum::RaftGroup;
 use crate::node_fault::start_fault;
 use crate::plural::pluralize;

@@ -1,6 +1,7 @@
 //! A [`Condition`] is a current problem in the swarm. An [`AlertKind`] is its category.
 
 pub use crate::alert_kind::AlertKind;
+pub(super) use crate::alert_kind::OVERFLOW_SUBJECT;
 use crate::why::explain_task;
 use model::{AlertKey, TaskId, Timestamp};
 use std::time::Duration;
@@ -8,8 +9,6 @@ use store::Snapshot;
 
 /// The maximum length of an alert's message and of its subject.
 const TEXT_BYTES_MAX: usize = 400;
-/// The subject of the summary alert that replaces the omitted alerts of a kind.
-pub(super) const OVERFLOW_SUBJECT: &str = "(others)";
 /// How long a task may take to pull its image, wait for its dependencies and become healthy. A task that replaces a
 /// failed task gets no such grace period.
 pub(super) const STARTUP_GRACE: Duration = Duration::from_secs(600);

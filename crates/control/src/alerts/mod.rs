@@ -12,17 +12,15 @@ mod problems;
 mod routes;
 mod rules;
 mod services;
-mod settings;
 mod status;
 mod tracker;
 mod updates;
 mod volumes;
 
-pub use crate::alert_kind::format_4_setting;
+pub use crate::alert_settings::{AlertSettings, LABELS, Webhook, WebhookFormat, format_4_setting, parse_url};
 pub use capacity::{MissingCapacity, missing_capacity};
 pub use condition::{AlertKind, Condition, severity};
 pub use problems::{AlertInputs, problems};
 pub use rules::conditions;
-pub use settings::{AlertSettings, LABELS, Webhook, WebhookFormat, parse_url};
 pub use status::{AlertPhase, AlertStatus, list};
 pub use tracker::{ALERTS_MAX, ALERTS_PER_KIND_MAX, AlertTracker, DeliveryError, after_delivery, is_delivery_due};

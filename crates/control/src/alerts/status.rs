@@ -3,7 +3,7 @@
 
 use super::condition::{Condition, OVERFLOW_SUBJECT};
 use super::problems::{AlertInputs, problems};
-use super::settings::AlertSettings;
+use crate::alert_settings::AlertSettings;
 use model::{Alert, AlertKey, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;

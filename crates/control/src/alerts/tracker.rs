@@ -10,7 +10,7 @@
 
 use super::condition::{AlertKind, Condition, OVERFLOW_SUBJECT, one_line};
 use super::problems::{AlertInputs, problems};
-use super::settings::{AlertSettings, Webhook};
+use crate::alert_settings::{AlertSettings, Webhook};
 use model::{Alert, AlertKey, AlertState, DeliveryFailure, Timestamp};
 use seams::Backoff;
 use std::cmp::Reverse;

@@ -3,8 +3,8 @@
 //! request wakes it.
 
 use super::activity::busy_slots;
-use super::policy::{AutoscalePolicy, set_bounded_count};
 use super::recommendation::{Observation, ProxyCoverage};
+use crate::autoscale_settings::{AutoscalePolicy, set_bounded_count};
 use crate::injected_bugs::InjectedBugs;
 use crate::load::Load;
 use model::{Feature, ScalingStep, Service, ServiceId, Timestamp, UpdateState};

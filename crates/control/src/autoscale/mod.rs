@@ -10,16 +10,15 @@
 mod activity;
 mod autoscaler;
 pub mod driver;
-mod policy;
 mod recommendation;
 mod saturation;
 
+pub use crate::autoscale_settings::{AutoscalePolicy, can_sleep, is_requested};
 pub use autoscaler::Autoscaler;
 pub use model::AUTOSCALE_LABEL as LABEL;
-pub use policy::{AutoscalePolicy, can_sleep};
 pub use recommendation::describe_load;
 
+pub(crate) use crate::autoscale_settings::{set_bounded_count, validate};
 pub(crate) use autoscaler::{Restriction, restriction, sleep_obstacle};
-pub(crate) use policy::{set_bounded_count, validate};
 pub(crate) use recommendation::ProxyCoverage;
 pub(crate) use saturation::saturated_services;

@@ -1,7 +1,7 @@
 //! Computes the replica count that a service's current load requires. As in Kubernetes' Horizontal Pod Autoscaler, the
 //! count is the total load divided by the target load per task, rounded up.
 
-use super::policy::{AutoscalePolicy, Baseline, TOLERANCE_PERCENT};
+use crate::autoscale_settings::{AutoscalePolicy, Baseline, TOLERANCE_PERCENT};
 use crate::canary::{CanaryPolicy, traffic_percent};
 use crate::load::Load;
 use model::{Protocol, ResourceSample, Service, Task, TaskState, Timestamp};

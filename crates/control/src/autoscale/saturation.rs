@@ -1,7 +1,7 @@
 //! Finds the services that the autoscaler cannot help, because they already run their maximum number of replicas.
 
-use super::policy::AutoscalePolicy;
 use super::recommendation::Observation;
+use crate::autoscale_settings::AutoscalePolicy;
 use crate::load::Load;
 use model::{Service, Timestamp};
 use store::Snapshot;

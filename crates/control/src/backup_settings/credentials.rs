@@ -43,7 +43,7 @@ pub struct Credentials {
 /// # Errors
 /// Fails with a message for the user if the swarm has no repository, or if the secret is missing or invalid.
 pub fn credentials(snapshot: &Snapshot) -> Result<Credentials, String> {
-    let settings = snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))?;
+    let settings = SwarmBackup::read(snapshot)?;
     let settings = settings.ok_or_else(|| format!("the swarm has no backup repository: {REPOSITORY_REMEDY}"))?;
     Credentials::read(snapshot, &settings)
 }

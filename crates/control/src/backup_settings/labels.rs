@@ -1,7 +1,7 @@
 //! Parses the backup labels of services and of the swarm.
 
 use super::location::check_location;
-use model::{BackupRetention, DependencyName, Schedule, TimeZoneName, Timestamp};
+use model::{BackupRetention, ClusterSpec, DependencyName, Schedule, ServiceSpec, TimeZoneName, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
@@ -40,7 +40,7 @@ pub const DEFAULT_RETENTION: BackupRetention =
 pub const RESTORE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
 
 /// The prefix of the service labels that configure backups.
-pub(crate) const SERVICE_PREFIX: &str = "swarmlite.backup.";
+const SERVICE_PREFIX: &str = "swarmlite.backup.";
 /// The command that configures a repository, for messages.
 pub(crate) const REPOSITORY_REMEDY: &str =
     "run `swarmlite swarm update --policy backup-repository=LOCATION --policy backup-secret=SECRET`";
@@ -106,6 +106,32 @@ impl BackupSchedule {
 // === impl ServiceBackup ===
 
 impl ServiceBackup {
+    /// Returns the settings in effect, or `None` if they are invalid. No backup or restore then starts automatically.
+    pub fn of(spec: &ServiceSpec) -> Option<ServiceBackup> {
+        ServiceBackup::from_labels(&spec.labels).ok()
+    }
+
+    /// Returns the settings for an operation, which fails with the error if they are invalid.
+    pub(crate) fn read(spec: &ServiceSpec) -> Result<ServiceBackup, String> {
+        ServiceBackup::from_labels(&spec.labels).map_err(|error| format!("service {}: {error}", spec.name))
+    }
+
+    /// Returns true if the service has backup settings, even invalid ones. The restore delay does not count.
+    pub(crate) fn is_requested(spec: &ServiceSpec) -> bool {
+        spec.labels.keys().any(|label| label.starts_with(SERVICE_PREFIX))
+    }
+
+    /// Returns the schedule as the user wrote it, even an invalid one.
+    pub fn requested_schedule(spec: &ServiceSpec) -> Option<&str> {
+        get(&spec.labels, SCHEDULE_LABEL)
+    }
+
+    /// Returns the restore delay as the user wrote it, or the default, for messages.
+    pub(crate) fn restore_after_text(spec: &ServiceSpec) -> String {
+        let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
+        spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default)
+    }
+
     /// Reads the settings from a service's labels.
     ///
     /// # Errors
@@ -216,7 +242,17 @@ impl SwarmBackup {
 
     /// Returns the settings in effect, or `None` if the swarm has no valid repository setting.
     pub fn of(snapshot: &Snapshot) -> Option<SwarmBackup> {
-        SwarmBackup::from_labels(&snapshot.cluster()?.spec.labels).ok().flatten()
+        SwarmBackup::read(snapshot).ok().flatten()
+    }
+
+    /// Returns the settings for an operation, which fails with the error if they are invalid.
+    pub(crate) fn read(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, String> {
+        snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))
+    }
+
+    /// Returns the repository's location as the user wrote it, even an invalid one.
+    pub fn requested_location(spec: &ClusterSpec) -> Option<&str> {
+        spec.labels.get(REPOSITORY_LABEL).map(String::as_str)
     }
 }
 

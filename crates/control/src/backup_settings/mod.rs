@@ -16,4 +16,4 @@ pub use labels::{
 };
 
 pub(crate) use credentials::secret_version;
-pub(crate) use labels::{REPOSITORY_REMEDY, SERVICE_PREFIX, parse_duration};
+pub(crate) use labels::{REPOSITORY_REMEDY, parse_duration};

@@ -4,6 +4,7 @@
 //! spec. *Withdrawing* a deployment ends it without promoting the canaries.
 
 use super::policy::{CanaryError, CanaryPolicy};
+use crate::autoscale_settings;
 use model::{
     CanaryDeployment, CanaryPhase, Feature, PendingChange, PublishMode, Service, ServiceRevision, ServiceSpec,
     Timestamp, UpdateDetails, UpdateState, UpdateStatus,
@@ -132,8 +133,7 @@ pub(crate) fn on_new_data(old: &Service, new: &mut Service, now: Timestamp) {
 /// Returns the spec that a rollback of the deployment restores. If that spec enables autoscaling, the rollback keeps
 /// the current replica count.
 pub(crate) fn rollback_target(canary: &CanaryDeployment, service: &Service) -> ServiceSpec {
-    let counted =
-        if canary.stable.labels.contains_key(model::AUTOSCALE_LABEL) { &service.spec } else { &canary.stable };
+    let counted = if autoscale_settings::is_requested(&canary.stable) { &service.spec } else { &canary.stable };
     ServiceSpec { mode: counted.mode.clone(), ..canary.stable.clone() }
 }
 
@@ -161,7 +161,7 @@ pub(crate) fn pause(service: &mut Service, reason: &str, now: Timestamp) {
 fn is_in_service(service: &Service) -> bool {
     let has_started = service.progress.waits != Some(PendingChange { before: None });
     // An autoscaled service with no replicas is still in service: it is only scaled to zero while idle.
-    has_started && (service.spec.replicas() != Some(0) || service.spec.labels.contains_key(model::AUTOSCALE_LABEL))
+    has_started && (service.spec.replicas() != Some(0) || autoscale_settings::is_requested(&service.spec))
 }
 
 // === The update status ===

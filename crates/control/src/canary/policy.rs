@@ -85,7 +85,7 @@ fn quote(text: &str) -> String {
 // === impl CanaryPolicy ===
 
 impl CanaryPolicy {
-    /// Returns the settings of a validated spec, or `None` if its updates use no canaries.
+    /// Returns the settings of a service, or `None` if its updates use no canaries or its settings are invalid.
     pub fn of(spec: &ServiceSpec) -> Option<CanaryPolicy> {
         CanaryPolicy::parse(spec).ok().flatten()
     }

@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use crate::RaftGroup;
-use crate::alert_kind::format_4_setting;
+use crate::alert_settings::format_4_setting;
 use model::{Availability, Cluster, Feature, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub fn update(
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
     let has_settings =
         state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
-    let has_new_alerts = state.cluster().is_some_and(|c| format_4_setting(&c.spec.labels).is_some());
+    let has_new_alerts = state.cluster().is_some_and(|c| format_4_setting(&c.spec).is_some());
     let lacks = |feature| node.is_known_to_lack(feature);
     !(lacks(Feature::RouteSettings) && has_settings
         || lacks(Feature::Volumes) && state.volumes().len() > 0

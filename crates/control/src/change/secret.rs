@@ -1,17 +1,13 @@
 //! Creation, update and removal of secrets and configs, which follow the same rules.
 
 use super::rejection::{DataQuotaExceeded, InUse, MAX_TOTAL_DATA_BYTES, Rejection, TooManyVersions};
-use crate::alert_kind::HEARTBEAT_SECRET_LABEL;
+use crate::alert_settings;
 use crate::backup_settings::SwarmBackup;
 use crate::tls::acme_settings::AcmeSettings;
 use crate::tls::certificate_use::{ParseCertificate, replacements};
 use model::{Data, Dependency, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
-
-/// The swarm label that names the secret with the alert webhook. It is defined here because `alerts` depends on this
-/// module.
-pub(crate) const ALERT_SECRET_LABEL: &str = "swarmlite.alert.secret";
 
 /// A request to update a secret or config.
 #[derive(Debug, Clone)]
@@ -101,10 +97,7 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     let (kind, name) = kind_and_name(old);
     let is_backup_secret = SwarmBackup::of(state).is_some_and(|settings| settings.secret == name);
     let acme_flag = AcmeSettings::of(state).secrets().find(|(secret, _)| *secret == name).map(|(_, flag)| flag);
-    let is_named_by =
-        |label: &str| state.cluster().and_then(|c| c.spec.labels.get(label)).is_some_and(|s| s.trim() == name);
-    let alert_flags = [(ALERT_SECRET_LABEL, "--alert-secret"), (HEARTBEAT_SECRET_LABEL, "--alert-heartbeat-secret")];
-    let swarm_flag = acme_flag.or(alert_flags.into_iter().find(|(label, _)| is_named_by(label)).map(|(_, flag)| flag));
+    let swarm_flag = acme_flag.or_else(|| alert_settings::flag_naming(&state.cluster()?.spec, &name));
     if kind == Kind::Secret && (is_backup_secret || swarm_flag.is_some()) {
         return Err(Rejection::InUse(InUse {
             kind,

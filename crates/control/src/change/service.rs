@@ -299,7 +299,7 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
     let (name, label) = (&service.spec.name, autoscale::LABEL);
     let requested = requested.filter(|_| !update.rollback)?;
     let is_unchanged = service.spec.replicas() == Some(requested);
-    if !update.spec.labels.contains_key(label) {
+    if !autoscale::is_requested(&update.spec) {
         return (requested == 0 && is_unchanged && autoscale::can_sleep(&service.spec))
             .then(|| format!("service {name} has 0 replicas and no longer autoscales: scale it up to start it"));
     }

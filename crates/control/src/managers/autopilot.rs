@@ -159,8 +159,7 @@ fn lost_managers(
 /// Returns the nodes that can be promoted, ordered by ID. A former manager must have left the Raft group first.
 fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     snapshot.nodes().filter(|n| {
-        let labeled = n.spec.labels.get(SPARE_MANAGER_LABEL).is_some_and(|v| v == "true");
-        let labeled = labeled && crate::change::node::can_read_state(snapshot, n);
+        let labeled = n.is_spare_manager() && crate::change::node::can_read_state(snapshot, n);
         labeled && n.spec.role == Role::Worker && n.status.state == NodeState::Ready && n.manager.is_none()
     })
 }

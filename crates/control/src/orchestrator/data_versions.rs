@@ -127,7 +127,7 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
         // The service was rolled back to data that no longer exists, so use the current version.
         return VersionChange::Replace(version);
     }
-    match UpdateBy::effective(&service.spec.labels, &current.spec.labels) {
+    match UpdateBy::of(&service.spec, &current.spec) {
         UpdateBy::Keep => VersionChange::Keep,
         _ if was_rolled_back(service, of, version) => VersionChange::Keep,
         UpdateBy::Signal(signal) => VersionChange::Signal(version, signal),

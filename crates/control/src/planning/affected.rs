@@ -1,6 +1,6 @@
 //! Maps a change in the store to the services that must be reconciled.
 
-use crate::backup_settings::REPOSITORY_LABEL;
+use crate::backup_settings::SwarmBackup;
 use model::{
     Availability, Cluster, Feature, Node, OnNodeLoss, RebalancePolicy, ServiceId, Task, TaskState, VirtualIp,
     VolumeName, VolumeOperation,
@@ -43,7 +43,8 @@ fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     // Volume locations are not recorded until every manager runs a release that supports them. All services must
     // therefore be reconciled when an outdated manager is upgraded, demoted or removed.
     let is_outdated_manager = |n: &Node| n.is_or_becomes_manager() && !n.supports(Feature::Volumes);
-    let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), c.spec.labels.get(REPOSITORY_LABEL).cloned());
+    let repository = |c: &Cluster| SwarmBackup::requested_location(&c.spec).map(str::to_owned);
+    let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), repository(c));
     match (delta.before.as_ref()?, &delta.after) {
         (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())
             .then(|| ReconcileKey::Service(a.service_id.clone())),

@@ -2,6 +2,7 @@
 //! swarm.
 
 use crate::tls::acme_credentials::{DnsCredentials, ExternalAccount, ProviderKind};
+use model::ClusterSpec;
 use routes::Host;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -38,8 +39,26 @@ pub struct AcmeSettings {
     pub eab_secret: Option<String>,
 }
 
+/// The settings that a user has given a value, even an invalid one.
+#[derive(Debug, Clone, Copy)]
+pub struct Requested {
+    /// A DNS provider.
+    pub provider: bool,
+    /// Wildcard names.
+    pub wildcards: bool,
+    /// A secret for external account binding.
+    pub eab_secret: bool,
+}
+
 impl AcmeSettings {
-    /// Returns the settings that are in effect.
+    /// Returns which settings the swarm has.
+    pub fn requested(spec: &ClusterSpec) -> Requested {
+        let has = |label: &str| spec.labels.get(label).is_some_and(|value| !matches!(value.as_str(), "" | "off"));
+        let wildcards = spec.labels.get(WILDCARDS_LABEL).is_some_and(|value| !value.is_empty());
+        Requested { provider: has(PROVIDER_LABEL), wildcards, eab_secret: has(EAB_SECRET_LABEL) }
+    }
+
+    /// Returns the settings that are in effect. If any of them is invalid, the defaults apply to all.
     pub fn of(snapshot: &Snapshot) -> AcmeSettings {
         snapshot.cluster().and_then(|cluster| AcmeSettings::from_labels(&cluster.spec.labels).ok()).unwrap_or_default()
     }

@@ -7,7 +7,7 @@
 use super::hold::{describe_operation, hold_reason, operation_in_progress};
 use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::pinned_volumes;
-use crate::backup_settings::{RESTORE_AFTER_DEFAULT, RESTORE_AFTER_LABEL, SwarmBackup};
+use crate::backup_settings::{ServiceBackup, SwarmBackup};
 use crate::orchestrator::eligibility::is_down;
 use model::{
     Availability, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
@@ -247,8 +247,7 @@ pub(crate) fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &
 /// Returns the status text that announces an automatic restore. The text has no countdown, because every change to a
 /// task's status requires a commit.
 fn restore_notice(service: &Service, volume: &VolumeName) -> String {
-    let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
-    let wait = service.spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default);
+    let wait = ServiceBackup::restore_after_text(&service.spec);
     format!(
         "once the node has been down or removed for {wait}, the volume will be restored on another node from its \
          latest backup; to restore it now, run `swarmlite volume restore {volume}`"

@@ -5,11 +5,11 @@
 //! otherwise.
 
 use super::group::{Group, current_copies, locate, used_copies, users};
+use super::records;
 use super::revert::stale_nodes;
 use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle, require_upgraded_managers};
 use super::target::Targets;
-use super::{records, settings};
-use crate::backup_settings::BackupSchedule;
+use crate::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup};
 use crate::orchestrator::eligibility::{down_since, is_down};
 use crate::volume_location::{can_set_aside, node_name, on_node_loss};
 use model::{
@@ -241,7 +241,7 @@ impl Scan<'_> {
             if on_node_loss(snapshot, service) != OnNodeLoss::Restore {
                 return None;
             }
-            delay = delay.max(Some(settings::of_service(service).ok()?.restore_after));
+            delay = delay.max(Some(ServiceBackup::of(&service.spec)?.restore_after));
         }
         let lost_at = match snapshot.node(node) {
             Some(node) => down_since(node),
@@ -298,7 +298,7 @@ impl Scan<'_> {
         let (node, schedule) = current_copies(stored)
             .find_map(|copy| {
                 let users = users(snapshot, stored, Some(&copy.node));
-                Some((&copy.node, users.iter().find_map(|user| settings::of_service(user.service).ok()?.schedule)?))
+                Some((&copy.node, users.iter().find_map(|user| ServiceBackup::of(&user.service.spec)?.schedule)?))
             })
             .unzip();
         let due = self.due(schedule.as_ref(), &stored.backup, snapshot.operations_of(name))?;
@@ -321,7 +321,7 @@ impl Scan<'_> {
     /// Returns the next transaction for the scheduled backups of the swarm's state, if one is due.
     pub(super) fn state(&mut self, snapshot: &Snapshot) -> Option<Transaction> {
         let cluster = snapshot.cluster()?;
-        let schedule = settings::of_swarm(snapshot).ok()?.and_then(|settings| settings.schedule);
+        let schedule = SwarmBackup::read(snapshot).ok()?.and_then(|settings| settings.schedule);
         let history = || snapshot.volume_operations().filter(|operation| operation.kind == OperationKind::StateBackup);
         // Back up the state again after a volume has changed nodes. A swarm restored from an earlier backup would start
         // tasks with the stale copy on the old node.

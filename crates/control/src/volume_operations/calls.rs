@@ -16,7 +16,7 @@ use super::group::{Group, unfinished_tasks};
 use super::hidden_data;
 use super::settings;
 use super::start::state_key;
-use crate::backup_settings::{credentials, secret_version};
+use crate::backup_settings::{SwarmBackup, credentials, secret_version};
 use crate::injected_bugs::InjectedBugs;
 use crate::volume_location::node_name;
 use futures::future::{Either, select};
@@ -399,7 +399,7 @@ impl Attempt<'_> {
     }
 
     async fn expire_state(&self, result: &mut PhaseResult) -> Outcome {
-        let Some(settings) = settings::of_swarm(self.snapshot).map_err(VolumeFailure::permanent)? else {
+        let Some(settings) = SwarmBackup::read(self.snapshot).map_err(VolumeFailure::permanent)? else {
             return Ok(());
         };
         // Every backup of the state is read back when it is taken.

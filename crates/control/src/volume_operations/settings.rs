@@ -1,29 +1,16 @@
 //! Combines the backup settings of the services that share volumes.
 
 use super::group::Group;
-use crate::backup_settings::{ServiceBackup, SwarmBackup};
+use crate::backup_settings::ServiceBackup;
 use model::{BackupMethod, BackupRetention, BackupStatus, Service};
 use store::Snapshot;
-
-/// The prefix of the service labels that configure backups.
-const LABEL_PREFIX: &str = "swarmlite.backup.";
-
-/// Returns a service's settings.
-pub(super) fn of_service(service: &Service) -> Result<ServiceBackup, String> {
-    ServiceBackup::from_labels(&service.spec.labels).map_err(|error| format!("service {}: {error}", service.spec.name))
-}
-
-/// Returns the swarm's settings, or `None` without a repository.
-pub(super) fn of_swarm(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, String> {
-    snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))
-}
 
 /// Returns the group's backup method. If its services disagree, a backup command takes precedence over `live`, and
 /// `live` over the default, `stop`.
 pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
     let mut method = BackupMethod::Stop;
     for service in &group.services {
-        let settings = of_service(service)?;
+        let settings = ServiceBackup::read(&service.spec)?;
         if let Some(command) = settings.command {
             return Ok(BackupMethod::Command { service: service.spec.name.clone(), command });
         }
@@ -37,12 +24,12 @@ pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
 /// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has
 /// backup labels, the services without them are ignored. If the group has no services, every backup is kept.
 pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
-    let has_labels = |service: &Service| service.spec.labels.keys().any(|key| key.starts_with(LABEL_PREFIX));
+    let has_labels = |service: &Service| ServiceBackup::is_requested(&service.spec);
     let any_has_labels = group.services.iter().any(|service| has_labels(service));
     let keep_all = BackupRetention::default();
     let mut kept = keep_all;
     for service in group.services.iter().filter(|service| has_labels(service) || !any_has_labels) {
-        let own = of_service(service)?.retention;
+        let own = ServiceBackup::read(&service.spec)?.retention;
         if own == keep_all {
             return Ok(keep_all);
         }

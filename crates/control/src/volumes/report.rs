@@ -5,7 +5,7 @@
 
 use super::drain::{current_on, stays_behind};
 use super::record::blocking_manager;
-use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, SERVICE_PREFIX, SwarmBackup};
+use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup};
 use crate::orchestrator::eligibility::is_down;
 use crate::volume_location::{PlacementTarget, VolumeLocator, host, node_name, on_node_loss, pinned_volumes};
 use model::{
@@ -224,27 +224,23 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
 /// Warnings about backup settings that have no effect, or that cannot protect the data.
 fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let (spec, name) = (&service.spec, &service.spec.name);
-    let has_labels = spec.labels.keys().any(|label| label.starts_with(SERVICE_PREFIX));
+    let has_schedule = |spec: &ServiceSpec| ServiceBackup::requested_schedule(spec).is_some();
     let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(&spec.mode));
     // The swarm's default policy concerns only services with pinned volumes.
-    let restores = on_node_loss(snapshot, service) == OnNodeLoss::Restore
-        && (is_pinned || spec.labels.contains_key(OnNodeLoss::LABEL));
+    let restores =
+        on_node_loss(snapshot, service) == OnNodeLoss::Restore && (is_pinned || OnNodeLoss::is_requested(spec));
     // A volume is backed up if any of its services has a schedule.
     let is_scheduled = |mount: LocalMount| {
         let id = ObjectId::from(mount.name);
-        snapshot.services_referencing(&id).any(|other| other.spec.labels.contains_key(SCHEDULE_LABEL))
+        snapshot.services_referencing(&id).any(|other| has_schedule(&other.spec))
     };
-    let was_scheduled = service.previous_spec.as_ref().is_some_and(|before| before.labels.contains_key(SCHEDULE_LABEL));
-    if was_scheduled
-        && is_pinned
-        && !spec.labels.contains_key(SCHEDULE_LABEL)
-        && !service.local_mounts(1).all(is_scheduled)
-    {
+    let was_scheduled = service.previous_spec.as_ref().is_some_and(has_schedule);
+    if was_scheduled && is_pinned && !has_schedule(spec) && !service.local_mounts(1).all(is_scheduled) {
         Some(format!(
             "the volumes of service {name} are no longer backed up, because the service label {SCHEDULE_LABEL} was \
              removed; set it again to resume the backups"
         ))
-    } else if !has_labels && !restores {
+    } else if !ServiceBackup::is_requested(spec) && !restores {
         None
     } else if !is_pinned {
         Some(format!(
@@ -256,7 +252,7 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
             "the volumes of service {name} cannot be backed up or restored, because the swarm has no backup repository; \
              {REPOSITORY_REMEDY}"
         ))
-    } else if !spec.labels.contains_key(SCHEDULE_LABEL) && !service.local_mounts(1).all(is_scheduled) {
+    } else if !has_schedule(spec) && !service.local_mounts(1).all(is_scheduled) {
         Some(format!(
             "service {name} has no backup schedule, so its volumes are backed up only by `swarmlite volume backup`; to back \
              them up regularly, set the service label {SCHEDULE_LABEL}"

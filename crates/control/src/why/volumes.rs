@@ -119,7 +119,7 @@ fn next_relocation(
     if let Some(obstacle) = restore_obstacle(snapshot, volume, own) {
         return Some(format!("volume {volume} cannot be restored automatically: {obstacle}"));
     }
-    let wait = ServiceBackup::from_labels(&service.spec.labels).map_or(RESTORE_AFTER_DEFAULT, |s| s.restore_after);
+    let wait = ServiceBackup::of(&service.spec).map_or(RESTORE_AFTER_DEFAULT, |s| s.restore_after);
     let left = node.map(|node| down_since(node).plus(wait).since(now)).filter(|left| !left.is_zero())?;
     Some(format!(
         "volume {volume} will be restored on another node in {}, unless node {} returns",

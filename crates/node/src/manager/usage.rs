@@ -6,7 +6,7 @@ use bytes::Bytes;
 use control::load::{HistoryRecord, Intervals, SharedLoad, Subject};
 use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
-use model::{AUTOSCALE_LABEL, NodeId, Timestamp, TrafficSample, UsageReport, persisted};
+use model::{NodeId, Timestamp, TrafficSample, UsageReport, persisted};
 use raft::RaftView;
 use rpc::Channels;
 use rpc::proto::usage as pb;
@@ -147,7 +147,7 @@ fn schedule(snapshot: &Snapshot, node: &NodeId) -> pb::Schedule {
     let intervals = Intervals::of(snapshot);
     let ids: BTreeSet<_> = snapshot.tasks_on_node(node).map(|task| &task.service_id).collect();
     let services = ids.into_iter().filter_map(|id| snapshot.service(id));
-    let autoscaled = services.filter(|service| service.spec.labels.contains_key(AUTOSCALE_LABEL));
+    let autoscaled = services.filter(|service| control::autoscale::is_requested(&service.spec));
     pb::Schedule {
         normal_interval_ms: intervals.normal.as_millis() as u64,
         fast_interval_ms: intervals.fast.as_millis() as u64,

@@ -4,7 +4,7 @@
 
 use super::Severity::{Broken, Note};
 use super::{Comparison, Finding, shell_word, swarm_update};
-use crate::tls::acme_settings::{EAB_SECRET_LABEL, PROVIDER_LABEL};
+use crate::tls::acme_settings::AcmeSettings;
 
 /// The known ACME servers, as (host, name for `--acme-server`). The first is Traefik's default.
 const SERVERS: [(&str, &str); 4] = [
@@ -36,14 +36,14 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
     let Some((main, others)) = all.split_first() else { return Vec::new() };
     comparison.acme_storage = Some(main.storage.clone());
     let (spec, mut findings) = (&comparison.cluster.spec, Vec::new());
-    let lacks = |label: &str| spec.labels.get(label).is_none_or(|value| matches!(value.as_str(), "" | "off"));
-    if main.has_eab && lacks(EAB_SECRET_LABEL) {
+    let requested = AcmeSettings::requested(spec);
+    if main.has_eab && !requested.eab_secret {
         let command = swarm_update("acme-eab-secret", "SECRET");
         let fix = format!("store LEGO_EAB_KID and LEGO_EAB_HMAC in a secret, then run `{command}`");
         let subject = format!("{}.eab", main.section);
         findings.push(Finding::new(Broken, &subject, "the swarm has no ACME external account binding", fix));
     }
-    if let Some(provider) = main.dns_provider.as_deref().filter(|_| lacks(PROVIDER_LABEL)) {
+    if let Some(provider) = main.dns_provider.as_deref().filter(|_| !requested.provider) {
         let command = |provider| format!("`{} --acme-dns-secret SECRET`", swarm_update("acme-dns-provider", provider));
         let fix = match DNS_PROVIDERS.contains(&provider) {
             true => format!("store the provider's environment variables in a secret, then run {}", command(provider)),

@@ -5,7 +5,7 @@
 use super::Severity::{Broken, Exposed, Note};
 use super::{Comparison, swarm_update};
 use crate::http_routes::routing::WEB_PORTS;
-use crate::tls::acme_settings::WILDCARDS_LABEL;
+use crate::tls::acme_settings::AcmeSettings;
 use ipnet::IpNet;
 use model::{Protocol, Service};
 use routes::{Labels, RouteSettings};
@@ -152,7 +152,7 @@ fn compare_served(comparison: &mut Comparison<'_>, entry: &EntryPoint) {
     let domains: Vec<String> = comparison.options.keys().filter(|other| other.starts_with(&key)).cloned().collect();
     let names = domains.iter().flat_map(|domain| comparison.options.take_list(domain));
     let wildcards: Vec<String> = names.filter(|name| name.starts_with("*.")).collect();
-    if !wildcards.is_empty() && comparison.cluster.spec.labels.get(WILDCARDS_LABEL).is_none_or(String::is_empty) {
+    if !wildcards.is_empty() && !AcmeSettings::requested(&comparison.cluster.spec).wildcards {
         let fix = swarm_update("acme-wildcards", &wildcards.join(","));
         let message =
             "the swarm orders one certificate for each host instead of a wildcard (the fix needs --acme-dns-provider)";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// A service is not scaled while its load is within this percentage of the target.
-pub(super) const TOLERANCE_PERCENT: u64 = 10;
+pub(crate) const TOLERANCE_PERCENT: u64 = 10;
 const DOWN_AFTER_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const IDLE_DEFAULT: Duration = Duration::from_secs(15 * 60);
 /// The allowed range of `down-after=` and `idle=`. A shorter delay would cover too few samples.
@@ -42,10 +42,15 @@ pub struct AutoscalePolicy {
 
 /// The amount of a resource that counts as 100%.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Baseline {
-    pub(super) amount: u64,
+pub(crate) struct Baseline {
+    pub(crate) amount: u64,
     /// The source of the amount, for messages.
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
+}
+
+/// Returns true if the service has autoscaling settings, even invalid ones.
+pub fn is_requested(spec: &ServiceSpec) -> bool {
+    spec.labels.contains_key(AUTOSCALE_LABEL)
 }
 
 /// Returns true if the service is configured to scale to zero. Proxies must hold requests for such a service until a
@@ -101,7 +106,7 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
             mount.name
         ));
     }
-    if state.service(&service.id).is_some_and(|old| old.spec.labels.contains_key(AUTOSCALE_LABEL)) {
+    if state.service(&service.id).is_some_and(|old| is_requested(&old.spec)) {
         return Ok(());
     }
     let old = state.manager_known_to_lack(Feature::Autoscaling);
@@ -129,7 +134,7 @@ fn positive(amount: i64) -> Option<u64> {
 // === impl AutoscalePolicy ===
 
 impl AutoscalePolicy {
-    /// Returns the settings of a service, or `None` if it is not autoscaled.
+    /// Returns the settings of a service, or `None` if it is not autoscaled or its settings are invalid.
     pub fn of(spec: &ServiceSpec) -> Option<AutoscalePolicy> {
         spec.replicas().and(spec.labels.get(AUTOSCALE_LABEL))?.parse().ok()
     }
@@ -189,12 +194,12 @@ impl FromStr for AutoscalePolicy {
 // === impl Baseline ===
 
 impl Baseline {
-    pub(super) fn cpu(spec: &ServiceSpec) -> Baseline {
+    pub(crate) fn cpu(spec: &ServiceSpec) -> Baseline {
         Baseline::configured(spec.task.reservations().nano_cpus, task_limits(spec).nano_cpus)
             .unwrap_or(Baseline { amount: NANO_CPUS_PER_CORE, name: "one core" })
     }
 
-    pub(super) fn memory(spec: &ServiceSpec) -> Option<Baseline> {
+    pub(crate) fn memory(spec: &ServiceSpec) -> Option<Baseline> {
         Baseline::configured(spec.task.reservations().memory_bytes, task_limits(spec).memory_bytes)
     }
 

@@ -1,19 +1,19 @@
 //! The alert settings of the swarm. They are stored in swarm labels, except for the URLs of the webhook and the
 //! heartbeat, which are stored in secrets.
 
-use super::condition::{AlertKind, OVERFLOW_SUBJECT};
+use crate::alert_kind::{AlertKind, OVERFLOW_SUBJECT};
 use crate::backup_settings::parse_duration;
-use model::AlertKey;
+use model::{AlertKey, ClusterSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Kind, Snapshot};
 
-const SECRET: &str = crate::change::secret::ALERT_SECRET_LABEL;
-const HEARTBEAT: &str = crate::alert_kind::HEARTBEAT_SECRET_LABEL;
+const SECRET: &str = "swarmlite.alert.secret";
+const HEARTBEAT: &str = "swarmlite.alert.heartbeat-secret";
 const FORMAT: &str = "swarmlite.alert.format";
 const DELAY: &str = "swarmlite.alert.delay";
 const NAME: &str = "swarmlite.alert.name";
-const MUTE: &str = crate::alert_kind::MUTE_LABEL;
+const MUTE: &str = "swarmlite.alert.mute";
 /// The swarm labels of the alert settings.
 pub const LABELS: [&str; 6] = [SECRET, HEARTBEAT, FORMAT, DELAY, NAME, MUTE];
 
@@ -91,6 +91,24 @@ fn read_url(snapshot: &Snapshot, name: &str) -> (Result<String, String>, u64) {
     (url, secret.map_or(0, |secret| secret.meta.version))
 }
 
+/// Describes an alert setting that release 0.2.0 does not understand, if there is one, even among invalid settings.
+pub fn format_4_setting(spec: &ClusterSpec) -> Option<String> {
+    let entries = value(&spec.labels, MUTE).into_iter().flat_map(|list| list.split(','));
+    let mut kinds = entries.filter_map(|entry| AlertKind::parse(entry.trim().split(':').next()?));
+    let mute = kinds.find(|kind| !kind.is_before_format_4()).map(|kind| format!("mute {}", kind.as_str()));
+    mute.or_else(|| value(&spec.labels, HEARTBEAT).map(|_| "set a heartbeat URL".to_owned()))
+}
+
+/// Returns the flag of `swarm update` that names the secret, if there is one, even among invalid settings.
+pub(crate) fn flag_naming(spec: &ClusterSpec, secret: &str) -> Option<&'static str> {
+    let flags = [(SECRET, "--alert-secret"), (HEARTBEAT, "--alert-heartbeat-secret")];
+    flags.into_iter().find(|(label, _)| value(&spec.labels, label) == Some(secret)).map(|(_, flag)| flag)
+}
+
+fn value<'a>(labels: &'a BTreeMap<String, String>, label: &str) -> Option<&'a str> {
+    labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
 // === impl AlertSettings ===
 
 impl Default for AlertSettings {
@@ -108,7 +126,7 @@ impl Default for AlertSettings {
 }
 
 impl AlertSettings {
-    /// Returns the settings in effect.
+    /// Returns the settings in effect. If any of them is invalid, the defaults apply to all.
     pub fn of(snapshot: &Snapshot) -> AlertSettings {
         snapshot.cluster().and_then(|cluster| Self::from_labels(&cluster.spec.labels).ok()).unwrap_or_default()
     }
@@ -118,7 +136,7 @@ impl AlertSettings {
     /// # Errors
     /// Fails with a message for the user if a value is invalid.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<AlertSettings, String> {
-        let get = |label: &str| labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
+        let get = |label: &str| value(labels, label);
         // The error omits the label's value, because a user may have set it to the secret URL by mistake.
         let invalid = |label: &str, expected: &str| {
             let flag = label.replace("swarmlite.alert.", "--alert-");
