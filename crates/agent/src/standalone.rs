@@ -43,11 +43,12 @@ const SPARE_ADDRESS_TTL: Duration = Duration::from_secs(5);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The error for a container that cannot start because no manager is reachable. The engine stores it with the
-/// container, and `restart_failed_containers` searches for it, so the text must not change.
+/// container, and `restart_failed_containers` searches for it.
 const NO_MANAGER: &str = "cannot allocate an address on the swarm network, because no manager responded";
-/// An older release (commit 377fb0c) worded [`NO_MANAGER`] and [`driver::NO_DAEMON`] differently. This substring
-/// matches both old messages, which an engine may still have stored with its containers.
-const OLD_WORDING: &str = " the addresses on its networks, and ";
+/// Parts of [`NO_MANAGER`] and [`driver::NO_DAEMON`] as commit 377fb0c and release 0.2.0 worded them. An engine may
+/// still have these errors stored with its containers. Before rewording a released text, make sure that it is listed.
+const RELEASED_WORDINGS: [&str; 2] =
+    [" the addresses on its networks, and ", "cannot allocate an address on the swarm network, because "];
 
 /// Obtains and tracks the addresses of the node's standalone containers. These containers can exist whether or not the
 /// node is in a swarm.
@@ -281,12 +282,11 @@ pub(crate) async fn restart_failed_containers(context: Arc<AgentContext>) {
 }
 
 async fn start_failed_containers(context: &AgentContext) -> Result<(), EngineError> {
+    let reasons = [[driver::NO_DAEMON, NO_MANAGER], RELEASED_WORDINGS].concat();
     let mut outcome = Ok(());
     for network in context.networks.node.attachable() {
         let name = network.spec.name.as_str();
-        for container in
-            context.engine.network_failed_starts(name, &[driver::NO_DAEMON, NO_MANAGER, OLD_WORDING]).await?
-        {
+        for container in context.engine.network_failed_starts(name, &reasons).await? {
             let started = context.engine.start(&container).await;
             if started.is_ok() {
                 tracing::info!(

@@ -55,8 +55,8 @@ async fn pending_task_lists_rejected_nodes() {
     world.get("/swarmlite/tasks/none/why").await.is(404, "task none not found");
 }
 
-// The CLI matches on the messages asserted below to detect that a global service has no eligible nodes. It then stops
-// waiting for the service.
+// The CLI of release 0.2.0 matches on the messages asserted below to detect that a global service has no eligible
+// nodes. It then stops waiting for the service.
 #[tokio::test]
 async fn global_service_reports_no_eligible_nodes() {
     for (mode, first) in [("Global", "it runs on 0 of 0 nodes"), ("GlobalJob", "done on 0 of 0 nodes, 0 running")] {
@@ -73,6 +73,7 @@ async fn global_service_reports_no_eligible_nodes() {
         );
         let left_out = diagnosis["Lines"][1].as_str().expect("a second line");
         assert!(left_out.starts_with("left out: host1: "), "{left_out}");
+        assert_eq!(diagnosis["Exclusions"], json!({"Message": left_out, "Provisional": false}));
     }
 }
 

@@ -48,7 +48,8 @@ impl CliError {
 
     /// Returns whether another writer changed the object after it was read, in which case a retry may succeed.
     pub(crate) fn is_version_conflict(&self) -> bool {
-        matches!(self, CliError::Client(error) if error.to_string().ends_with(docker_api::errors::OUT_OF_SEQUENCE))
+        let CliError::Client(ClientError::Daemon { message, .. }) = self else { return false };
+        message.ends_with(docker_api::errors::OUT_OF_SEQUENCE)
     }
 
     /// The process's exit code.

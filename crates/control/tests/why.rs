@@ -381,6 +381,7 @@ fn global_service_lists_excluded_nodes() {
         ]
     );
     assert_eq!(why.tasks[0].rejected.len(), 1);
+    assert_eq!(why.exclusions, None, "one node is eligible");
 }
 
 // Promise: place-why
@@ -394,6 +395,7 @@ fn excluded_nodes_list_eligible_down_nodes_first() {
     let id = world.create_service_with("agent", 0, spec, |s| s.mode = Mode::Global);
     world.settle();
     let line = &explain(&world, &id).lines[1];
+    assert_eq!(explain(&world, &id).exclusions, Some(why::Exclusions { message: line.clone(), is_provisional: true }));
     assert!(line.starts_with("left out: db: down") && line.ends_with("and 2 other reasons"), "{line}");
     assert!(
         line.contains("; a: node.hostname is a, not db; "),

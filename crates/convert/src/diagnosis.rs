@@ -23,6 +23,9 @@ pub fn diagnosis(w: ServiceExplanation) -> docker_api::Diagnosis {
         canary_analysis: None,
         tasks: w.tasks.into_iter().take(TASKS_MAX).map(task).collect(),
         route_faults: w.route_faults.into_iter().map(route_fault).collect(),
+        exclusions: w
+            .exclusions
+            .map(|e| docker_api::Exclusions { message: e.message, is_provisional: e.is_provisional }),
     }
 }
 

@@ -172,11 +172,20 @@ struct InFlightGuard<P: RelayProtocol> {
 
 // === impl RelayError ===
 
+/// Managers recognize a full relay by the text of release 0.2.0. That text is part of the protocol and must not change.
+/// Users never see it, because the manager that receives it reports [`RelayProtocol::TOO_MANY`].
 impl From<RelayError> for Status {
     fn from(error: RelayError) -> Status {
         match error {
             RelayError::NodeUnavailable(_) => Status::not_found(error.to_string()),
-            _ => Status::resource_exhausted(error.to_string()),
+            RelayError::TooManyReaders => Status::resource_exhausted(
+                "the manager that the node is connected to is already serving 1000 log streams; try again later",
+            ),
+            RelayError::TooManyCalls => Status::resource_exhausted(
+                "the manager that the node is connected to is already relaying 256 commands, such as exec; try again \
+                 later",
+            ),
+            RelayError::Incomplete { .. } => Status::resource_exhausted(error.to_string()),
         }
     }
 }
@@ -310,7 +319,7 @@ impl<P: RelayProtocol> Relay<P> {
             let (relayed_request, first) = match response {
                 Some(Ok(accepted)) => accepted,
                 // The status code is not enough, because the transport also returns `ResourceExhausted`.
-                Some(Err(status)) if status.message() == P::TOO_MANY.to_string() => {
+                Some(Err(status)) if status.message() == Status::from(P::TOO_MANY).message() => {
                     error = P::TOO_MANY;
                     continue;
                 }

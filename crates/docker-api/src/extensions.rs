@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 bodies! {
     /// The response to `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why`: the reasons why a
     /// service or task has not converged.
-    pub struct Diagnosis => with_canary_analysis {
+    pub struct Diagnosis => with_details {
         /// The diagnosed service.
         "Service" service: DiagnosedService;
         /// Findings about the service as a whole, one sentence each. The first serves as the summary.
@@ -22,6 +22,16 @@ bodies! {
         "Tasks" tasks: Vec<TaskDiagnosis>;
         /// The faults of the service's routes. Their messages are also in `Lines`.
         "RouteFaults" route_faults: Vec<RouteFaultDiagnosis>, "omit";
+        /// The excluded nodes, if they are the reason why a global service or global job has no tasks.
+        "Exclusions" exclusions: Option<Exclusions>, "omit";
+    }
+
+    /// The nodes that get no task of a global service or global job.
+    pub struct Exclusions {
+        /// The nodes and their reasons. This is also in `Lines`.
+        "Message" message: String;
+        /// Whether one of the nodes is merely down, and will get a task when it returns.
+        "Provisional" is_provisional: bool;
     }
 
     /// A reason why requests for a service's routes fail.

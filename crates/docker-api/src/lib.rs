@@ -66,8 +66,8 @@ pub use errors::Failure;
 pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest};
 pub use extensions::{
     CheckedNode, DiagnosedService, Diagnosis, DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep,
-    DryRunService, NetworkCheck, NetworkCheckRequest, NetworkPath, NetworkPathStep, PathCounts, RebalanceRequest,
-    RejectedNode, RouteFaultDiagnosis, SimulateRequest, TaskDiagnosis,
+    DryRunService, Exclusions, NetworkCheck, NetworkCheckRequest, NetworkPath, NetworkPathStep, PathCounts,
+    RebalanceRequest, RejectedNode, RouteFaultDiagnosis, SimulateRequest, TaskDiagnosis,
 };
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};

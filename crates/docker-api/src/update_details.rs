@@ -1,7 +1,7 @@
-//! Fills in the fields about an update that a daemon of release 0.2.0 or earlier reports only as text. The texts are
-//! those of these releases, and must not change.
+//! Fills in the fields of an update or a diagnosis that a daemon of release 0.2.0 or earlier reports only as text. The
+//! texts are those of these releases, and must not change.
 
-use crate::{Diagnosis, UpdateStatus};
+use crate::{Diagnosis, Exclusions, UpdateStatus};
 
 impl UpdateStatus {
     pub(crate) fn with_details(mut self) -> UpdateStatus {
@@ -21,10 +21,17 @@ impl UpdateStatus {
 }
 
 impl Diagnosis {
-    pub(crate) fn with_canary_analysis(mut self) -> Diagnosis {
+    pub(crate) fn with_details(mut self) -> Diagnosis {
         if self.canary_analysis.is_none() {
             let analysis = self.lines.iter().find_map(|line| line.strip_prefix("canary analysis: "));
             self.canary_analysis = analysis.map(str::to_owned);
+        }
+        let runs_nowhere =
+            |line: &String| line.starts_with("it runs on 0 of 0 nodes") || line.starts_with("done on 0 of 0 nodes");
+        if self.exclusions.is_none() && self.update.is_empty() && self.lines.first().is_some_and(runs_nowhere) {
+            let line = self.lines.iter().find(|line| line.starts_with("left out: "));
+            self.exclusions =
+                line.map(|line| Exclusions { message: line.clone(), is_provisional: line.contains(": down") });
         }
         self
     }

@@ -53,12 +53,6 @@ const MAX_LISTED_NODES: usize = 3;
 /// How long the progress display waits for an explanation.
 const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The daemon lists excluded nodes in a line that starts with `left out: `. In that line, this text marks a node that
-/// is down. Such a node will run tasks again when it returns.
-const NODE_DOWN_MARKER: &str = ": down";
-/// The daemon's explanation starts with one of these prefixes if a global service or global job has no eligible nodes.
-const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];
-
 /// Requests the explanation for a service. Returns `None` on any error.
 pub(crate) async fn request(client: &Client, service_id: &str) -> Option<Diagnosis> {
     client.get_with_timeout(&path("services", service_id), &[], WHY_TIMEOUT).await.ok()
@@ -74,21 +68,13 @@ pub(crate) fn summary(why: &Diagnosis) -> Option<String> {
     let task = || why.tasks.iter().map(|t| t.line.as_str()).find(|l| !l.is_empty());
     let update = || Some(why.update.as_str()).filter(|l| !l.is_empty());
     let line = why.lines.first().map(String::as_str).filter(|l| !l.is_empty()).or_else(task).or_else(update)?;
-    Some(exclusions(why).map_or_else(|| line.to_owned(), |excluded| format!("{line}; {excluded}")))
+    Some(why.exclusions.as_ref().map_or_else(|| line.to_owned(), |excluded| format!("{line}; {}", excluded.message)))
 }
 
 /// Returns the line that lists a global service's excluded nodes, if every node is excluded for a lasting reason.
 /// Returns `None` if a node is merely down or an update is waiting, because the service may still get tasks.
 pub(crate) fn permanent_exclusions(why: &Diagnosis) -> Option<&str> {
-    exclusions(why).filter(|line| !line.contains(NODE_DOWN_MARKER))
-}
-
-/// Like [`permanent_exclusions`], but returns the line even if some of the excluded nodes are merely down.
-fn exclusions(why: &Diagnosis) -> Option<&str> {
-    let first = why.lines.first()?;
-    let has_no_nodes =
-        why.update.is_empty() && NO_ELIGIBLE_NODES_PREFIXES.iter().any(|prefix| first.starts_with(prefix));
-    why.lines.iter().map(String::as_str).find(|line| has_no_nodes && line.starts_with("left out: "))
+    why.exclusions.as_ref().filter(|excluded| !excluded.is_provisional).map(|excluded| excluded.message.as_str())
 }
 
 /// Formats an explanation for the terminal.
@@ -189,11 +175,10 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
 
     #[test]
     fn waiting_global_service_is_not_excluded() {
-        let why = |first: &str, update: &str| Diagnosis {
-            lines: vec![first.to_owned(), "left out: a: drained".to_owned()],
-            update: update.to_owned(),
-            ..Diagnosis::default()
-        };
+        // These responses are those of release 0.2.0, which has no field for the exclusions.
+        let parse = |body: serde_json::Value| serde_json::from_value::<Diagnosis>(body).unwrap();
+        let why =
+            |first: &str, update: &str| parse(json!({"Lines": [first, "left out: a: drained"], "Update": update}));
         for (first, update, expected) in [
             ("it runs on 0 of 0 nodes", "", Some("left out: a: drained")),
             ("done on 0 of 0 nodes, 0 running", "", Some("left out: a: drained")),
@@ -202,8 +187,7 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
         ] {
             assert_eq!(permanent_exclusions(&why(first, update)), expected, "{first} {update}");
         }
-        let lines = vec!["it runs on 0 of 0 nodes".to_owned(), "left out: a: down (heartbeat failure)".to_owned()];
-        let waits = Diagnosis { lines, ..Diagnosis::default() };
+        let waits = parse(json!({"Lines": ["it runs on 0 of 0 nodes", "left out: a: down (heartbeat failure)"]}));
         assert_eq!(permanent_exclusions(&waits), None, "a node that is down is not excluded permanently");
         assert_eq!(summary(&waits).unwrap(), "it runs on 0 of 0 nodes; left out: a: down (heartbeat failure)");
     }

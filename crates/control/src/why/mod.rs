@@ -51,6 +51,17 @@ pub struct ServiceExplanation {
     pub tasks: Vec<TaskExplanation>,
     /// The faults of the service's routes. Their messages are also in `lines`.
     pub route_faults: Vec<RouteFault>,
+    /// The excluded nodes, if they are the reason why a global service or global job has no tasks.
+    pub exclusions: Option<Exclusions>,
+}
+
+/// The nodes that get no task of a global service or global job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exclusions {
+    /// The nodes and their reasons. This is also one of the explanation's lines.
+    pub message: String,
+    /// Whether one of the nodes is merely down, and will get a task when it returns.
+    pub is_provisional: bool,
 }
 
 /// The explanation of one task's state.
@@ -107,6 +118,7 @@ pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -
     let update = update::describe_wait(&explainer, &slots);
     let route_faults = RouteHealth::new(snapshot, now).faults(service);
     let lines = explainer.lines(&slots, &tasks, &update, &route_faults);
+    let exclusions = explainer.excluded_nodes().filter(|_| update.is_empty() && explainer.runs_nowhere(&slots));
     ServiceExplanation {
         service: service.id.clone(),
         name: service.spec.name.to_string(),
@@ -114,6 +126,7 @@ pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -
         update,
         tasks,
         route_faults,
+        exclusions,
     }
 }
 
@@ -135,6 +148,7 @@ pub fn explain_task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<
         update,
         tasks: vec![explanation],
         route_faults,
+        exclusions: None,
     })
 }
 
@@ -239,9 +253,7 @@ impl<'a> Explainer<'a> {
                 .map(|port| format!("port {} is not published yet: another service uses it", port.published_port)),
         );
         lines.extend(restricted_ports(self.service));
-        if let Some(excluded) = self.excluded_nodes() {
-            lines.push(excluded);
-        }
+        lines.extend(self.excluded_nodes().map(|excluded| excluded.message));
         lines.extend(volumes::lines(self.snapshot, self.service, slots, self.now));
         lines.extend(crate::volumes::anonymous_volumes::explain(self.snapshot, self.service));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
@@ -270,13 +282,15 @@ impl<'a> Explainer<'a> {
         })
     }
 
-    /// Summarizes how many tasks are running or complete. The CLI parses the texts for global services and global jobs.
+    /// Returns whether no node is eligible, and the summary counts no task.
+    fn runs_nowhere(&self, slots: &Slots) -> bool {
+        let tasks = if self.service.spec.mode.is_job() { self.completed(slots) } else { running(slots) };
+        tasks == 0 && self.eligible_nodes() == 0
+    }
+
+    /// Summarizes how many tasks are running or complete.
     fn summary(&self, slots: &Slots) -> String {
-        let of = |state: TaskState| {
-            let is = |s: &&Slot| s.present().any(|i| i.is_wanted() && i.task.status.state == state);
-            slots.values().filter(is).count()
-        };
-        let (running, open) = (of(TaskState::Running), self.eligible_nodes());
+        let (running, open) = (running(slots), self.eligible_nodes());
         match self.service.spec.mode {
             Mode::Replicated { replicas: 0 } if crate::autoscale::can_sleep(&self.service.spec) => {
                 "it is asleep until the next request".into()
@@ -320,8 +334,8 @@ impl<'a> Explainer<'a> {
             .count()
     }
 
-    /// Lists the nodes that get no task of a global service, with reasons. The CLI parses this line.
-    fn excluded_nodes(&self) -> Option<String> {
+    /// Lists the nodes that get no task of a global service, with reasons.
+    fn excluded_nodes(&self) -> Option<Exclusions> {
         if !self.service.spec.mode.is_global() {
             return None;
         }
@@ -337,12 +351,20 @@ impl<'a> Explainer<'a> {
         };
         let mut ineligible: Vec<_> = ineligible.collect();
         // Only a few reasons are listed. Start with the nodes that are down but meet the constraints, because they will
-        // run a task when they return. Users and the CLI need to know this to keep waiting.
+        // run a task when they return. Users need to know this to keep waiting.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
-        ineligible.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
+        let may_return = |n: &model::Node| n.status.state == NodeState::Down && fits(n);
+        ineligible.sort_by_key(|n| !may_return(n));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
-        (!reasons.is_empty()).then(|| format!("left out: {}", format::by_reason(&reasons, NODES_NAMED_MAX)))
+        let is_provisional = may_return(ineligible.first()?);
+        let message = format!("left out: {}", format::by_reason(&reasons, NODES_NAMED_MAX));
+        Some(Exclusions { message, is_provisional })
     }
+}
+
+/// Returns the number of slots with a wanted task that is running.
+fn running(slots: &Slots) -> usize {
+    slots.values().filter(|s| s.present().any(|i| i.is_wanted() && i.task.status.state == TaskState::Running)).count()
 }
 
 /// Lists the published ports that only some source addresses may use.

@@ -14,6 +14,7 @@
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT};
 use crate::EngineError;
+use bollard::errors::Error as Bollard;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -174,19 +175,15 @@ impl DockerEngine {
         registry_auth: Option<&str>,
         local: LocalImage,
     ) -> Result<(), EngineError> {
-        let rejection = match self.pull_once(reference, registry_auth, local).await {
-            Err(error) if is_login_rejected(&error) => error,
-            pulled => return pulled,
-        };
+        let Some(rejection) = self.pull_once(reference, registry_auth, local).await? else { return Ok(()) };
         let image = reference.full.as_str();
         let own = self.node_login(image).await.filter(|own| Some(own.as_str()) != registry_auth);
         let anonymous = registry_auth.map(|_| None);
         for auth in own.as_deref().map(Some).into_iter().chain(anonymous) {
             let login = if auth.is_some() { "with this node's login" } else { "without a login" };
             tracing::info!(image, "the registry denied access; retrying the pull {login}: {rejection}");
-            match self.pull_once(reference, auth, local).await {
-                Err(error) if is_login_rejected(&error) => {}
-                pulled => return pulled,
+            if self.pull_once(reference, auth, local).await?.is_none() {
+                return Ok(());
             }
         }
         Err(rejection)
@@ -204,15 +201,19 @@ impl DockerEngine {
         }
     }
 
+    /// Returns `None` if the pull succeeded, and the rejection if it may succeed with another login.
     async fn pull_once(
         &self,
         reference: &ImageReference,
         registry_auth: Option<&str>,
         local: LocalImage,
-    ) -> Result<(), EngineError> {
+    ) -> Result<Option<EngineError>, EngineError> {
         let mut client = self.client().await?;
         if let Some(auth) = registry_auth {
-            let header = sensitive_header(auth)?;
+            let header = match sensitive_header(auth) {
+                Ok(header) => header,
+                Err(invalid) => return Ok(Some(invalid)),
+            };
             let version = client.client_version();
             client = client.with_request_modifier(move |request| {
                 let mut request = super::versioned(request, version);
@@ -230,9 +231,13 @@ impl DockerEngine {
         let deadline = Instant::now() + PULL_TIMEOUT;
         while Instant::now() < deadline {
             match tokio::time::timeout(PULL_IDLE_TIMEOUT, progress.next()).await {
-                Ok(None) => return Ok(()),
+                Ok(None) => return Ok(None),
                 Ok(Some(Ok(_))) => {}
-                Ok(Some(Err(e))) => return Err(self.error("pull an image", PULL_IDLE_TIMEOUT, e)),
+                Ok(Some(Err(e))) => {
+                    let is_rejected = is_login_rejected(&e);
+                    let error = self.error("pull an image", PULL_IDLE_TIMEOUT, e);
+                    return if is_rejected { Ok(Some(error)) } else { Err(error) };
+                }
                 Err(_) => {
                     return Err(EngineError::Timeout { call: "make progress with a pull", after: PULL_IDLE_TIMEOUT });
                 }
@@ -244,11 +249,14 @@ impl DockerEngine {
 
 /// Returns whether a failed pull may succeed with another login. This matches on the message, because the engine
 /// forwards the registry's error text, usually with status 500 or 404.
-fn is_login_rejected(error: &EngineError) -> bool {
+fn is_login_rejected(error: &Bollard) -> bool {
     const PHRASES: [&str; 7] =
         ["unauthorized", "denied", "forbidden", "authenticat", "authoriz", "credentials", "docker login"];
-    let message = error.to_string().to_ascii_lowercase();
-    !error.is_unavailable() && PHRASES.iter().any(|phrase| message.contains(phrase))
+    matches!(
+        error,
+        Bollard::DockerResponseServerError { message, .. } | Bollard::DockerStreamError { error: message }
+            if PHRASES.iter().any(|phrase| message.to_ascii_lowercase().contains(phrase))
+    )
 }
 
 pub(super) fn sensitive_header(auth: &str) -> Result<http::HeaderValue, EngineError> {
@@ -287,6 +295,13 @@ mod tests {
     fn invalid_credentials_are_rejected_without_leaking() {
         let error = sensitive_header("sec\nret").unwrap_err().to_string();
         assert!(!error.contains("ret\n") && !error.contains("sec\n"), "{error}");
+    }
+
+    #[test]
+    fn only_the_engine_reports_a_rejected_login() {
+        assert!(is_login_rejected(&Bollard::DockerStreamError { error: "Unauthorized".into() }));
+        assert!(!is_login_rejected(&Bollard::DockerStreamError { error: "manifest unknown".into() }));
+        assert!(!is_login_rejected(&Bollard::SocketNotFoundError("denied".into())));
     }
 
     #[test]

@@ -35,8 +35,8 @@ pub const CUSTOM_DNS_OPTION: &str = "swarmlite.own-resolvers";
 /// Docker's MTU option.
 pub(crate) const MTU: &str = "com.docker.network.driver.mtu";
 
-/// The error for a container that starts while the daemon is down. Do not change this text: the daemon later matches on
-/// it to find and recover such containers.
+/// The error for a container that starts while the daemon is down. The daemon later searches for it, and for its
+/// released wordings, to recover such containers.
 pub const NO_DAEMON: &str =
     "cannot allocate an address on the swarm network, because the Swarmlite daemon is not running on this node";
 

@@ -188,8 +188,8 @@ fn global_service_shows_one_line_per_live_node() {
 // Promise: cli-hopeless
 #[test]
 fn global_service_without_eligible_nodes_converges() {
-    let lines = ["it runs on 0 of 0 nodes", "left out: m: drained"].map(str::to_owned).to_vec();
-    let nowhere = Diagnosis { lines, ..Diagnosis::default() };
+    let nowhere: Diagnosis =
+        serde_json::from_value(json!({"Exclusions": {"Message": "left out: m: drained"}})).unwrap();
     for mode in [json!({"Global": {}}), json!({"GlobalJob": {}})] {
         let (service, mut watcher) = (service(mode, json!({})), ProgressWatcher::default());
         let mut poll = |tasks: &[Task], millis: u64| {
