@@ -51,7 +51,7 @@ impl PackageFlag {
         if paths.is_empty() {
             if !cfg!(feature = "daemon") {
                 return Err(CliError::text(
-                    "this build of swarmlite is only a client, so it cannot run on a node: pass a Swarmlite binary or \
+                    "this build of swarmlite is only a client, so it cannot run on a node: pass a full build or a \
                      .deb file with --package",
                 ));
             }
