@@ -71,7 +71,8 @@ fn forwardauth_resolves_as_a_container_would() {
         }
         let id = define(&mut world, client, "b a", host);
         let state = world.snapshot();
-        let (_, labels) = routing::labeled_services(&state).into_iter().find(|(service, _)| service.id == id).unwrap();
+        let (services, input) = routing::route_input(&state);
+        let labels = routes::wire::encode(&input).remove(services.iter().position(|service| service.id == id).unwrap());
         assert_eq!(labels[&format!("swarmlite.route.authenticator.{host}")], expected, "{host} among {others:?}");
     }
 }
@@ -82,8 +83,7 @@ fn authenticator_without_route_joins_the_ingress_network() {
     let (gate, other) = (deploy(&mut world, "shop_gate", "a", |_| {}), deploy(&mut world, "shop_db", "a", |_| {}));
     settle(&mut world);
     let networks = |world: &World, id| world.running(id).iter().map(|task| task.attachments.len()).collect::<Vec<_>>();
-    let is_listed =
-        |world: &World| routing::labeled_services(&world.snapshot()).iter().any(|(service, _)| service.id == gate);
+    let is_listed = |world: &World| routing::route_input(&world.snapshot()).0.iter().any(|service| service.id == gate);
     assert_eq!((networks(&world, &gate), is_listed(&world)), (vec![1], false));
 
     let web = define(&mut world, "shop_web", "a", "gate");
@@ -201,6 +201,6 @@ fn new_config_data_applies_unless_it_breaks_a_route() {
     update("http.middlewares.m.inFlightReq.amount = 7").unwrap();
     world.apply(&tx).unwrap();
     let state = world.snapshot();
-    let parsed = routes::read(routing::labeled_services(&state).iter().map(|(_, labels)| labels));
+    let parsed = routes::read(&routing::route_input(&state).1);
     assert_eq!(parsed[0].routes[0].middlewares.steps, [routes::MiddlewareStep::InFlightLimit(7)]);
 }

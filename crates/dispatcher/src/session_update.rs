@@ -28,7 +28,8 @@ pub(crate) fn for_member(snapshot: &Snapshot, node: &NodeId, id: &str) -> Option
 fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
     let challenges = snapshot.cluster().into_iter().flat_map(|cluster| cluster.acme.challenge_responses());
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy.routes);
-    let services = routing::labeled_services(snapshot).into_iter().map(|(service, labels)| RoutedService {
+    let (services, input) = routing::route_input(snapshot);
+    let services = services.into_iter().zip(routes::wire::encode(&input)).map(|(service, labels)| RoutedService {
         service_id: service.id.to_string(),
         name: service.spec.name.to_string(),
         labels: labels.into_iter().collect(),
@@ -104,7 +105,7 @@ fn affects_routes(delta: &Delta) -> bool {
             let networks = service.effective_spec().task.networks.clone();
             let canaries = service.progress.canary.as_ref().map(|c| (c.tasks.clone(), traffic_percent(service)));
             Some((
-                routing::labels(service, &RoutePolicy::default()),
+                routing::spec_input(service.effective_spec(), &RoutePolicy::default()),
                 networks,
                 canaries,
                 service.progress.is_authenticator,

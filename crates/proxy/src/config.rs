@@ -57,7 +57,7 @@ pub struct UsersFile(pub String);
 pub struct Service {
     /// The service name, for responses and logs.
     pub name: String,
-    /// The labels that define the service's routes and middlewares. Other services may also use these middlewares.
+    /// The input for the routes, encoded by [`routes::wire`].
     pub labels: Labels,
     /// The container port for routes that specify none.
     pub port: u16,
@@ -96,10 +96,10 @@ pub struct TaskDetails {
 }
 
 impl UsersFile {
-    /// Returns the newest version of each htpasswd secret, keyed by secret ID. The first entry of `services` carries
-    /// internal labels that list the htpasswd secrets of the whole swarm.
+    /// Returns the newest version of each htpasswd secret, keyed by secret ID.
     pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
-        let ids: BTreeSet<String> = services.iter().take(1).flat_map(|s| routes::users_file_ids(&s.labels)).collect();
+        let input = routes::wire::decode(services.iter().map(|service| &service.labels));
+        let ids: BTreeSet<String> = input.users_files.into_values().flatten().collect();
         let mut newest = BTreeMap::new();
         for (id, data) in payloads {
             if let DependencyId::Secret(secret) = &id.of

@@ -9,7 +9,7 @@ use crate::pool::{BackendPool, LastTasks, PoolMember};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use routes::{
-    AuthService, ErrorBackend, Labels, ParsedLabels, Protocol, Resolution, Route, RouteConflict, RouteRequest,
+    AuthService, ErrorBackend, ParsedLabels, Protocol, Resolution, Route, RouteConflict, RouteInput, RouteRequest,
     RouteTable, TcpRoute,
 };
 use rustls::sign::CertifiedKey;
@@ -53,8 +53,7 @@ pub(crate) struct RoutingSnapshot {
 /// The routes parsed from the labels of all services.
 #[derive(Default)]
 struct Routes {
-    /// The labels of each service.
-    labels: Vec<Labels>,
+    input: RouteInput,
     users_files: BTreeMap<String, UsersFile>,
     table: RouteTable,
     /// The destinations of each service's routes.
@@ -93,6 +92,8 @@ struct BackendSetBuilder<'a> {
     details: &'a BTreeMap<String, ServiceDetails>,
     all: BTreeMap<BackendKey, Arc<Backend>>,
     last_tasks: &'a BTreeMap<String, LastTasks>,
+    /// The names of the services that scale to zero.
+    can_sleep: BTreeSet<&'a str>,
 }
 
 /// The port and protocol to which a route sends requests.
@@ -155,7 +156,7 @@ impl BackendSetBuilder<'_> {
             last_tasks: self.last_tasks.get(&service.name).cloned().unwrap_or_default(),
             members,
             canary_percent: details.filter(|_| has_canary).map(|details| details.canary_percent),
-            can_sleep: service.labels.contains_key(routes::WAKE_LABEL),
+            can_sleep: self.can_sleep.contains(service.name.as_str()),
         }
     }
 }
@@ -165,14 +166,13 @@ impl BackendSetBuilder<'_> {
 impl Routes {
     /// Parses the labels, or reuses `previous` if they are unchanged.
     fn update(previous: &Arc<Routes>, config: &Config) -> Arc<Routes> {
-        let labels = config.services.iter().map(|service| &service.labels);
-        if labels.clone().eq(&previous.labels) && config.users_files == previous.users_files {
+        let input = routes::wire::decode(config.services.iter().map(|service| &service.labels));
+        if input == previous.input && config.users_files == previous.users_files {
             return Arc::clone(previous);
         }
-        let labels: Vec<Labels> = labels.cloned().collect();
         let data: BTreeMap<&str, &str> = config.users_files.iter().map(|(id, f)| (id.as_str(), f.0.as_str())).collect();
         // Label errors are not logged here, because the managers report them to users.
-        let parsed_labels = routes::read_with_users(&labels, Some(&data));
+        let parsed_labels = routes::read_with_users(&input, Some(&data));
         let destinations = |parsed: &ParsedLabels| {
             let tcp = parsed.tcp_routes.iter().map(Destination::from_tcp_route);
             parsed.routes.iter().map(Destination::from_route).chain(tcp).collect()
@@ -186,7 +186,7 @@ impl Routes {
         // Route conflicts are also reported by the managers.
         let (table, conflicts) = RouteTable::new(parsed_labels);
         let users_files = config.users_files.clone();
-        Arc::new(Routes { labels, users_files, table, destinations, auth_services, error_backends, conflicts })
+        Arc::new(Routes { input, users_files, table, destinations, auth_services, error_backends, conflicts })
     }
 }
 
@@ -224,8 +224,15 @@ impl RoutingSnapshot {
         let routes = Routes::update(&previous.routes, &config);
         let last_tasks: BTreeMap<String, LastTasks> =
             config.services.iter().map(|service| (service.name.clone(), previous.last_tasks_of(service))).collect();
-        let mut tasks =
-            BackendSetBuilder { previous, details: &config.details, all: BTreeMap::new(), last_tasks: &last_tasks };
+        let inputs = config.services.iter().zip(&routes.input.services);
+        let can_sleep = inputs.filter(|(_, input)| input.can_sleep).map(|(service, _)| service.name.as_str()).collect();
+        let mut tasks = BackendSetBuilder {
+            previous,
+            details: &config.details,
+            all: BTreeMap::new(),
+            last_tasks: &last_tasks,
+            can_sleep,
+        };
         let mut services = Vec::new();
         let mut auth_services = BTreeMap::new();
         for auth_service in &routes.auth_services {

@@ -259,7 +259,7 @@ mod tests {
                 ("middlewares.files.replacepathregex.replacement", "/public/$1"),
             ];
             let labels = labels.map(|(name, value)| (format!("traefik.http.{name}"), value.to_owned())).into();
-            let route = routes::read([&labels]).remove(0).routes.remove(0);
+            let route = routes::ServiceInput::from_traefik(&labels).read_alone().routes.remove(0);
             let request = Request::builder().uri(path).header(HOST, "a.org").body(()).unwrap();
             let (mut target, mut headers) = (RequestTarget::parse(&request).unwrap(), HeaderMap::new());
             for step in route.middlewares.steps {

@@ -56,7 +56,8 @@ async fn proxy_with_options(options: &str) -> TestProxy {
         traefik.http.routers.a.tls.options=strict@file";
     let mut web = service("web", labels, &[world.spawn_backend(|_| ok_response("")).await]);
     let file = routes::parse_dynamic_config(&format!("tls:\n  options:\n    strict: {{{options}}}\n")).unwrap();
-    routes::RouteSettings { file, ..Default::default() }.apply(std::iter::once(&mut web.labels));
+    let input = routes::RouteInput { file, ..routes::wire::decode([&web.labels]) };
+    web.labels = routes::wire::encode(&input).remove(0);
     let certificates = vec![Pem(certificate("*.x.org"))];
     world.proxy.configure(Config { services: vec![web], certificates, ..Config::default() });
     world

@@ -1,10 +1,8 @@
 //! Tests that the proxy never admits a request that Traefik would block with the same labels. A router with an invalid
 //! or unsupported label is closed: it still matches requests, but rejects them.
 
-use crate::tests::{labels, parse_labels};
-use crate::{
-    AUTHENTICATOR_PREFIX, Labels, Resolution, RouteRequest, RouteTable, authenticator_hosts, inactive_labels, read,
-};
+use crate::tests::{inactive_labels, labels, parse_labels, read};
+use crate::{Labels, Resolution, RouteRequest, RouteTable, authenticator_hosts};
 
 const SITE: &str = "routers.site.rule=Host(`a.org`)";
 const LOGIN: &str = "middlewares.login.basicauth.users=ann:{SHA}x";
@@ -180,9 +178,9 @@ fn nested_chains_are_limited() {
 fn authenticator_is_resolved_where_the_middleware_is_defined() {
     let mut definer = http(&["middlewares.sso.forwardAuth.address=http://gate:9091/"]);
     assert_eq!(authenticator_hosts(&definer), ["gate".to_owned()].into());
-    definer.insert(format!("{AUTHENTICATOR_PREFIX}gate"), "sso_gate".into());
+    definer.insert("swarmlite.route.authenticator.gate".into(), "sso_gate".into());
     let mut user = http(&[SITE, "routers.site.middlewares=sso"]);
-    user.insert(format!("{AUTHENTICATOR_PREFIX}gate"), "shop_gate".into());
+    user.insert("swarmlite.route.authenticator.gate".into(), "shop_gate".into());
     let route = read(&[definer, user]).remove(1).routes.remove(0);
     assert_eq!(route.middlewares.authenticators().next().unwrap().resolution, Resolution::Service("sso_gate".into()));
 }

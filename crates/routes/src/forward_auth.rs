@@ -1,13 +1,12 @@
 //! Traefik's `forwardauth` middleware: an authentication service approves or rejects each request.
 
+use crate::Protocol;
 use crate::problem::Problem;
 use crate::values::{is_forwardable_header, parse_bool, split_list, unsupported_option};
-use crate::{Labels, Protocol};
+use std::collections::BTreeMap;
 
-/// The prefix of the internal labels `swarmlite.route.authenticator.HOST`. The manager sets one for each host in a
-/// `forwardauth` address. The value is the name of the service that the host resolves to, or empty if the host does not
-/// resolve.
-pub const AUTHENTICATOR_PREFIX: &str = "swarmlite.route.authenticator.";
+/// The manager's resolution of each host in a `forwardauth` address.
+pub type Resolutions = BTreeMap<String, Resolution>;
 
 /// The settings of a `forwardauth` middleware.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -111,15 +110,6 @@ fn parse_address(text: &str) -> Result<(AuthService, String), Problem> {
 // === impl AuthService ===
 
 impl AuthService {
-    /// Sets `resolution` from the [`AUTHENTICATOR_PREFIX`] label of the service that defines the middleware.
-    pub(crate) fn resolve(&mut self, labels: &Labels) {
-        self.resolution = match labels.get(&format!("{AUTHENTICATOR_PREFIX}{}", self.host)) {
-            None => Resolution::Unavailable,
-            Some(name) if name.is_empty() => Resolution::Failed,
-            Some(name) => Resolution::Service(name.clone()),
-        };
-    }
-
     /// Finds the authentication service by matching the host against service names, as earlier releases do. This keeps
     /// logins working during an upgrade, while the resolution is [`Resolution::Unavailable`].
     pub fn find<'a, T>(&self, services: impl Iterator<Item = (T, &'a str)>) -> Option<T> {

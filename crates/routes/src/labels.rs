@@ -1,36 +1,30 @@
 //! Parses the labels of all services together, because a router can use middlewares that another service defines.
 
 use crate::dynamic_config::fallback_priority;
+use crate::forward_auth::Resolutions;
+use crate::input::{RouteInput, ServiceInput, is_traefik_enabled};
 use crate::key::local_name;
 use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
-use crate::native::{NativeRoute, ROUTE_LABEL};
+use crate::native::NativeRoute;
 use crate::parsed::{Labels, ParsedLabels};
 use crate::problem::{LabelProblem, Problem};
-use crate::settings::{
-    ENABLE, MIDDLEWARES_LABEL, RouteSettings, SharedSettings, enable_label, under_prefix, with_prefix,
-};
+use crate::settings::{RouteSettings, SharedSettings};
+use crate::tls::NamedTlsOptions;
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::users_file::UsersFiles;
-use crate::values::split_list;
 use crate::{
-    EntryPoints, ErrorBackend, Limits, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik,
-    traefik1,
+    EntryPoints, ErrorBackend, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik, traefik1,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The internal label that holds the container port for routes that specify none.
-pub const PORT_LABEL: &str = "swarmlite.route.port";
-/// The prefix that is added to the `traefik.http.services.*` labels of a swarm service without active routers. These
-/// labels are kept because such a service can still provide error pages.
-const BACKEND_PREFIX: &str = "swarmlite.route.backend.";
-/// The prefix that is added to a service's Traefik labels if the proxy cannot reach its tasks. Proxies of earlier
-/// releases ignore labels with this prefix.
-const INACTIVE_PREFIX: &str = "swarmlite.route.inactive.";
+/// The swarm label that lists the default middlewares. Errors in that list name it.
+const MIDDLEWARES_LABEL: &str = "swarmlite.route.middlewares";
 
 /// Everything outside a service's own labels that affects its routes.
 #[derive(Default)]
 struct SwarmContext {
     settings: SharedSettings,
+    fallback_priority: Option<i64>,
     http: SharedMiddlewares,
     tcp: TcpMiddlewares,
     /// The default middlewares.
@@ -40,70 +34,70 @@ struct SwarmContext {
 }
 
 /// Parses the labels of all services, and returns one result per service in the same order.
-pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<ParsedLabels> {
-    read_with_users(services, None)
+pub fn read(input: &RouteInput) -> Vec<ParsedLabels> {
+    read_with_users(input, None)
 }
 
 /// Like [`read`], but also loads the users of `basicauth.usersfile` options. `data` maps each secret's ID to its
 /// content.
-pub fn read_with_users<'a>(
-    services: impl IntoIterator<Item = &'a Labels> + Clone,
-    data: Option<&BTreeMap<&str, &str>>,
-) -> Vec<ParsedLabels> {
-    let users_files = services.clone().into_iter().next().map(|first| UsersFiles::read(first, data));
-    let settings = services.clone().into_iter().next().map(SharedSettings::read).unwrap_or_default();
-    let own: Vec<_> = services.into_iter().map(|labels| settings.labels_of(labels)).collect();
-    let services: Vec<&Labels> = own.iter().map(|labels| &**labels).collect();
-    let mut swarm = SwarmContext { settings, ..SwarmContext::default() };
-    swarm.http.users_files = users_files.unwrap_or_default();
-    swarm.http.file.add(&swarm.settings.file);
-    swarm.tcp.add(&swarm.settings.file, true);
-    for labels in services.iter().filter(|labels| is_traefik_enabled(labels)) {
-        swarm.http.labels.add(labels);
-        swarm.tcp.add(labels, false);
+pub fn read_with_users(input: &RouteInput, data: Option<&BTreeMap<&str, &str>>) -> Vec<ParsedLabels> {
+    let RouteInput { services, file, .. } = input;
+    let settings = SharedSettings { tls: NamedTlsOptions::read(file), allows_any_host: input.allows_any_host };
+    let mut swarm = SwarmContext { settings, fallback_priority: fallback_priority(file), ..SwarmContext::default() };
+    swarm.http.users_files = UsersFiles::read(&input.users_files, data);
+    swarm.http.file.add(file, &input.authenticators);
+    swarm.tcp.add(file, true);
+    for service in services.iter().filter(|service| is_traefik_enabled(&service.traefik)) {
+        swarm.http.labels.add(&service.traefik, &service.authenticators);
+        swarm.tcp.add(&service.traefik, false);
     }
-    swarm.http.error_backends = error_backends(&services, &swarm.settings.file);
-    if let Some(names) = &swarm.settings.middlewares {
-        // Resolve the default middlewares in a scope that belongs to no service. In a service's scope, the service's
-        // own middleware with the same name would take precedence.
-        let scope = MiddlewareScope::new(&Labels::new(), &swarm.http);
-        swarm.default_errors = scope.apply(names, MIDDLEWARES_LABEL, &mut swarm.defaults);
-    }
-    let mut parsed: Vec<ParsedLabels> = services.iter().map(|labels| read_service(labels, &swarm)).collect();
-    if let Some(first) = parsed.first_mut().filter(|_| !swarm.settings.file.is_empty()) {
+    swarm.http.error_backends = error_backends(services, file);
+    // Resolve the default middlewares in a scope that belongs to no service. In a service's scope, the service's own
+    // middleware with the same name would take precedence.
+    let scope = MiddlewareScope::new(&ServiceInput::default(), &swarm.http);
+    swarm.default_errors = scope.apply(&input.middlewares.join(","), MIDDLEWARES_LABEL, &mut swarm.defaults);
+    let mut parsed: Vec<ParsedLabels> = services.iter().map(|service| read_service(service, &swarm)).collect();
+    if let Some(first) = parsed.first_mut().filter(|_| !file.is_empty()) {
         first.default_tls = swarm.settings.tls.default_options().ok();
     }
     parsed
 }
 
-impl RouteSettings {
-    /// Returns true if a service's Traefik labels define an HTTP or TCP route.
-    pub fn has_routers(&self, labels: &Labels) -> bool {
-        let mut labels = traefik_labels(labels, true);
-        self.select(&mut labels);
-        read([&labels]).iter().any(|parsed| !parsed.routes.is_empty() || !parsed.tcp_routes.is_empty())
+impl ServiceInput {
+    /// Returns the service's routes in a swarm that has no other services and no settings.
+    pub fn read_alone(self) -> ParsedLabels {
+        read(&RouteInput { services: vec![self], ..RouteInput::default() }).pop().unwrap_or_default()
     }
 }
 
-/// Returns the indexes of the services that provide the pages of an `errors` middleware. `services` holds each
-/// service's labels before [`RouteSettings::apply`] has changed them, and `file` is Traefik's dynamic configuration
-/// file, converted to labels.
-pub fn error_page_services(services: &[&Labels], file: &Labels) -> BTreeSet<usize> {
+impl RouteSettings {
+    /// Returns true if a service's Traefik labels define an HTTP or TCP route.
+    pub fn has_routers(&self, labels: &Labels) -> bool {
+        let mut service = ServiceInput::from_traefik(labels);
+        self.select(&mut service);
+        let parsed = service.read_alone();
+        !parsed.routes.is_empty() || !parsed.tcp_routes.is_empty()
+    }
+}
+
+/// Returns the indexes of the services that provide the pages of an `errors` middleware. `file` is Traefik's dynamic
+/// configuration file, converted to labels.
+pub fn error_page_services(services: &[ServiceInput], file: &Labels) -> BTreeSet<usize> {
     error_backends(services, file).values().map(|backend| backend.service).collect()
 }
 
 /// Finds the Traefik services that `errors` middlewares name. If several swarm services define the same Traefik
 /// service, the first of them serves the error pages.
-fn error_backends(services: &[&Labels], file: &Labels) -> BTreeMap<String, ErrorBackend> {
-    let enabled = || services.iter().copied().enumerate().filter(|(_, labels)| is_traefik_enabled(labels));
-    let labels = enabled().flat_map(|(_, labels)| labels).chain(file);
+fn error_backends(services: &[ServiceInput], file: &Labels) -> BTreeMap<String, ErrorBackend> {
+    let enabled = || services.iter().enumerate().filter(|(_, service)| is_traefik_enabled(&service.traefik));
+    let labels = enabled().flat_map(|(_, service)| service.traefik.iter().chain(&service.inactive)).chain(file);
     let names = labels.filter(|(label, _)| has_suffix(label, ".errors.service"));
     let mut names: BTreeSet<String> = names.filter_map(|(_, name)| local_name(name)).collect();
     if names.is_empty() {
         return BTreeMap::new();
     }
-    let defined = enabled().flat_map(|(at, labels)| {
-        [traefik::backends(labels, at), traefik::backends(&under_prefix(labels, BACKEND_PREFIX), at)].concat()
+    let defined = enabled().flat_map(|(at, service)| {
+        [traefik::backends(&service.traefik, at), traefik::backends(&service.backends, at)].concat()
     });
     defined.filter(|(name, _)| names.remove(name)).collect()
 }
@@ -112,39 +106,11 @@ fn has_suffix(label: &str, suffix: &str) -> bool {
     label.as_bytes().rchunks(suffix.len()).next().is_some_and(|end| end.eq_ignore_ascii_case(suffix.as_bytes()))
 }
 
-/// Returns the `traefik.http.services.*` labels with `BACKEND_PREFIX` added. They let a service without active routers
-/// provide error pages.
-pub fn backend_labels(labels: &Labels) -> Labels {
-    let own = labels.iter().filter(|(label, _)| label.to_ascii_lowercase().starts_with("traefik.http.services."));
-    own.map(|(label, value)| (format!("{BACKEND_PREFIX}{label}"), value.clone())).collect()
-}
-
-/// Returns a service's Traefik labels. If `all` is false, returns only those that routes of other services may need.
-pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
-    let is_needed = |label: &str| {
-        let label = label.to_ascii_lowercase();
-        let is_for_others = label == ENABLE
-            || label.starts_with("traefik.http.middlewares.")
-            || label.starts_with("traefik.tcp.middlewares.");
-        is_for_others || all && label.starts_with("traefik.")
-    };
-    labels.iter().filter(|(label, _)| is_needed(label)).map(|(label, value)| (label.clone(), value.clone())).collect()
-}
-
-/// Returns the Traefik labels with `INACTIVE_PREFIX` added, for a service whose tasks the proxy cannot reach. The
-/// service's routers then serve nothing, but still block the requests that they match. Without this, requests for a
-/// protected path could fall through to another service's route.
-pub fn inactive_labels(labels: &Labels) -> Labels {
-    let all = traefik_labels(labels, true);
-    let has_rule = all.keys().any(|label| label.to_ascii_lowercase().ends_with(".rule"));
-    if has_rule && is_traefik_enabled(labels) { with_prefix(all, INACTIVE_PREFIX) } else { Labels::new() }
-}
-
 /// Returns the hosts in the addresses of the `forwardauth` middlewares that a service defines.
 pub fn authenticator_hosts(labels: &Labels) -> BTreeSet<String> {
     let mut middlewares = Middlewares::default();
     if labels.keys().any(|label| has_suffix(label, ".forwardauth.address")) && is_traefik_enabled(labels) {
-        middlewares.add(labels);
+        middlewares.add(labels, &Resolutions::new());
     }
     middlewares.authenticator_hosts()
 }
@@ -162,33 +128,22 @@ fn read_traefik(labels: &Labels, known: &MiddlewareScope<'_>, swarm: &SwarmConte
     }
 }
 
-fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
-    let mut parsed = ParsedLabels::default();
-    for text in labels.get(ROUTE_LABEL).into_iter().flat_map(|routes| split_list(routes)) {
-        match text.parse::<NativeRoute>() {
-            Ok(route) => parsed.routes.push(native_route(&route)),
-            // The error quotes only parts of `text`, which is shown as the route's name.
-            Err(error) => {
-                parsed.add_errors(vec![(ROUTE_LABEL.to_owned(), Problem::public(error.to_string()))], text, true)
-            }
-        }
-    }
+fn read_service(service: &ServiceInput, swarm: &SwarmContext) -> ParsedLabels {
+    let mut parsed =
+        ParsedLabels { routes: service.routes.iter().map(native_route).collect(), ..ParsedLabels::default() };
     apply_default_tls(&mut parsed, 0, swarm);
-    let inactive = under_prefix(labels, INACTIVE_PREFIX);
-    if !inactive.is_empty() {
-        read_traefik(&inactive, &MiddlewareScope::new(labels, &swarm.http), swarm, &mut parsed);
+    if !service.inactive.is_empty() {
+        read_traefik(&service.inactive, &MiddlewareScope::new(service, &swarm.http), swarm, &mut parsed);
         let blocks = |route: &&mut Route| !route.is_native && !route.is_https_redirect();
         parsed.routes.iter_mut().filter(blocks).for_each(|route| route.is_active = false);
         parsed.tcp_routes.iter_mut().for_each(|route| route.is_active = false);
-    } else if is_traefik_enabled(labels) {
-        read_traefik(labels, &MiddlewareScope::new(labels, &swarm.http), swarm, &mut parsed);
+    } else if is_traefik_enabled(&service.traefik) {
+        read_traefik(&service.traefik, &MiddlewareScope::new(service, &swarm.http), swarm, &mut parsed);
     }
-    let limits = Limits::read(labels);
-    let port = labels.get(PORT_LABEL).and_then(|port| port.parse().ok());
     for mut route in std::mem::take(&mut parsed.routes) {
-        route.port = route.port.or(port);
-        route.middlewares.limits = route.middlewares.limits.intersect(limits);
-        if let Some(priority) = fallback_priority(&swarm.settings.file)
+        route.port = route.port.or(service.port);
+        route.middlewares.limits = route.middlewares.limits.intersect(service.limits);
+        if let Some(priority) = swarm.fallback_priority
             && route.priority <= priority
             && !route.is_native
             && !route.is_https_redirect()
@@ -211,7 +166,7 @@ fn read_service(labels: &Labels, swarm: &SwarmContext) -> ParsedLabels {
         }
         parsed.routes.push(route);
     }
-    parsed.tcp_routes.iter_mut().for_each(|route| route.port = route.port.or(port));
+    parsed.tcp_routes.iter_mut().for_each(|route| route.port = route.port.or(service.port));
     parsed
 }
 
@@ -266,9 +221,4 @@ fn native_route(route: &NativeRoute) -> Route {
         protocol: Protocol::Http,
         middlewares: MiddlewareChain { to_https: Some(Redirect::Permanent), ..MiddlewareChain::default() },
     }
-}
-
-/// Returns true if `traefik.enable` is absent or true. An invalid value counts as false.
-fn is_traefik_enabled(labels: &Labels) -> bool {
-    enable_label(labels) != Some(false)
 }

@@ -17,6 +17,7 @@ mod fail_closed_tests;
 mod forward_auth;
 mod host;
 mod ignored;
+mod input;
 mod key;
 mod labels;
 mod limits;
@@ -45,6 +46,7 @@ mod traefik1;
 mod traefik_tcp;
 mod users_file;
 mod values;
+pub mod wire;
 
 pub use compress::{Compression, Encoding};
 pub use cookie::Cookie;
@@ -52,13 +54,11 @@ pub use cors::Cors;
 pub use document::flatten_config;
 pub use dynamic_config::parse_dynamic_config;
 pub use error_pages::{ErrorBackend, ErrorPages};
-pub use forward_auth::{AUTHENTICATOR_PREFIX, AuthService, ForwardAuth, Resolution};
+pub use forward_auth::{AuthService, ForwardAuth, Resolution, Resolutions};
 pub use host::{Host, HostError};
 pub use ignored::ignored_options;
-pub use labels::{
-    PORT_LABEL, authenticator_hosts, backend_labels, error_page_services, inactive_labels, read, read_with_users,
-    traefik_labels,
-};
+pub use input::{RouteInput, ServiceInput};
+pub use labels::{authenticator_hosts, error_page_services, read, read_with_users};
 pub use limits::{BODY_LABEL, Limits, Rate, TIMEOUT_LABEL, is_allowed};
 pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
 pub use parsed::{LabelError, Labels, ParsedLabels};
@@ -68,12 +68,12 @@ pub use problem::{LabelErrorCause, Sensitive};
 pub use request::{RequestHeaders, RouteRequest};
 pub use rewrite::{PathChange, Rewrite};
 pub use rule::{Rule, RuleError};
-pub use settings::{RouteSettings, WAKE_LABEL};
+pub use settings::RouteSettings;
 pub use step::MiddlewareStep;
 pub use table::{Override, RouteConflict, RouteTable};
 pub use tcp::TcpRoute;
 pub use tls::{RouteTls, TlsDomain, TlsOptions};
-pub use users_file::{USERS_FILE_LABEL, users_file_ids, users_file_label};
+pub use users_file::{USERS_FILE_LABEL, check_users_file};
 
 use problem::Problem;
 

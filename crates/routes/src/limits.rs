@@ -3,7 +3,6 @@
 use crate::problem::Problem;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -39,19 +38,6 @@ impl Limits {
         *self == Limits::default()
     }
 
-    /// Encodes the limits as labels, the form in which proxies receive them.
-    pub fn labels(&self) -> impl Iterator<Item = (String, String)> + use<> {
-        let timeout = self.timeout.map(|limit| (TIMEOUT_LABEL.to_owned(), format!("{}ms", limit.as_millis())));
-        let body = self.body_bytes.map(|limit| (BODY_LABEL.to_owned(), limit.to_string()));
-        timeout.into_iter().chain(body)
-    }
-
-    /// Decodes the labels that [`Limits::labels`] produces.
-    pub(crate) fn read(labels: &BTreeMap<String, String>) -> Limits {
-        let number = |label: &str, unit: &str| labels.get(label)?.strip_suffix(unit)?.parse().ok();
-        Limits { body_bytes: number(BODY_LABEL, ""), timeout: number(TIMEOUT_LABEL, "ms").map(Duration::from_millis) }
-    }
-
     /// Returns the stricter value of each limit.
     pub(crate) fn intersect(self, other: Limits) -> Limits {
         fn min_limit<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
@@ -85,14 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_round_trip_through_labels() {
-        for limits in [
-            Limits::default(),
-            Limits { body_bytes: Some(10 << 20), timeout: None },
-            Limits { body_bytes: Some(0), timeout: Some(Duration::from_millis(1500)) },
-        ] {
-            assert_eq!(Limits::read(&limits.labels().collect()), limits);
-        }
+    fn intersection_has_the_stricter_limits() {
         let one = Limits { body_bytes: Some(5), timeout: None };
         let other = Limits { body_bytes: Some(9), timeout: Some(Duration::from_secs(1)) };
         assert_eq!(one.intersect(other), Limits { body_bytes: Some(5), timeout: Some(Duration::from_secs(1)) });

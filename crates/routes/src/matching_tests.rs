@@ -1,7 +1,7 @@
 //! Tests of the matchers for clients, headers, queries and path patterns, and of TCP routers.
 
-use crate::tests::{labels, parse_labels};
-use crate::{RouteRequest, RouteTable, Rule, inactive_labels, read};
+use crate::tests::{inactive_labels, labels, parse_labels, read};
+use crate::{RouteRequest, RouteTable, Rule};
 use std::net::{IpAddr, Ipv4Addr};
 
 const OFFICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));

@@ -1,5 +1,7 @@
 //! Traefik middlewares. One service defines a middleware in its labels, and any service can use it.
 
+use crate::forward_auth::Resolutions;
+use crate::input::ServiceInput;
 use crate::key::{LabelKey, local_name};
 use crate::limits::parse_networks;
 use crate::parsed::Labels;
@@ -100,7 +102,7 @@ pub(crate) struct Middleware {
 
 impl Middlewares {
     /// Adds the middlewares that a service's labels define.
-    pub(crate) fn add(&mut self, labels: &Labels) {
+    pub(crate) fn add(&mut self, labels: &Labels, authenticators: &Resolutions) {
         let mut of_service: BTreeMap<String, Middleware> = BTreeMap::new();
         for (label, value) in labels {
             if let Some(LabelKey::Middleware { name, option }) = LabelKey::parse(label) {
@@ -108,7 +110,9 @@ impl Middlewares {
             }
         }
         for (name, mut middleware) in of_service {
-            middleware.auth.iter_mut().for_each(|auth| auth.service.resolve(labels));
+            if let Some(auth) = &mut middleware.auth {
+                auth.service.resolution = authenticators.get(&auth.service.host).cloned().unwrap_or_default();
+            }
             let known = self.0.entry(name.clone()).or_insert_with(|| middleware.clone());
             if *known != middleware {
                 let text = "two other services define this middleware differently: define it on the service that has this route";
@@ -127,9 +131,9 @@ impl Middlewares {
 // === impl MiddlewareScope ===
 
 impl<'a> MiddlewareScope<'a> {
-    pub(crate) fn new(labels: &Labels, all: &'a SharedMiddlewares) -> MiddlewareScope<'a> {
+    pub(crate) fn new(service: &ServiceInput, all: &'a SharedMiddlewares) -> MiddlewareScope<'a> {
         let mut own = Middlewares::default();
-        own.add(labels);
+        own.add(&service.traefik, &service.authenticators);
         MiddlewareScope { own, all }
     }
 

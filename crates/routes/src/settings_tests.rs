@@ -1,9 +1,9 @@
 //! Tests of the swarm's route settings and of Traefik's dynamic configuration.
 
-use crate::tests::{labels, parse_labels};
+use crate::tests::{inactive_labels, labels, parse_labels, read};
 use crate::{
-    Labels, MiddlewareStep, ParsedLabels, ROUTE_LABEL, RouteRequest, RouteSettings, RouteTable, backend_labels,
-    flatten_config, parse_dynamic_config, read,
+    Labels, MiddlewareStep, ParsedLabels, ROUTE_LABEL, RouteRequest, RouteSettings, RouteTable, flatten_config,
+    parse_dynamic_config, wire,
 };
 
 const SITE: &str = "traefik.http.routers.site.rule=Host(`a.org`)";
@@ -43,9 +43,8 @@ fn settings(file: &str, defaults: &[&str]) -> RouteSettings {
 }
 
 fn encode(settings: &RouteSettings, services: &[&str]) -> Vec<Labels> {
-    let mut all: Vec<Labels> = services.iter().copied().map(labels).collect();
-    settings.apply(&mut all);
-    all
+    let all: Vec<Labels> = services.iter().copied().map(labels).collect();
+    wire::encode(&settings.apply(wire::decode(&all).services))
 }
 
 fn parse(settings: &RouteSettings, service: &str) -> ParsedLabels {
@@ -170,7 +169,7 @@ fn error_pages_come_from_a_service_without_router() {
         traefik.http.middlewares.oops.errors.query={{status}}/{{originalStatus}}?from={{url}}"
     ));
     let service = labels("traefik.http.services.pages.loadbalancer.server.port=8080");
-    for service in [backend_labels(&service), service] {
+    for service in [inactive_labels(&service), service] {
         let parsed = read([&site, &service]);
         assert_eq!(parsed[1], ParsedLabels::default());
         let [MiddlewareStep::ErrorPages(pages)] = &parsed[0].routes[0].middlewares.steps[..] else {

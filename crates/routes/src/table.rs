@@ -283,7 +283,8 @@ fn wildcard(host: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::{RouteConflict, RouteTable};
-    use crate::{Labels, ROUTE_LABEL, RouteRequest, read};
+    use crate::tests::read;
+    use crate::{Labels, ROUTE_LABEL, RouteRequest};
     use proptest::prelude::*;
 
     fn table(routes: &[&str]) -> (RouteTable, Vec<RouteConflict>) {

@@ -1,8 +1,8 @@
 //! Tests of parsing service labels into routes, with labels from real deployments.
 
 use crate::{
-    EntryPoints, Labels, Limits, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route,
-    RouteRequest, read,
+    EntryPoints, Labels, Limits, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route, RouteInput,
+    RouteRequest, ServiceInput, wire,
 };
 use std::time::Duration;
 
@@ -10,6 +10,18 @@ use std::time::Duration;
 pub(crate) fn labels(text: &str) -> Labels {
     let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Parses the labels of all services, as a proxy does.
+pub(crate) fn read<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Vec<ParsedLabels> {
+    crate::read(&wire::decode(services))
+}
+
+/// Returns the labels that a proxy receives for a service whose tasks it cannot reach.
+pub(crate) fn inactive_labels(labels: &Labels) -> Labels {
+    let mut service = ServiceInput::from_traefik(labels);
+    service.deactivate();
+    wire::encode(&RouteInput { services: vec![service], ..RouteInput::default() }).remove(0)
 }
 
 pub(crate) fn parse_labels(text: &str) -> ParsedLabels {
@@ -72,9 +84,7 @@ fn common_entry_point_names_are_accepted() {
 fn invalid_route_does_not_affect_others() {
     let parsed = parse_labels("swarmlite.route=https://a.org,b.org");
     assert_eq!(parsed.routes.len(), 1);
-    let message = parsed.errors[0].expose();
-    assert!(message.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{message}");
-    assert!(message.ends_with("; route https://a.org is ignored"), "{message}");
+    assert!(parsed.routes[0].is_open && route_matches(&parsed.routes[0], "b.org", "/"));
 }
 
 #[test]

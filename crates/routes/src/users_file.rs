@@ -1,10 +1,8 @@
 //! Parses the users for basic authentication, from labels and from htpasswd files. The option `basicauth.usersfile`
-//! names a swarm secret that holds such a file. Managers pass the secret's ID to the proxy in an internal label. Labels
-//! never hold the secret's content. The proxy receives the content separately, and adds the users to the route itself.
+//! names a swarm secret that holds such a file. Managers pass only the secret's ID with the routes. The proxy receives
+//! the content separately, and adds the users to the route itself.
 
-use crate::parsed::Labels;
 use crate::problem::{Problem, Sensitive};
-use crate::settings::under_prefix;
 use crate::values::split_list;
 use std::collections::BTreeMap;
 
@@ -12,27 +10,18 @@ use std::collections::BTreeMap;
 const MAX_BCRYPT_COST: u32 = 14;
 /// The label that makes a secret available to the proxies as a users file.
 pub const USERS_FILE_LABEL: &str = "swarmlite.htpasswd";
-const ID_PREFIX: &str = "swarmlite.route.users-file.";
-const ERROR_PREFIX: &str = "swarmlite.route.users-file-error.";
 const MAX_BYTES: usize = 64 * 1024;
 
 /// The users of each secret, or the reason why it is unusable, by secret name.
 #[derive(Default)]
 pub(crate) struct UsersFiles(BTreeMap<String, Result<Vec<Sensitive>, String>>);
 
-/// Returns the internal label that tells the proxies about a secret. Its value is the secret's ID, or an error message
-/// if the data is invalid. The caller must add the label to the first service in the list passed to [`crate::read`],
-/// because swarm-wide settings are read from that service's labels.
-pub fn users_file_label(name: &str, id: &str, data: &[u8]) -> (String, String) {
-    match parse(&String::from_utf8_lossy(data)) {
-        Ok(_) => (format!("{ID_PREFIX}{name}"), id.to_owned()),
-        Err(error) => (format!("{ERROR_PREFIX}{name}"), error),
-    }
-}
-
-/// Returns the IDs of the valid secrets that are listed in `first`, the labels of the first service.
-pub fn users_file_ids(first: &Labels) -> Vec<String> {
-    under_prefix(first, ID_PREFIX).into_values().collect()
+/// Checks the data of a secret that holds a users file.
+///
+/// # Errors
+/// Fails if the data is not a usable htpasswd file.
+pub fn check_users_file(data: &[u8]) -> Result<(), String> {
+    parse(&String::from_utf8_lossy(data)).map(|_| ())
 }
 
 /// Parses htpasswd lines. Error messages never quote the secret's content.
@@ -57,21 +46,19 @@ fn parse(text: &str) -> Result<Vec<&str>, String> {
 }
 
 impl UsersFiles {
-    /// Reads the users of each secret that is listed in `first`, the labels of the first service. `data` maps secret
-    /// IDs to their content. If `data` is `None`, each secret's ID is stored as a placeholder for its users. No login
-    /// can match the placeholder, because it is not a `name:hash` entry.
-    pub(crate) fn read(first: &Labels, data: Option<&BTreeMap<&str, &str>>) -> UsersFiles {
-        let mut files = BTreeMap::new();
-        for (name, id) in under_prefix(first, ID_PREFIX) {
-            let users = match data {
-                Some(data) => parse(data.get(id.as_str()).copied().unwrap_or_default())
-                    .map(|users| users.into_iter().map(Sensitive::from).collect()),
-                None => Ok(vec![Sensitive::from(id.as_str())]),
-            };
-            files.insert(name, users);
-        }
-        files.extend(under_prefix(first, ERROR_PREFIX).into_iter().map(|(name, error)| (name, Err(error))));
-        UsersFiles(files)
+    /// Reads the users of each secret in `files`. `data` maps secret IDs to their content. If `data` is `None`, each
+    /// secret's ID is stored as a placeholder for its users. No login can match the placeholder, because it is not a
+    /// `name:hash` entry.
+    pub(crate) fn read(
+        files: &BTreeMap<String, Result<String, String>>,
+        data: Option<&BTreeMap<&str, &str>>,
+    ) -> UsersFiles {
+        let users = |id: String| match data {
+            Some(data) => parse(data.get(id.as_str()).copied().unwrap_or_default())
+                .map(|users| users.into_iter().map(Sensitive::from).collect()),
+            None => Ok(vec![Sensitive::from(id.as_str())]),
+        };
+        UsersFiles(files.iter().map(|(name, id)| (name.clone(), id.clone().and_then(users))).collect())
     }
 
     pub(crate) fn users(&self, name: &str) -> Result<Vec<Sensitive>, String> {
@@ -112,21 +99,25 @@ fn excessive_cost(user: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BTreeMap, Labels, MAX_BYTES, Sensitive, users_file_label};
-    use crate::{MiddlewareStep, RouteSettings, parse_dynamic_config, read, read_with_users};
+    use super::{BTreeMap, MAX_BYTES, Sensitive, check_users_file};
+    use crate::{
+        Labels, MiddlewareStep, RouteInput, RouteSettings, ServiceInput, parse_dynamic_config, read, read_with_users,
+    };
 
-    fn labels(middleware: &str, data: Option<&str>) -> Labels {
+    fn input(middleware: &str, data: Option<&str>) -> RouteInput {
         let own = [
             ("routers.a.rule", "Host(`a.org`)"),
             ("routers.a.middlewares", middleware),
             ("middlewares.m.basicauth.users", "ann:{SHA}own"),
             ("middlewares.m.basicauth.usersFile", "/run/secrets/staff"),
         ];
-        let mut labels = Labels::from(own.map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned())));
+        let labels = Labels::from(own.map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned())));
         let file = parse_dynamic_config("http.middlewares.m.basicAuth.usersFile = '/etc/staff'").unwrap();
-        RouteSettings { file, ..RouteSettings::default() }.apply([&mut labels]);
-        labels.extend(data.map(|data| users_file_label("staff", "id", data.as_bytes())));
-        labels
+        let mut input =
+            RouteSettings { file, ..RouteSettings::default() }.apply(vec![ServiceInput::from_traefik(&labels)]);
+        let id = data.map(|data| check_users_file(data.as_bytes()).map(|()| "id".to_owned()));
+        input.users_files.extend(id.map(|id| ("staff".to_owned(), id)));
+        input
     }
 
     #[test]
@@ -134,11 +125,11 @@ mod tests {
         let data = "# Staff\r\nann:{SHA}old\r\n\n ann:{SHA}new\n";
         let users = ["ann:{SHA}own", "ann:{SHA}new", "ann:{SHA}old"].map(Sensitive::from);
         for (middleware, from) in [("m", 0), ("m@file", 1)] {
-            let labels = labels(middleware, Some(data));
-            let route = read_with_users([&labels], Some(&BTreeMap::from([("id", data)]))).remove(0).routes.remove(0);
-            assert!(route.is_open && read([&labels])[0].routes[0].middlewares.needs_users_file());
+            let input = input(middleware, Some(data));
+            let route = read_with_users(&input, Some(&BTreeMap::from([("id", data)]))).remove(0).routes.remove(0);
+            assert!(route.is_open && read(&input)[0].routes[0].middlewares.needs_users_file());
             assert_eq!(route.middlewares.steps, [MiddlewareStep::BasicAuth(users[from..].to_vec())]);
-            assert!(!read_with_users([&labels], Some(&BTreeMap::new()))[0].routes[0].is_open);
+            assert!(!read_with_users(&input, Some(&BTreeMap::new()))[0].routes[0].is_open);
         }
     }
 
@@ -151,7 +142,7 @@ mod tests {
             (Some("# Nobody"), "no users"),
             (Some(large.as_str()), "larger than"),
         ] {
-            let parsed = read([&labels("m", data)]).remove(0);
+            let parsed = read(&input("m", data)).remove(0);
             let error = parsed.errors[0].expose();
             assert!(!parsed.routes[0].is_open && error.contains(problem) && !error.contains("hunter2"), "{error}");
         }

@@ -34,8 +34,8 @@ pub(super) fn conditions(snapshot: &Snapshot, load: &SharedLoad, delay: Duration
     }
     // A service that publishes a web port, normally Traefik, serves the routes in Traefik labels itself.
     let has_other_proxy = snapshot.services().any(|s| routing::WEB_PORTS.into_iter().any(|p| routing::publishes(s, p)));
-    let (services, labels): (Vec<_>, Vec<_>) = routing::labeled_services(snapshot).into_iter().unzip();
-    for (service, parsed) in services.into_iter().zip(routes::read(&labels)) {
+    let (services, input) = routing::route_input(snapshot);
+    for (service, parsed) in services.into_iter().zip(routes::read(&input)) {
         if !has_other_proxy || !service.spec.routes.is_empty() {
             all.extend(blocked(snapshot, service, &parsed, delay));
         }

@@ -5,7 +5,7 @@
 use crate::allocator::endpoint::{ingress, is_in_mesh};
 use crate::change::service::with_spec;
 use crate::http_routes::forward_auth::{AuthenticatorResolver, can_authenticate};
-use crate::http_routes::routing::service_labels;
+use crate::http_routes::routing::service_inputs;
 use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
@@ -17,11 +17,11 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);
     let mut needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect();
     if let Some(policy) = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|p| p.route_nodes.is_some()) {
-        let (file, services) = (&policy.routes.traefik.file, service_labels(snapshot, &policy.routes));
+        let file = &policy.routes.traefik.file;
+        let (services, inputs): (Vec<_>, Vec<_>) = service_inputs(snapshot, &policy.routes).into_iter().unzip();
         needed.extend(resolver.of_file(file).into_iter().filter_map(|(_, found)| Some(&found?.id)));
-        let labels: Vec<_> = services.iter().map(|(_, labels)| labels).collect();
         let with_pages =
-            routes::error_page_services(&labels, file).into_iter().filter_map(|at| Some(services.get(at)?.0));
+            routes::error_page_services(&inputs, file).into_iter().filter_map(|at| services.get(at).copied());
         needed.extend(with_pages.filter(|service| can_authenticate(service)).map(|service| &service.id));
     }
     let has_ingress = ingress(snapshot).is_some();

@@ -4,9 +4,9 @@
 //! The cluster object stores a parsed copy of the config's data. Any transaction that selects the config or changes its
 //! data also updates that copy. As a result, only the API parses the file, and only valid data reaches the proxies.
 
-use crate::http_routes::routing::{apply_settings, service_labels};
+use crate::http_routes::routing::{apply_settings, service_inputs};
 use model::{Cluster, Data, Dependency, Feature, Node, RoutePolicy};
-use routes::{Labels, ParsedLabels, ROUTE_LABEL, Resolution, Route, RouteSettings};
+use routes::{Labels, NativeRoute, ParsedLabels, Resolution, Route, RouteSettings, ServiceInput};
 use std::collections::BTreeSet;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 
@@ -116,15 +116,12 @@ fn validate(state: &Snapshot, cluster: &Cluster) -> Result<(), String> {
 /// Checks that the new dynamic configuration and default middlewares in `policy` do not break a working route. `before`
 /// holds the current settings. This keeps a typing error from taking down all routes.
 fn check_routes_stay_open(state: &Snapshot, policy: &RoutePolicy, before: &RouteSettings) -> Result<(), String> {
-    let (services, mut labels): (Vec<_>, Vec<_>) = service_labels(state, policy).into_iter().unzip();
+    let (services, mut inputs): (Vec<_>, Vec<_>) = service_inputs(state, policy).into_iter().unzip();
     // Add a dummy route that uses only the default middlewares, so that they are checked even if the swarm has no
     // routes yet.
-    labels.push([(ROUTE_LABEL.to_owned(), "example.invalid".to_owned())].into());
-    let read = |settings: &RouteSettings| {
-        let mut labels = labels.clone();
-        apply_settings(state, settings, &mut labels);
-        routes::read(&labels)
-    };
+    let dummy = "example.invalid".parse::<NativeRoute>().map_err(|error| error.to_string())?;
+    inputs.push(ServiceInput { routes: vec![dummy], ..ServiceInput::default() });
+    let read = |settings: &RouteSettings| routes::read(&apply_settings(state, settings, inputs.clone()));
     let old = read(&RouteSettings { allows_any_host: policy.traefik.allows_any_host, ..before.clone() });
     let new = read(&policy.traefik);
     if let Some((_, problem)) = new.last().and_then(|defaults| problems(defaults).next()) {

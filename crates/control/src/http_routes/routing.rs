@@ -6,9 +6,8 @@ use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::plural::pluralize;
 use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
 use routes::{
-    AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteSettings, RouteTable,
+    Host, Labels, Override, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, RouteTable, ServiceInput,
 };
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Kind, Snapshot};
@@ -20,35 +19,29 @@ pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
 /// The maximum number of overridden routes that are listed in the warnings for one service.
 const OVERRIDES_MAX: usize = 10;
 
-/// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
-/// conflict. The list is empty if no node serves routes. Always parse the whole list together, because only the first
-/// service's labels include the swarm-wide route settings.
-pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
+/// Returns the services that take part in routing, and the input for their routes in the same order. The oldest service
+/// comes first and wins any conflict. Both are empty if no node serves routes.
+pub fn route_input(snapshot: &Snapshot) -> (Vec<&Arc<Service>>, RouteInput) {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
-    let Some(policy) = policy else { return Vec::new() };
-    let mut services = service_labels(snapshot, &policy.routes);
-    apply_settings(snapshot, &policy.routes.traefik, services.iter_mut().map(|(_, labels)| labels));
-    services
+    let Some(policy) = policy else { return (Vec::new(), RouteInput::default()) };
+    let (services, inputs): (Vec<_>, Vec<_>) = service_inputs(snapshot, &policy.routes).into_iter().unzip();
+    (services, apply_settings(snapshot, &policy.routes.traefik, inputs))
 }
 
-/// Adds the swarm's route settings to the labels from [`service_labels`].
-pub(crate) fn apply_settings<'a>(
-    snapshot: &Snapshot,
-    settings: &RouteSettings,
-    services: impl IntoIterator<Item = &'a mut Labels>,
-) {
-    let mut resolved = Cow::Borrowed(settings);
-    for authenticator in AuthenticatorResolver::new(snapshot).of_file(&settings.file) {
-        resolved.to_mut().file.extend([resolution_label(authenticator)]);
+/// Adds the swarm's route settings and users files to the inputs from [`service_inputs`].
+pub(crate) fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: Vec<ServiceInput>) -> RouteInput {
+    let mut input = settings.apply(services);
+    if input.services.is_empty() {
+        return input;
     }
-    let mut services: Vec<&mut Labels> = services.into_iter().collect();
-    resolved.apply(services.iter_mut().map(|labels| &mut **labels));
-    let Some(first) = services.first_mut() else { return };
+    input.authenticators = resolutions(AuthenticatorResolver::new(snapshot).of_file(&settings.file));
     for secret in snapshot.objects_of(Kind::Secret).filter(is_users_file).filter_map(|object| object.dependency()) {
         if let (model::DependencyId::Secret(id), Some(payload)) = (&secret.id, snapshot.payload(&secret.payload_id())) {
-            first.extend([routes::users_file_label(secret.spec.name.as_str(), id.as_str(), payload.data.expose())]);
+            let id = routes::check_users_file(payload.data.expose()).map(|()| id.as_str().to_owned());
+            input.users_files.insert(secret.spec.name.as_str().to_owned(), id);
         }
     }
+    input
 }
 
 /// Returns true for a secret that `basicauth.usersfile` can name. Every route node receives its data.
@@ -67,38 +60,38 @@ pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Op
     Some(format!("upgrade node {name}: its release rejects all requests to routes with basicauth.usersfile"))
 }
 
-fn resolution_label((host, found): (String, Option<&Arc<Service>>)) -> (String, String) {
-    (format!("{AUTHENTICATOR_PREFIX}{host}"), found.map(|found| found.spec.name.to_string()).unwrap_or_default())
+fn resolutions(hosts: Vec<(String, Option<&Arc<Service>>)>) -> Resolutions {
+    let named = |service: &Arc<Service>| Resolution::Service(service.spec.name.to_string());
+    hosts.into_iter().map(|(host, found)| (host, found.map_or(Resolution::Failed, named))).collect()
 }
 
-/// Like [`labeled_services`], but each service has only its own labels.
-pub(crate) fn service_labels<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(&'a Arc<Service>, Labels)> {
+/// Like [`route_input`], but without the values of the whole swarm.
+pub(crate) fn service_inputs<'a>(
+    snapshot: &'a Snapshot,
+    policy: &RoutePolicy,
+) -> Vec<(&'a Arc<Service>, ServiceInput)> {
     let resolver = AuthenticatorResolver::new(snapshot);
-    let services = snapshot.services().map(|service| (service, resolved_labels(&resolver, service, policy)));
+    let services = snapshot.services().map(|service| (service, resolved_input(&resolver, service, policy)));
     // Include authenticators even if they have no labels, because the proxies need to know their tasks.
     let mut found: Vec<_> =
-        services.filter(|(service, labels)| !labels.is_empty() || service.progress.is_authenticator).collect();
+        services.filter(|(service, input)| !input.is_empty() || service.progress.is_authenticator).collect();
     found.sort_by_key(|(service, _)| (service.meta.created_at, &service.id));
     found
 }
 
-/// Returns a service's routing labels.
-pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
-    labels_of(service.effective_spec(), policy)
-}
-
-/// Returns the service's [`labels`], plus one label for each `forwardauth` host. The value of that label is the name of
-/// the service that the host resolves to, or empty if the host does not resolve.
-pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> Labels {
-    let mut labels = labels(service, policy);
-    labels.extend(resolver.of(service).into_iter().map(resolution_label));
-    labels
+/// Returns the input for a service's routes, with its `forwardauth` hosts resolved.
+pub(crate) fn resolved_input(
+    resolver: &AuthenticatorResolver<'_>,
+    service: &Service,
+    policy: &RoutePolicy,
+) -> ServiceInput {
+    ServiceInput { authenticators: resolutions(resolver.of(service)), ..spec_input(service.effective_spec(), policy) }
 }
 
 /// Returns each service that has routing labels, paired with the parsed labels. Inactive routes are omitted.
 pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
-    let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
-    let mut readings = routes::read(&labels);
+    let (services, input) = route_input(snapshot);
+    let mut readings = routes::read(&input);
     readings.iter_mut().for_each(|parsed| parsed.routes.retain(|route| route.is_active));
     readings.iter_mut().for_each(|parsed| parsed.tcp_routes.retain(|route| route.is_active));
     services.into_iter().zip(readings).collect()
@@ -107,12 +100,12 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
 /// Returns a warning for each override that involves a route of the service `id`. In an override, one route rejects or
 /// redirects requests that are meant for another route. This differs from Traefik, which might serve these requests.
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
+    let (services, input) = route_input(snapshot);
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
-    if !labels.iter().flat_map(Labels::keys).any(|label| label.to_ascii_lowercase().contains("traefik.")) {
+    if input.file.is_empty() && input.services.iter().all(|own| own.traefik.is_empty() && own.inactive.is_empty()) {
         return Vec::new();
     }
-    let (table, _) = RouteTable::new(routes::read(&labels));
+    let (table, _) = RouteTable::new(routes::read(&input));
     let describe = |Override { route, by, is_redirect }: Override<'_>| {
         let (own, other) = (&services.get(route.0)?.spec.name, &services.get(by.0)?.spec.name);
         let (loser, winner) =
@@ -181,7 +174,7 @@ fn ignored_options(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let Some((policy, service)) = policy.zip(snapshot.service(id)) else { return Vec::new() };
     let no_file = Labels::new();
     let file = if service.spec.has_traefik_routes { &policy.routes.traefik.file } else { &no_file };
-    routes::ignored_options(&labels_of(&service.spec, &policy.routes), file)
+    routes::ignored_options(&spec_input(&service.spec, &policy.routes).traefik, file)
 }
 
 /// Returns true if the service publishes this TCP port. The service then receives all traffic on the port, bypassing
@@ -209,9 +202,9 @@ pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> 
 
 /// Returns the hosts of the active routes in a service's own labels.
 pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
-    let parsed = routes::read([&labels_of(spec, policy)]);
-    let active = parsed.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
-    let tcp = parsed.iter().flat_map(|r| &r.tcp_routes).filter(|route| route.is_active).map(|route| &route.rule);
+    let parsed = spec_input(spec, policy).read_alone();
+    let active = parsed.routes.iter().filter(|route| route.is_active);
+    let tcp = parsed.tcp_routes.iter().filter(|route| route.is_active).map(|route| &route.rule);
     active.map(|route| &route.rule).chain(tcp).flat_map(|rule| rule.hosts()).cloned().collect()
 }
 
@@ -224,37 +217,29 @@ pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
     Some(if ports.any(|port| port == HTTP) { HTTP } else { first })
 }
 
-fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
-    let mut labels = match policy.ignores_traefik {
-        true => Labels::new(),
-        false => routes::traefik_labels(&spec.labels, true),
-    };
-    policy.traefik.select(&mut labels);
+/// Returns the input for the routes of a spec. Its `forwardauth` hosts are not resolved.
+pub fn spec_input(spec: &ServiceSpec, policy: &RoutePolicy) -> ServiceInput {
+    let mut input =
+        if policy.ignores_traefik { ServiceInput::default() } else { ServiceInput::from_traefik(&spec.labels) };
+    policy.traefik.select(&mut input);
     if !spec.has_traefik_routes {
-        let all = labels;
-        labels = routes::traefik_labels(&all, false);
-        if !spec.mode.is_job() {
-            labels.extend(routes::inactive_labels(&all));
-            labels.extend(routes::backend_labels(&all));
-        }
+        input.deactivate();
     }
-    if !spec.routes.is_empty() {
-        let routes: Vec<String> = spec.routes.iter().map(ToString::to_string).collect();
-        labels.insert(ROUTE_LABEL.to_owned(), routes.join(","));
+    if spec.mode.is_job() {
+        input.inactive.clear();
+        input.backends.clear();
     }
     if spec.has_routes() {
-        labels.extend(http_port(spec).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
-        labels.extend(spec.route_limits.labels());
-        labels.extend(can_sleep(spec).then(|| (routes::WAKE_LABEL.to_owned(), "true".to_owned())));
+        input.routes.clone_from(&spec.routes);
+        (input.port, input.limits, input.can_sleep) = (http_port(spec), spec.route_limits, can_sleep(spec));
     }
-    labels
+    input
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{labels, reserved_host, warnings};
+    use super::{reserved_host, spec_input, warnings};
     use model::{EndpointMode, EndpointSpec, PortConfig, PublishMode, ReservedHost, RoutePolicy, Timestamp, testing};
-    use routes::PORT_LABEL;
     use store::{Store, Transaction};
 
     #[test]
@@ -263,7 +248,7 @@ mod tests {
         web.spec.routes = vec!["a.org".parse().unwrap()];
         let ports = vec![PortConfig { target_port: 3000, mode: PublishMode::Host, ..testing::port(8080) }];
         web.spec.endpoint = Some(EndpointSpec { mode: EndpointMode::Vip, ports });
-        assert_eq!(labels(&web, &RoutePolicy::default())[PORT_LABEL], "3000");
+        assert_eq!(spec_input(&web.spec, &RoutePolicy::default()).port, Some(3000));
     }
 
     #[test]

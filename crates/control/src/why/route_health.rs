@@ -67,8 +67,8 @@ impl<'a> RouteHealth<'a> {
                            `swarmlite swarm update --route-nodes managers`";
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
-        let own = routes::read([&routing::labels(service, &policy.routes)]);
-        let ports: RoutePorts = own.iter().flat_map(|parsed| &parsed.routes).map(|route| route.port).collect();
+        let own = routing::spec_input(service.effective_spec(), &policy.routes).read_alone();
+        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect();
         if ports.is_empty() {
             return Vec::new();
         }

@@ -6,7 +6,9 @@ use crate::tls::certificate_health;
 use crate::tls::certificate_use::{CertificateScope, ParseCertificate};
 use crate::tls::certificates::order_for;
 use model::{Cluster, Service, Task, TaskState, Timestamp};
-use routes::{EntryPoints, LabelError, ParsedLabels, Resolution, Route, RouteSettings, RouteTable, TcpRoute};
+use routes::{
+    EntryPoints, LabelError, ParsedLabels, Resolution, Route, RouteSettings, RouteTable, ServiceInput, TcpRoute,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Kind, Snapshot, Store, Transaction};
@@ -56,8 +58,8 @@ pub fn list(snapshot: &Snapshot, parse: ParseCertificate, now: Timestamp) -> Vec
     let settings = (!policy.routes.ignores_traefik).then_some(&policy.routes.traefik);
     let preview = policy.route_nodes.is_none().then(|| with_proxy(snapshot, settings, None, now));
     let snapshot = preview.as_ref().unwrap_or(snapshot);
-    let (services, labels): (Vec<_>, Vec<_>) = routing::labeled_services(snapshot).into_iter().unzip();
-    let parsed = routes::read(&labels);
+    let (services, input) = routing::route_input(snapshot);
+    let parsed = routes::read(&input);
     let (health, certificates) = (RouteHealth::new(snapshot, now), CertificateIndex::new(snapshot, parse));
     let lister = RouteLister { snapshot, cluster, health, certificates, now };
     let mut all: Vec<_> = services.iter().zip(&parsed).map(|(service, own)| lister.routes_of(service, own)).collect();
@@ -121,7 +123,7 @@ pub(super) fn with_proxy(
         let can_attach = !spec.mode.is_job() && has_own_network(service);
         if removed.is_some_and(|removed| removed.id == service.id) {
             transaction.remove(service.id.clone(), service.meta.version);
-        } else if can_attach && !spec.has_traefik_routes && !routes::traefik_labels(&spec.labels, true).is_empty() {
+        } else if can_attach && !spec.has_traefik_routes && !ServiceInput::from_traefik(&spec.labels).is_empty() {
             let mut attached = Service::clone(service);
             attached.spec.has_traefik_routes = true;
             transaction.update(attached);

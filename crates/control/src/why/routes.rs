@@ -19,18 +19,18 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     // built-in routing.
     let activated =
         Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
-    let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);
+    let own = routing::resolved_input(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);
     let labels = &service.spec.labels;
     if own.is_empty() && !policy.routes.traefik.exposes(labels) && RouteSettings::default().has_routers(labels) {
         return vec!["its Traefik labels are ignored, because the swarm requires the label traefik.enable=true".into()];
     }
     let Some(known) = snapshot.service(&service.id).filter(|_| !own.is_empty()) else { return Vec::new() };
-    let mut all = routing::service_labels(snapshot, &policy.routes);
+    let mut all = routing::service_inputs(snapshot, &policy.routes);
     all.retain(|(other, _)| other.id != service.id);
     let at = all.partition_point(|(other, _)| (other.meta.created_at, &other.id) < (known.meta.created_at, &known.id));
     all.insert(at, (known, own));
-    routing::apply_settings(snapshot, &policy.routes.traefik, all.iter_mut().map(|(_, labels)| labels));
-    let all_parsed = routes::read(all.iter().map(|(_, labels)| labels));
+    let (services, inputs): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+    let all_parsed = routes::read(&routing::apply_settings(snapshot, &policy.routes.traefik, inputs));
     let parsed = all_parsed[at].clone();
     let mut lines: Vec<String> = parsed.errors.iter().map(routes::LabelError::expose).collect();
     lines.extend(parsed.routes.iter().find_map(|route| routing::users_file_fault(snapshot, route)));
@@ -85,7 +85,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         }
     }
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
-        let (owner, _) = all.get(taken.by_service)?;
+        let owner = services.get(taken.by_service)?;
         let reason = if taken.is_stricter { "whose route has stricter access checks" } else { "which is older" };
         Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));

@@ -8,7 +8,7 @@ use crate::http_routes::routing::WEB_PORTS;
 use crate::tls::acme_settings::AcmeSettings;
 use ipnet::IpNet;
 use model::{Protocol, Service};
-use routes::{Labels, RouteSettings};
+use routes::{Labels, RouteSettings, ServiceInput};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -60,10 +60,10 @@ pub(super) fn compare(comparison: &mut Comparison<'_>, traefik: Option<&Service>
 /// Returns the port (`http` or `https`) on which the proxy serves the routers of an entry point.
 fn served_as(settings: &RouteSettings, name: &str) -> Option<&'static str> {
     let options = [("rule", "Host(`example.org`)"), ("entrypoints", name)];
-    let mut labels =
-        [Labels::from(options.map(|(key, value)| (format!("traefik.http.routers.a.{key}"), value.into())))];
-    RouteSettings { entry_points: settings.entry_points.clone(), ..RouteSettings::default() }.apply(labels.iter_mut());
-    let is_https = routes::read(&labels).first()?.routes.first()?.entry_points.https;
+    let labels = Labels::from(options.map(|(key, value)| (format!("traefik.http.routers.a.{key}"), value.into())));
+    let mut service = ServiceInput::from_traefik(&labels);
+    RouteSettings { entry_points: settings.entry_points.clone(), ..RouteSettings::default() }.select(&mut service);
+    let is_https = service.read_alone().routes.first()?.entry_points.https;
     Some(if is_https { "https" } else { "http" })
 }
 

@@ -65,8 +65,8 @@ fn preview(
     now: Timestamp,
 ) -> (Vec<Arc<Service>>, Vec<ParsedLabels>) {
     let state = with_proxy(comparison.snapshot, Some(&comparison.settings), traefik, now);
-    let (services, labels): (Vec<_>, Vec<_>) = routing::labeled_services(&state).into_iter().unzip();
-    (services.into_iter().cloned().collect(), routes::read(&labels))
+    let (services, input) = routing::route_input(&state);
+    (services.into_iter().cloned().collect(), routes::read(&input))
 }
 
 fn subject(service: &Service) -> String {

@@ -12,7 +12,7 @@ mod mocks;
 use generate::{Generator, Probe, enable_label, port_label};
 use mocks::{Client, Fallible, Reply};
 use proxy::{Config, EntryPoint, Proxy, Service, TaskAddress};
-use routes::{AUTHENTICATOR_PREFIX, Labels, RouteRequest, RouteSettings, RouteTable};
+use routes::{Labels, Resolution, RouteRequest, RouteSettings, RouteTable, wire};
 use seams::real::{OsRand, SystemClock, TokioNet};
 use seams::{Net as _, ThreadPerCore};
 use std::net::Ipv4Addr;
@@ -70,7 +70,7 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
         services.push(("gate", generate::authenticator(gate)));
         labels.send_replace([&services[..], &[marker(seed)]].concat());
         let config = traefik.equivalent_config(&services);
-        let parsed = routes::read(config.services.iter().map(|service| &service.labels));
+        let parsed = routes::read(&wire::decode(config.services.iter().map(|service| &service.labels)));
         proxy.configure(config);
         let has_errors = parsed.iter().take(SERVICES.len()).any(|service_labels| !service_labels.errors.is_empty());
         let (table, _) = RouteTable::new(parsed);
@@ -206,14 +206,15 @@ impl Traefik {
 
     /// Returns the proxy configuration that is equivalent to this Traefik's, in the form that a manager would send.
     fn equivalent_config(&self, services: &[(&str, Labels)]) -> Config {
-        let service = |(name, labels): &(&str, Labels)| {
-            let mut labels = labels.clone();
-            labels.insert(format!("{AUTHENTICATOR_PREFIX}gate"), "gate".into());
+        let mut inputs = wire::decode(services.iter().map(|(_, labels)| labels)).services;
+        for input in &mut inputs {
+            input.authenticators.insert("gate".into(), Resolution::Service("gate".into()));
+        }
+        let services = services.iter().zip(wire::encode(&self.settings.apply(inputs))).map(|((name, _), labels)| {
             let tasks = vec![TaskAddress { address: Ipv4Addr::LOCALHOST.into(), is_local: true }];
             Service { name: (*name).to_owned(), labels, port: 80, tasks }
-        };
-        let mut services: Vec<Service> = services.iter().map(service).collect();
-        self.settings.apply(services.iter_mut().map(|service| &mut service.labels));
+        });
+        let services: Vec<Service> = services.collect();
         Config { services, ..Config::default() }
     }
 
