@@ -101,25 +101,29 @@ pub fn check_cas(before: &Snapshot, transaction: &Transaction, outcome: &Result<
     }
 }
 
-/// S10: a write that was acknowledged at an index is in the log at that index. `commit` must be the commit of that
-/// index.
+/// S10: every write and removal of a transaction that was acknowledged at an index has taken effect at that index.
+/// `after` is the state just after the transaction.
 // Promise: S10
-pub fn check_acknowledged(index: u64, transaction: &Transaction, commit: &Commit) -> Vec<Violation> {
-    let missing = transaction.changes.iter().find(|change| {
-        let (id, put) = match change {
-            Change::Put(o) => (o.id(), true),
-            Change::Remove(id) => (id.clone(), false),
+pub fn check_acknowledged(index: u64, transaction: &Transaction, after: &Snapshot) -> Vec<Violation> {
+    // The last change to an object decides its version. A removed object has none.
+    let mut versions = BTreeMap::new();
+    for change in &transaction.changes {
+        match change {
+            Change::Put(object) => versions.insert(object.id(), Some(index)),
+            Change::Remove(id) => versions.insert(id.clone(), None),
         };
-        put && !commit.deltas.iter().any(|d| d.id() == id && d.after.is_some() == put)
-    });
+    }
     let mut violations = Vec::new();
-    if commit.index != index {
-        let found = commit.index;
+    if after.index() != index {
+        let found = after.index();
         violations.push(Violation::new("S10", format!("the write acknowledged at {index} was committed at {found}")));
     }
-    if let Some(Change::Put(object)) = missing {
-        violations
-            .push(Violation::new("S10", format!("the write of {} at {index} was acknowledged and lost", object.id())));
+    for (id, version) in versions {
+        if after.get(&id).map(|object| object.meta().version) != version {
+            let change = if version.is_some() { "write" } else { "removal" };
+            let message = format!("the {change} of {id} at {index} was acknowledged and lost");
+            violations.push(Violation::new("S10", message));
+        }
     }
     violations
 }

@@ -428,11 +428,25 @@ fn stale_and_lost_writes_are_detected() {
     assert_eq!(check_cas(&fixture.snapshot(), &transaction, &Ok(()))[0].invariant, "S10");
     let rejected = Err(store::Conflict::Missing(id::<ServiceId>('s').into()));
     assert!(check_cas(&fixture.snapshot(), &transaction, &rejected).is_empty());
-    let (_, commit, _) = fixture.commit(vec![Change::Put(service().into())]);
-    assert!(check_acknowledged(commit.index, &transaction, &commit).is_empty());
-    assert_eq!(check_acknowledged(commit.index + 1, &transaction, &commit)[0].invariant, "S10");
-    let (_, other, _) = fixture.commit(vec![Change::Put(node('m').into())]);
-    assert_eq!(check_acknowledged(other.index, &transaction, &other)[0].invariant, "S10");
+    let (_, commit, after) = fixture.commit(vec![Change::Put(service().into())]);
+    assert!(check_acknowledged(commit.index, &transaction, &after).is_empty());
+    assert_eq!(check_acknowledged(commit.index + 1, &transaction, &after)[0].invariant, "S10");
+    let (_, other, after) = fixture.commit(vec![Change::Put(node('m').into())]);
+    assert_eq!(check_acknowledged(other.index, &transaction, &after)[0].invariant, "S10");
+}
+
+// Promise: S10
+#[test]
+fn lost_removals_are_detected() {
+    let mut fixture = Fixture::new();
+    let remove = |c: char| Change::Remove(id::<NodeId>(c).into());
+    let (_, commit, after) = fixture.commit(vec![remove('m')]);
+    let check = |changes: Vec<Change>| {
+        check_acknowledged(commit.index, &Transaction { changes, ..Transaction::default() }, &after)
+    };
+    assert_eq!(check(vec![remove('m'), remove('n')])[0].invariant, "S10");
+    assert!(check(vec![remove('m'), remove('x')]).is_empty(), "removing an absent object changes nothing");
+    assert!(check(vec![Change::Put(node('m').into()), remove('m')]).is_empty(), "the last change decides");
 }
 
 // Promise: S4

@@ -145,11 +145,13 @@ impl Checker {
         }
     }
 
-    /// Checks that all managers reach the same state and that no stale write is applied (S4, S10).
+    /// Checks that all managers reach the same state, that no stale write is applied, and that no accepted write or
+    /// removal is lost (S4, S10).
     // Promise: S4, S10
     pub(super) fn check_apply_result(
         &mut self,
         actor: &str,
+        index: u64,
         before: &Snapshot,
         command: &[u8],
         outcome: &Result<(), Option<Conflict>>,
@@ -162,6 +164,9 @@ impl Checker {
             Err(None) => return self.report("S10", format!("{actor} returned an undecodable apply result")),
         };
         let mut violations = check_cas(before, &transaction, &outcome);
+        if outcome.is_ok() {
+            violations.extend(invariants::check_acknowledged(index, &transaction, after));
+        }
         violations.extend(self.log.compare(actor, after));
         self.add(violations);
     }

@@ -243,7 +243,7 @@ impl World {
         trace::set_now(self.elapsed());
         let mut checker = self.checker.lock();
         checker.observe_apply(actor, index, Some(command));
-        checker.check_apply_result(actor, before, command, outcome, after);
+        checker.check_apply_result(actor, index, before, command, outcome, after);
         for commit in commits {
             checker.observe_commit(actor, commit, |id| self.name_of(id));
         }
