@@ -106,7 +106,7 @@ fn observe_update(before: &Service, after: &Service, hit: &mut impl FnMut(&'stat
         return;
     }
     let Some(status) = after.current_update() else { return };
-    let requested = status.message.starts_with("manually");
+    let requested = after.progress.rollback_reason.is_none();
     hit("update begins", status.state == UpdateState::Updating);
     hit("update completed", status.state == UpdateState::Completed);
     hit("update paused", status.state == UpdateState::Paused);
@@ -148,7 +148,11 @@ fn observe_task(before: Option<&Task>, after: &Task, hit: &mut impl FnMut(&'stat
     let reached = |state| after.status.state == state && before.is_none_or(|b| b.status.state != state);
     let has_cause = |task: &Task, causes: &[TaskCause]| task.status.cause.is_some_and(|cause| causes.contains(&cause));
     let got = |causes: &[TaskCause]| has_cause(after, causes) && !before.is_some_and(|b| has_cause(b, causes));
-    let waits_for_volume = |task: &Task| task.status.err.contains(" is on node ");
+    // The scheduler reports `Other` if the node of a task's volume cannot run the task.
+    let waits_for_volume = |task: &Task| {
+        let is_unplaced = task.node_id.is_none() && task.for_node.is_none();
+        is_unplaced && task.spec.has_local_volumes() && has_cause(task, &[TaskCause::Other, TaskCause::StaleCopy])
+    };
     let is_new = before.is_none();
     hit("job's task done", after.job_iteration.is_some() && reached(TaskState::Complete));
     hit("global task made", is_new && after.for_node.is_some() && after.job_iteration.is_none());

@@ -204,6 +204,7 @@ impl User {
                     let Change::Put(Object::Service(service)) = change else { continue };
                     let service = Arc::make_mut(service);
                     service.update_status = Some(rolled_back(service.spec_version, now));
+                    service.progress.rollback_reason = None;
                 }
                 proposal_outcome(process.client.propose(tx).await)
             })
