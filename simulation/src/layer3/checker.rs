@@ -2,9 +2,11 @@
 //! refer to `docs/internals/specification.md`.
 
 use super::agent_state::{self, Position, SecretChecker};
+use super::commit_events;
 use super::host::{DATA_DIR, FOREIGN_CONTAINER, SimHost};
 use super::network_checker::NetworkChecker;
 use super::volume_user;
+use super::workload_coverage::WorkloadEvent;
 use crate::event;
 use crate::oracle::{CommitOracle, RaftViewOracle, describe_delta};
 use bytes::Bytes;
@@ -39,6 +41,8 @@ pub(super) struct Checker {
     last_leader: Option<String>,
     leader_changes: u64,
     false_alarms: usize,
+    /// The workload events in the commits so far.
+    pub events: Vec<WorkloadEvent>,
 }
 
 /// The checker's subscriptions to a manager, valid until that manager stops.
@@ -75,6 +79,7 @@ impl Checker {
             last_leader: None,
             leader_changes: 0,
             false_alarms: 0,
+            events: Vec::new(),
         }
     }
 
@@ -192,6 +197,7 @@ impl Checker {
                     if new {
                         commit.deltas.iter().filter_map(|d| d.after.as_ref()).for_each(|object| self.observe(object));
                         self.trace_commit(&commit);
+                        self.events.extend(commit_events::events(&commit, &self.log.state()));
                         self.false_alarms += self.running_hosts_marked_down(&commit, faults).len();
                         violations.extend(self.check_mass_failure_guard(&commit, faults));
                         violations.extend(self.check_adoption(&commit));

@@ -5,6 +5,7 @@
 mod agent_state;
 mod checker;
 mod clock;
+mod commit_events;
 mod disk;
 mod expiry;
 mod faults;

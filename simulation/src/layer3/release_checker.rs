@@ -1,10 +1,10 @@
-//! Checks that autoscaling and canary deployments eventually reach a stable state. Also records events such as
-//! scale-ups and canary promotions, to show what a run has covered. The safety rules of both features are checked
+//! Checks that autoscaling and canary deployments eventually reach a stable state. Also records leader changes
+//! during canary deployments, to show what a run has covered. The safety rules of both features are checked
 //! separately, by the `invariants` crate on every commit (S45 and S46 in `docs/internals/specification.md`).
 
 use super::release_user::SERVICES;
 use super::workload_coverage::WorkloadEvent;
-use model::{Service, UpdateState};
+use model::Service;
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -20,25 +20,9 @@ pub(super) struct ReleaseChecker {
 impl ReleaseChecker {
     /// Records the events since the previous call.
     pub(super) fn step(&mut self, state: Snapshot, leader_changes: u64) {
-        for (after, _) in services(&state) {
-            let Some(before) = self.previous.service(&after.id) else { continue };
-            let [from, to] = [before, after].map(|service| service.spec.replicas().unwrap_or(0));
-            let [had_canary, has_canary] = [before, after].map(|service| service.progress.canary.is_some());
-            let (has_ended, is_same_spec) = (had_canary && !has_canary, before.spec_version == after.spec_version);
-            let is_rollback = after
-                .current_update()
-                .is_some_and(|u| matches!(u.state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
-            let events = [
-                (WorkloadEvent::ScaleUp, 0 < from && from < to),
-                (WorkloadEvent::ScaleDown, 0 < to && to < from),
-                (WorkloadEvent::Sleep, from > 0 && to == 0),
-                (WorkloadEvent::Wake, from == 0 && to > 0),
-                (WorkloadEvent::CanaryPromoted, has_ended && is_same_spec && !is_rollback),
-                (WorkloadEvent::CanaryRolledBack, has_ended && is_rollback),
-                (WorkloadEvent::ScalingDuringCanary, has_canary && from != to),
-                (WorkloadEvent::LeaderChangeDuringCanary, has_canary && leader_changes > self.leader_changes),
-            ];
-            self.events.extend(events.into_iter().filter(|(_, happened)| *happened).map(|(event, _)| event));
+        let has_canary = services(&state).any(|(service, _)| service.progress.canary.is_some());
+        if has_canary && leader_changes > self.leader_changes {
+            self.events.push(WorkloadEvent::LeaderChangeDuringCanary);
         }
         (self.previous, self.leader_changes) = (state, leader_changes);
     }

@@ -359,7 +359,7 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     let outcome = run.drive(&mut sim);
     let mut coverage = run.volumes.coverage().clone();
     (0..run.images.checked_pushes()).for_each(|_| coverage.count(WorkloadEvent::ImagePush, true));
-    run.releases.events.iter().for_each(|event| coverage.count(*event, true));
+    run.checker.events.iter().chain(&run.releases.events).for_each(|event| coverage.count(*event, true));
     let summary = Summary {
         fingerprint: trace::fingerprint(),
         elapsed: sim.elapsed(),

@@ -2,6 +2,7 @@
 //! has its own seed. A batch of runs fails if a required event never occurs, because the code for that event was then
 //! not tested (requirement M4 in `docs/internals/specification.md`).
 
+use model::OperationPhase::{self, Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Stopping};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -38,6 +39,12 @@ pub enum WorkloadEvent {
     Sleep,
     /// A request woke a service.
     Wake,
+    /// A task of a woken service began to run.
+    WokenTaskRuns,
+    /// A canary deployment began to start its canaries.
+    CanaryStarting,
+    /// The analysis of the canaries began.
+    CanaryAnalyzing,
     /// A canary deployment was promoted.
     CanaryPromoted,
     /// A canary deployment was rolled back.
@@ -46,11 +53,17 @@ pub enum WorkloadEvent {
     ScalingDuringCanary,
     /// Another manager became the leader during a canary deployment.
     LeaderChangeDuringCanary,
+    /// A move entered this phase.
+    MovePhase(OperationPhase),
+    /// A backup of volumes entered this phase.
+    BackupPhase(OperationPhase),
+    /// A restore entered this phase.
+    RestorePhase(OperationPhase),
 }
 
 /// Pairs of an event and a batch size. The event must occur in every batch with at least that many seeds. The sizes are
 /// large enough that a batch does not miss an event by chance.
-const REQUIRED: [(WorkloadEvent, u64); 19] = [
+const REQUIRED: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::ImagePush, 12),
     (WorkloadEvent::Move, 12),
     (WorkloadEvent::AbortedMove, 12),
@@ -66,17 +79,31 @@ const REQUIRED: [(WorkloadEvent, u64); 19] = [
     (WorkloadEvent::ScaleDown, 50),
     (WorkloadEvent::Sleep, 12),
     (WorkloadEvent::Wake, 50),
+    (WorkloadEvent::WokenTaskRuns, 50),
+    (WorkloadEvent::CanaryStarting, 12),
+    (WorkloadEvent::CanaryAnalyzing, 12),
     (WorkloadEvent::CanaryPromoted, 50),
     (WorkloadEvent::CanaryRolledBack, 50),
     (WorkloadEvent::ScalingDuringCanary, 100),
     (WorkloadEvent::LeaderChangeDuringCanary, 100),
 ];
+/// The phases of a move. A backup has no `Activating` phase, and a restore has no `Finalizing` phase.
+const PHASES: [OperationPhase; 8] =
+    [Queued, Preparing, Copying, Stopping, Finalizing, Activating, CleaningUp, Finished];
 /// The start of the line with a run's counts.
 const PREFIX: &str = "workload events:";
 
 /// The number of times that each event occurred.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WorkloadCoverage(BTreeMap<WorkloadEvent, u64>);
+
+/// Returns the pairs of [`REQUIRED`], and one for each phase of a move, a backup and a restore.
+fn required() -> impl Iterator<Item = (WorkloadEvent, u64)> {
+    let moves = PHASES.into_iter().map(WorkloadEvent::MovePhase);
+    let backups = PHASES.into_iter().filter(|phase| *phase != Activating).map(WorkloadEvent::BackupPhase);
+    let restores = PHASES.into_iter().filter(|phase| *phase != Finalizing).map(WorkloadEvent::RestorePhase);
+    REQUIRED.iter().copied().chain(moves.chain(backups).chain(restores).map(|event| (event, 12)))
+}
 
 // === impl WorkloadCoverage ===
 
@@ -91,8 +118,8 @@ impl WorkloadCoverage {
     pub fn add_printed(&mut self, output: &str) {
         let counts = output.lines().filter_map(|line| line.strip_prefix(PREFIX)).flat_map(str::split_whitespace);
         for (name, count) in counts.filter_map(|pair| pair.split_once('=')) {
-            if let Some((event, _)) = REQUIRED.iter().find(|(event, _)| format!("{event:?}") == name) {
-                *self.0.entry(*event).or_default() += count.parse().unwrap_or(0);
+            if let Some((event, _)) = required().find(|(event, _)| format!("{event:?}") == name) {
+                *self.0.entry(event).or_default() += count.parse().unwrap_or(0);
             }
         }
     }
@@ -101,7 +128,7 @@ impl WorkloadCoverage {
     // Promise: M4
     pub fn missing(&self, seeds: u64) -> Vec<WorkloadEvent> {
         let is_missing = |(event, from): &(WorkloadEvent, u64)| seeds >= *from && !self.0.contains_key(event);
-        REQUIRED.into_iter().filter(is_missing).map(|(event, _)| event).collect()
+        required().filter(is_missing).map(|(event, _)| event).collect()
     }
 }
 
@@ -125,5 +152,17 @@ mod tests {
         assert_eq!(total.to_string(), "workload events: Move=2");
         assert_eq!(total.missing(11), []);
         assert_eq!(total.missing(12)[..2], [WorkloadEvent::ImagePush, WorkloadEvent::AbortedMove]);
+    }
+
+    #[test]
+    fn each_phase_is_required_separately() {
+        let (mut run, mut total) = (WorkloadCoverage::default(), WorkloadCoverage::default());
+        run.count(WorkloadEvent::MovePhase(Copying), true);
+        total.add_printed(&run.to_string());
+        assert_eq!(total.to_string(), "workload events: MovePhase(Copying)=1");
+        let missing = total.missing(12);
+        assert!(!missing.contains(&WorkloadEvent::MovePhase(Copying)));
+        assert!(missing.contains(&WorkloadEvent::MovePhase(Stopping)));
+        assert!(missing.contains(&WorkloadEvent::RestorePhase(Copying)));
     }
 }
