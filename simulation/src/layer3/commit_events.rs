@@ -55,6 +55,8 @@ fn service_events(before: &Service, after: &Service) -> Vec<WorkloadEvent> {
         (WorkloadEvent::Sleep, is_step && from > 0 && to == 0),
         (WorkloadEvent::Wake, is_step && from == 0 && to > 0),
         (WorkloadEvent::CanaryStarting, entered(CanaryPhase::Starting)),
+        (WorkloadEvent::CanaryWaiting, entered(CanaryPhase::Waiting)),
+        (WorkloadEvent::CanaryPaused, entered(CanaryPhase::Paused)),
         (WorkloadEvent::CanaryAnalyzing, entered(CanaryPhase::Analyzing)),
         (WorkloadEvent::CanaryPromoted, has_ended && is_same_spec && before.active_canary().is_some()),
         (WorkloadEvent::CanaryRolledBack, has_ended && is_rollback),

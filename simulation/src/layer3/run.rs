@@ -49,6 +49,8 @@ const WRITE_INTERVAL_MS: u128 = 50;
 /// One of every `RELEASE_SEEDS` runs tests autoscaling and canary deployments. Such a run takes longer, because it
 /// waits for the services to scale down.
 const RELEASE_SEEDS: u64 = 4;
+/// About how long the first releases of such a run take. Its faults end that much earlier.
+const FIRST_RELEASES_TIME: Duration = Duration::from_secs(2);
 
 /// The step counter, which the watchdog thread reads.
 static STEPS: AtomicU64 = AtomicU64::new(0);
@@ -299,6 +301,7 @@ impl Scenario {
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }
         let (users, duration) = (rand.between(2, 3) as usize, rand.millis(15_000, 35_000));
+        let duration = if seed.is_multiple_of(RELEASE_SEEDS) { duration - FIRST_RELEASES_TIME } else { duration };
         // Two of the three managers must remain. If one manager stays down permanently, do not demote another.
         let spare = managers == 3 && stay_down.iter().all(|i| *i >= managers);
         let demoted = (spare && rand.chance(300)).then(|| rand.between(0, 2) as usize);

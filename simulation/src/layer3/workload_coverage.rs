@@ -43,6 +43,10 @@ pub enum WorkloadEvent {
     WokenTaskRuns,
     /// A canary deployment began to start its canaries.
     CanaryStarting,
+    /// The canaries began to wait for a user's decision.
+    CanaryWaiting,
+    /// A canary failed, which paused the deployment.
+    CanaryPaused,
     /// The analysis of the canaries began.
     CanaryAnalyzing,
     /// A canary deployment was promoted.
@@ -78,12 +82,14 @@ const REQUIRED: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::ScaleUp, 12),
     (WorkloadEvent::ScaleDown, 50),
     (WorkloadEvent::Sleep, 12),
-    (WorkloadEvent::Wake, 50),
-    (WorkloadEvent::WokenTaskRuns, 50),
+    (WorkloadEvent::Wake, 12),
+    (WorkloadEvent::WokenTaskRuns, 12),
     (WorkloadEvent::CanaryStarting, 12),
+    (WorkloadEvent::CanaryWaiting, 12),
+    (WorkloadEvent::CanaryPaused, 12),
     (WorkloadEvent::CanaryAnalyzing, 12),
-    (WorkloadEvent::CanaryPromoted, 50),
-    (WorkloadEvent::CanaryRolledBack, 50),
+    (WorkloadEvent::CanaryPromoted, 12),
+    (WorkloadEvent::CanaryRolledBack, 12),
     (WorkloadEvent::ScalingDuringCanary, 100),
     (WorkloadEvent::LeaderChangeDuringCanary, 100),
 ];
