@@ -23,7 +23,7 @@ pub use control::change::cluster::NewRoot;
 pub use convert::secrets::certificate_scope;
 pub use convert::{ManagerView, RaftView, Reachability};
 pub use engine_proxy::proxy::{EngineDial, UnixEngine};
-pub use extensions::stack_deploy::{ApiConnector, StackDeployer, install_stack_deployer};
+pub use extensions::stack_deploy::DeploymentLimit;
 pub use swarm::exec::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 pub use swarm::networks::NetworkView;
 pub use swarm::{
@@ -53,6 +53,8 @@ pub struct ApiDeps {
     pub version: ServerVersion,
     /// The response counters, shared by all APIs of the node.
     pub counts: Arc<ResponseCounts>,
+    /// The limit on stack deployments, shared by all APIs of the node.
+    pub deployments: DeploymentLimit,
     /// Owns the async tasks of all connections and requests.
     pub tasks: Tasks,
 }

@@ -289,8 +289,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         _ => None,
     };
     let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks, endpoint.swarm_id);
-    let ctx =
-        Context { client, clock: env.clock, disk: env.disk, captured: None, registry_timeouts: Default::default() };
+    let ctx = Context { client, clock: env.clock, disk: env.disk };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)

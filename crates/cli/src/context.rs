@@ -6,6 +6,7 @@ use bytes::Bytes;
 use seams::{Clock, Disk};
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -17,6 +18,7 @@ pub(crate) const MAX_FILE_BYTES: usize = 4 << 20;
 const MAX_ANSWER_BYTES: u64 = 256;
 
 /// The environment in which a command runs.
+#[derive(Clone)]
 pub(crate) struct Context {
     /// The client for the daemon.
     pub(crate) client: Client,
@@ -24,11 +26,6 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     /// Access to the files given in flags.
     pub(crate) disk: Arc<dyn Disk>,
-    /// If set, output is collected here instead of being printed. Used when the daemon runs `stack deploy` for an API
-    /// client.
-    pub(crate) captured: Option<parking_lot::Mutex<docker_api::StackDeployResponse>>,
-    /// Consecutive timeouts of each registry during this command.
-    pub(crate) registry_timeouts: parking_lot::Mutex<std::collections::BTreeMap<String, u32>>,
 }
 
 // === impl Context ===
@@ -38,13 +35,12 @@ impl Context {
     pub(crate) fn over_ssh(&self, destination: &crate::ssh::Destination, tasks: &seams::Tasks) -> Context {
         let host = crate::client::Host::Ssh(Box::new(destination.clone()));
         let client = Client::new(host, None, seams::real::env().net, tasks.clone());
-        Context {
-            client,
-            clock: self.clock.clone(),
-            disk: self.disk.clone(),
-            captured: None,
-            registry_timeouts: Default::default(),
-        }
+        Context { client, ..self.clone() }
+    }
+
+    /// Returns the context for the functions of the `deploy` crate.
+    pub(crate) fn for_deploy(&self) -> deploy::Context {
+        deploy::Context::new(Box::new(self.client.clone()), Rc::new(self.clone()), self.clock.clone())
     }
 
     /// Writes text to standard output, without adding a newline.
@@ -54,10 +50,6 @@ impl Context {
 
     /// Writes bytes to standard output.
     pub(crate) fn out_bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
-        if let Some(captured) = &self.captured {
-            captured.lock().output.push_str(&String::from_utf8_lossy(bytes));
-            return Ok(());
-        }
         let mut out = std::io::stdout().lock();
         map_write_error(out.write_all(bytes).and_then(|()| out.flush()))
     }
@@ -74,9 +66,6 @@ impl Context {
 
     /// Writes a line to standard error.
     pub(crate) fn note(&self, text: impl std::fmt::Display) {
-        if let Some(captured) = &self.captured {
-            return captured.lock().notes.push(text.to_string());
-        }
         // If stderr is closed, there is nowhere to report that.
         let _ = writeln!(std::io::stderr().lock(), "{text}");
     }
@@ -127,6 +116,16 @@ impl Context {
             return Err(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20));
         }
         Ok(bytes)
+    }
+}
+
+impl deploy::Progress for Context {
+    fn step(&self, text: &str) -> Result<(), deploy::DeployError> {
+        Ok(self.line(text)?)
+    }
+
+    fn warn(&self, text: &str) {
+        self.note(text);
     }
 }
 

@@ -477,7 +477,6 @@ async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::
         tracing::info!(socket = %socket.display(), version = env!("CARGO_PKG_VERSION"), "the daemon is ready");
         notify_systemd(sd_notify::NotifyState::Ready);
     };
-    api::install_stack_deployer(crate::commands::stack::inline::deploy_inline);
     node::daemon::run_with_socket(activated, resolved.node, ready, stop).await?;
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use crate::client::ClientError;
 use crate::format::template::TemplateError;
+use deploy::DeployError;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
@@ -46,18 +47,56 @@ impl CliError {
         CliError::Text(text.into())
     }
 
-    /// Returns whether another writer changed the object after it was read, in which case a retry may succeed.
-    pub(crate) fn is_version_conflict(&self) -> bool {
-        let CliError::Client(ClientError::Daemon { message, .. }) = self else { return false };
-        message.ends_with(docker_api::errors::OUT_OF_SEQUENCE)
-    }
-
     /// The process's exit code.
     pub(crate) fn code(&self) -> u8 {
         match self {
             CliError::Client(_) | CliError::Text(_) => 1,
             CliError::Template(_) => EXIT_TEMPLATE,
             CliError::Silent(code) => *code,
+        }
+    }
+}
+
+impl From<DeployError> for CliError {
+    fn from(error: DeployError) -> CliError {
+        match error {
+            DeployError::Daemon { status, message } => CliError::Client(ClientError::Daemon { status, message }),
+            DeployError::Timeout(text) | DeployError::Text(text) => CliError::Text(text),
+            DeployError::Silent(code) => CliError::Silent(code),
+        }
+    }
+}
+
+impl From<CliError> for DeployError {
+    fn from(error: CliError) -> DeployError {
+        match error {
+            CliError::Client(ClientError::Daemon { status, message }) => DeployError::Daemon { status, message },
+            CliError::Client(error @ ClientError::Timeout { .. }) => DeployError::Timeout(error.to_string()),
+            CliError::Silent(code) => DeployError::Silent(code),
+            error => DeployError::Text(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Host;
+
+    #[test]
+    fn errors_keep_their_cause_message_and_code_through_a_deployment() {
+        let host = Host::Unix("/run/x.sock".into());
+        let timeout = ClientError::Timeout { host, operation: "GET /info".into(), after: std::time::Duration::ZERO };
+        assert_eq!(DeployError::from(CliError::Client(timeout.clone())), DeployError::Timeout(timeout.to_string()));
+        let daemon = ClientError::Daemon { status: 404, message: "no such service".into() };
+        for error in
+            [CliError::Client(timeout), CliError::Client(daemon), CliError::text("a"), CliError::Silent(EXIT_PIPE)]
+        {
+            let (message, code) = (error.to_string(), error.code());
+            let inside = DeployError::from(error);
+            assert_eq!(inside.to_string(), message);
+            let outside = CliError::from(inside);
+            assert_eq!((outside.to_string(), outside.code()), (message, code));
         }
     }
 }

@@ -15,6 +15,7 @@
 #[macro_use]
 mod wire;
 
+pub mod client;
 pub mod errors;
 pub mod filters;
 pub mod stdcopy;

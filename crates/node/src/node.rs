@@ -91,6 +91,7 @@ struct Inner {
     state: RwLock<State>,
     /// The counts of API responses.
     api_counts: Arc<api::ResponseCounts>,
+    deployments: api::DeploymentLimit,
     /// The token and the random secret of the last join attempt, kept until a join succeeds. See `join_secret`.
     joining: Mutex<Option<(String, String)>>,
     /// A join that timed out and continues in the background. `leave` withdraws the join by asking the manager to
@@ -145,6 +146,7 @@ impl Node {
                 restarting: tokio::sync::Mutex::new(()),
                 state: RwLock::new(State::Inactive),
                 api_counts: Arc::default(),
+                deployments: api::DeploymentLimit::default(),
                 joining: Mutex::default(),
                 unfinished_join: Mutex::default(),
             }),

@@ -1,4 +1,5 @@
-//! Text formats that several crates share: the encodings of text files, hexadecimal digits and durations.
+//! Text formats that several crates share: the encodings of text files, hexadecimal digits, durations, sizes and
+//! tables.
 //!
 //! **Owns** the conversion of a file's bytes to a string. It accepts UTF-8 and UTF-16, with or without a byte-order
 //! mark. It also owns the syntax of Go's durations.
@@ -8,6 +9,8 @@
 #![forbid(unsafe_code)]
 
 mod duration;
+pub mod size;
+pub mod table;
 
 pub use duration::{duration_terms, parse_duration};
 

@@ -36,6 +36,7 @@ const LAYERS: &[&str] = &[
     "stack",
     "migrate",
     "convert",
+    "deploy",
     "api",
     "health",
     "dashboard",

@@ -1,17 +1,25 @@
 //! `POST /swarmlite/stacks/{name}/deploy`: deploys a stack for a client that cannot run the CLI, such as the dashboard.
 //!
-//! A deployment is a sequence of API requests. The function that sends them, the *deployer*, is part of the CLI. The
-//! binary registers it with [`install_stack_deployer`]. The handler runs the deployer and connects it to the API in
-//! memory. The deployer's requests carry the original client's identity.
+//! A deployment is a sequence of API requests, which the `deploy` crate sends. The handler connects that crate to the
+//! API in memory. The requests carry the original client's identity.
 
 use crate::Api;
 use crate::extensions::dry_run::run_bounded;
+use crate::transport::caller::Caller;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use docker_api::{Failure, StackDeployRequest, StackDeployResponse};
-use seams::BoxStream;
+use async_trait::async_trait;
+use bytes::Bytes;
+use deploy::{DeployError, Transport, deploy_inline};
+use docker_api::client::{API_VERSION, Query, RESPONSE_TIMEOUT, error_message, query_string, timeout_note};
+use docker_api::{Failure, StackDeployRequest};
+use http::{Response, header};
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::TokioIo;
+use seams::Tasks;
 use serde_json::{Map, Value};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The maximum size of the Compose text and its variables.
@@ -20,19 +28,20 @@ const INPUT_BYTES_MAX: usize = 512 << 10;
 const FIELDS: [&str; 4] = ["Compose", "Env", "Prune", "Plan"];
 /// The buffer size of an in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
+/// The address that errors show for an in-memory connection.
+const ADDRESS: &str = "tcp://127.0.0.1:0";
 
-/// Opens a connection to the API.
-pub type ApiConnector = Box<dyn Fn() -> BoxStream + Send + Sync>;
-/// Deploys the named stack. It runs on the blocking pool.
-pub type StackDeployer = fn(&str, StackDeployRequest, ApiConnector) -> StackDeployResponse;
+/// Allows one stack deployment at a time. Dry runs have a separate semaphore. A deployment sends dry-run requests while
+/// it holds its permit, so a shared semaphore could deadlock.
+#[derive(Clone)]
+pub struct DeploymentLimit(Arc<Semaphore>);
 
-/// The process's deployer, and a semaphore that allows one deployment at a time. Dry runs have a separate semaphore.
-/// The deployer sends dry-run requests while it holds its permit, so a shared semaphore could deadlock.
-static DEPLOYER: OnceLock<(StackDeployer, Arc<Semaphore>)> = OnceLock::new();
-
-/// Installs the deployer for all APIs of this process. Later calls have no effect.
-pub fn install_stack_deployer(deployer: StackDeployer) {
-    DEPLOYER.get_or_init(|| (deployer, Arc::new(Semaphore::new(1))));
+/// Sends a deployment's requests to the API, each on its own in-memory connection.
+struct InMemory {
+    api: Api,
+    caller: Caller,
+    /// Owns the client side of the connections.
+    tasks: Tasks,
 }
 
 /// Parses the request and rejects unknown fields. If a misspelled `Plan` field were ignored, a request for a dry run
@@ -54,18 +63,101 @@ pub(crate) async fn deploy(api: &Api, mut request: Request, name: &str) -> Resul
         let text = format!("the Compose file and its variables exceed {limit} KiB: use `swarmlite stack deploy`");
         return Err(Failure::new(413, text));
     }
-    let unsupported = || Failure::new(501, "this daemon does not support this endpoint: use `swarmlite stack deploy`");
-    let (deployer, permit) = DEPLOYER.get().cloned().ok_or_else(unsupported)?;
+    let permit = api.deps().deployments.0.clone();
     if permit.available_permits() == 0 {
         return Err(Failure::new(409, "this manager is planning or deploying another stack: retry when it is done"));
     }
-    let (api, caller, name) = (api.clone(), request.caller.clone(), name.to_owned());
-    let connect = move || -> BoxStream {
-        let (client, server) = tokio::io::duplex(PIPE_BYTES);
-        let (serving, caller) = (api.clone(), caller.clone());
-        let serve = async move { serving.serve_as(Box::new(server), caller).await };
-        api.deps().tasks.spawn_graceful("stack deployment request", serve);
-        Box::new(client)
+    let (clock, tasks, name) = (api.deps().env.clock.clone(), Tasks::new(), name.to_owned());
+    let transport = Box::new(InMemory { api: api.clone(), caller: request.caller.clone(), tasks: tasks.clone() });
+    // Use the blocking pool, because parsing and validating a large file takes long.
+    let work = move || {
+        let response = tokio::runtime::Handle::current().block_on(deploy_inline(transport, clock, &name, &sent));
+        tasks.stop();
+        response
     };
-    Ok(json(&run_bounded(permit, move || deployer(&name, sent, Box::new(connect))).await?))
+    Ok(json(&run_bounded(permit, work).await?))
+}
+
+impl Default for DeploymentLimit {
+    fn default() -> DeploymentLimit {
+        DeploymentLimit(Arc::new(Semaphore::new(1)))
+    }
+}
+
+// === impl InMemory ===
+
+impl InMemory {
+    /// Sends a request, and returns the response if it is successful.
+    async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        query: Query<'_>,
+        body: Bytes,
+        headers: &[(&str, String)],
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, DeployError> {
+        let operation = format!("{method} {path}");
+        let note = timeout_note(&operation);
+        let broken =
+            |reason: String| DeployError::Text(format!("error during connect to {ADDRESS}: {operation}: {reason}"));
+        let mut request = http::Request::builder()
+            .method(method)
+            .uri(format!("/v{API_VERSION}{path}{}", query_string(query)))
+            .header(header::HOST, "swarmlite")
+            .header(header::USER_AGENT, concat!("swarmlite/", env!("CARGO_PKG_VERSION")));
+        if method == "POST" {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        for (name, value) in headers {
+            request = request.header(*name, value);
+        }
+        let request = request.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
+        let Ok(response) = tokio::time::timeout(timeout, self.exchange(request)).await else {
+            return Err(DeployError::Timeout(format!(
+                "the Swarmlite daemon at {ADDRESS} did not respond to {operation} within {timeout:?}{note}"
+            )));
+        };
+        let response = response.map_err(|e| broken(format!("{e}{note}")))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let message = error_message(response.body()).unwrap_or_else(|| status.to_string());
+        Err(DeployError::Daemon { status: status.as_u16(), message })
+    }
+
+    async fn exchange(&self, request: http::Request<Full<Bytes>>) -> Result<Response<Bytes>, hyper::Error> {
+        let (client, server) = tokio::io::duplex(PIPE_BYTES);
+        let (api, caller) = (self.api.clone(), self.caller.clone());
+        let serve = async move { api.serve_as(Box::new(server), caller).await };
+        self.api.deps().tasks.spawn_graceful("stack deployment request", serve);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(client)).await?;
+        self.tasks.spawn("http connection", async move {
+            // A connection error can be ignored here, because the pending request also receives it.
+            let _ = connection.await;
+        });
+        let (parts, body) = sender.send_request(request).await?.into_parts();
+        Ok(Response::from_parts(parts, body.collect().await?.to_bytes()))
+    }
+}
+
+#[async_trait(?Send)]
+impl Transport for InMemory {
+    async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        query: Query<'_>,
+        body: Bytes,
+        headers: &[(&str, String)],
+        timeout: Duration,
+    ) -> Result<Bytes, DeployError> {
+        Ok(self.send(method, path, query, body, headers, timeout).await?.into_body())
+    }
+
+    async fn server_header(&self) -> Result<String, DeployError> {
+        let response = self.send("GET", "/_ping", &[], Bytes::new(), &[], RESPONSE_TIMEOUT).await?;
+        Ok(response.headers().get(header::SERVER).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned())
+    }
 }

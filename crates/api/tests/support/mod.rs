@@ -392,6 +392,7 @@ impl World {
             engine_api,
             version: ServerVersion { version: "0.1.0".into(), git_commit: "abc".into(), build_time: String::new() },
             counts: Arc::default(),
+            deployments: swarmlite_api::DeploymentLimit::default(),
             tasks: tasks.clone(),
         });
         World { api, swarm, store, engine, tasks }

@@ -1,20 +1,17 @@
 //! The `--plan` flag, which asks the daemon for a dry run of a change. The exit code indicates whether anything would
 //! change.
 
-use crate::client::{Query, decode};
+use crate::client::Query;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::{size, table};
 use clap::Args;
-use docker_api::{
-    DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration, VolumeMovePlan,
-};
+use deploy::plan::{request, request_delete};
+use deploy::report::format_plan;
+use docker_api::DryRunReport;
 use serde::Serialize;
 
 /// The exit code of a plan that contains changes, as in Terraform. A plan without changes exits with 0.
 pub(crate) const EXIT_CHANGES: u8 = 2;
-/// The prefix of a Swarmlite daemon's `Server` header.
-const SERVER_PREFIX: &str = "Swarmlite/";
 
 /// The `--plan` flag of commands that change the swarm.
 #[derive(Args, Debug, Clone, Copy, Default)]
@@ -32,318 +29,16 @@ pub(crate) async fn post(
     body: &impl Serialize,
     headers: &[(&str, String)],
 ) -> Result<(), CliError> {
-    show(ctx, &request(ctx, path, query, body, headers).await?)
-}
-
-/// Requests the plan for a `POST`.
-pub(crate) async fn request(
-    ctx: &Context,
-    path: &str,
-    query: Query<'_>,
-    body: &impl Serialize,
-    headers: &[(&str, String)],
-) -> Result<DryRunReport, CliError> {
-    ensure_plan_support(ctx).await?;
-    let response = ctx.client.post_with(path, &with_plan(query), body, headers).await?;
-    Ok(decode(&format!("POST {path}?plan=1"), &response)?)
+    show(ctx, &request(&ctx.for_deploy(), path, query, body, headers).await?)
 }
 
 /// Requests and prints the plan for a `DELETE`.
 pub(crate) async fn delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<(), CliError> {
-    show(ctx, &request_delete(ctx, path, query).await?)
-}
-
-/// Requests the plan for a `DELETE`.
-pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<DryRunReport, CliError> {
-    ensure_plan_support(ctx).await?;
-    let response = ctx.client.delete_raw(path, &with_plan(query)).await?;
-    Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
-}
-
-/// Merges the plan of another change into `merged`. The daemon computes each plan independently, so no plan shows the
-/// task placement after all changes. The result therefore omits the placement.
-pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
-    for note in other.notes {
-        if !merged.notes.contains(&note) {
-            merged.notes.push(note);
-        }
-    }
-    merged.warnings.extend(other.warnings);
-    merged.volume_moves.extend(other.volume_moves);
-    merged.changes |= other.changes;
-    merged.objects.extend(other.objects);
-    for step in other.steps {
-        // Two changes can affect the same service.
-        if !merged.steps.contains(&step) {
-            merged.steps.push(step);
-        }
-    }
-    merged.steps.sort_by_key(|step| step.at_ms);
-    for service in other.services {
-        match merged.services.iter_mut().find(|known| known.service == service.service) {
-            Some(known) if known.dip_ms < service.dip_ms => *known = service,
-            Some(_) => {}
-            None => merged.services.push(service),
-        }
-    }
-    merged.unplaced.extend(other.unplaced);
-    if ["", "settled"].contains(&merged.ends.as_str()) {
-        merged.ends = other.ends;
-    }
-}
-
-fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {
-    query.iter().cloned().chain([("plan", "1".to_owned())]).collect()
-}
-
-/// Checks that the daemon is a Swarmlite daemon. Any other daemon would ignore the `plan` parameter and apply the
-/// change.
-async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
-    let server = ctx.client.server_name().await?;
-    if server.starts_with(SERVER_PREFIX) {
-        return Ok(());
-    }
-    Err(CliError::text(format!(
-        "--plan requires a Swarmlite daemon: this one identifies as {server:?} and would apply the change. Nothing was changed"
-    )))
+    show(ctx, &request_delete(&ctx.for_deploy(), path, query).await?)
 }
 
 /// Prints a plan, and returns [`EXIT_CHANGES`] as an error if it contains changes.
 pub(crate) fn show(ctx: &Context, dry_run: &DryRunReport) -> Result<(), CliError> {
-    if let Some(captured) = &ctx.captured {
-        captured.lock().plan = Some(dry_run.clone());
-    }
     ctx.out(&format_plan(dry_run))?;
     if dry_run.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
-}
-
-/// Formats a plan for the terminal.
-pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
-    let mut parts = Vec::new();
-    if !dry_run.changes {
-        parts.push("Nothing would change.\n".to_owned());
-    }
-    if !dry_run.objects.is_empty() {
-        parts.push(dry_run.objects.iter().map(|o| format!("{o}\n")).collect());
-    }
-    parts.extend(volume_moves_table(&dry_run.volume_moves));
-    parts.extend(steps_table(&dry_run.steps));
-    parts.extend(services_table(&dry_run.services));
-    parts.extend(unplaced_table(&dry_run.unplaced));
-    parts.extend(placement_table(&dry_run.landing));
-    if dry_run.changes {
-        parts.push(format_outcome(dry_run));
-    }
-    if !dry_run.notes.is_empty() {
-        parts.push(dry_run.notes.iter().map(|n| format!("Note: {n}\n")).collect());
-    }
-    let problems = dry_run.volume_moves.iter().flat_map(|planned| &planned.problems);
-    let warnings: Vec<&String> =
-        dry_run.warnings.iter().chain(problems.filter(|p| !dry_run.warnings.contains(p))).collect();
-    if !warnings.is_empty() {
-        parts.push(warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
-    }
-    parts.join("\n")
-}
-
-fn align_table(rows: Vec<String>) -> Option<String> {
-    // The first row is the header.
-    (rows.len() > 1).then(|| table::align(&rows.concat(), table::MIN_WIDTH, table::PADDING))
-}
-
-fn volume_moves_table(moves: &[VolumeMovePlan]) -> Option<String> {
-    let bytes = |bytes: Option<u64>| bytes.map_or("unknown".to_owned(), size::unsigned);
-    let rows = moves.iter().map(|planned| {
-        let downtime = match planned.downtime.and_then(GoDuration::to_std) {
-            _ if planned.services.is_empty() => "none".to_owned(),
-            Some(downtime) => {
-                let seconds = i64::try_from(downtime.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-                format!("about {} for {}", GoDuration::from_secs(seconds), planned.services.join(", "))
-            }
-            None => "unknown".to_owned(),
-        };
-        format!(
-            "{}\t{} -> {}\t{}\t{}\t{downtime}\n",
-            planned.volumes.join(", "),
-            planned.source.hostname,
-            planned.target.hostname,
-            bytes(planned.bytes),
-            bytes(planned.free_bytes)
-        )
-    });
-    align_table(["VOLUME\tNODE\tTO COPY\tFREE ON TARGET\tDOWNTIME\n".to_owned()].into_iter().chain(rows).collect())
-}
-
-fn steps_table(steps: &[DryRunReportStep]) -> Option<String> {
-    let rows = steps.iter().map(|s| {
-        format!(
-            "{}\t{}\t{}\t{}\t{}\n",
-            format_offset(s.at_ms),
-            s.action,
-            task_name(&s.service, s.slot),
-            format_nodes(s),
-            one_line(&s.why)
-        )
-    });
-    align_table(["AT\tACTION\tTASK\tNODE\tWHY\n".to_owned()].into_iter().chain(rows).collect())
-}
-
-fn format_offset(ms: u64) -> String {
-    if ms == 0 { "now".to_owned() } else { format!("+{}", millis(ms)) }
-}
-
-fn millis(ms: u64) -> GoDuration {
-    GoDuration(i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000))
-}
-
-/// Returns `web.1`, or just `web` for a global service's task, which is identified by its node.
-fn task_name(service: &str, slot: u64) -> String {
-    if slot == 0 { service.to_owned() } else { format!("{service}.{slot}") }
-}
-
-fn format_nodes(step: &DryRunReportStep) -> String {
-    match (step.from_node.as_str(), step.to_node.as_str()) {
-        ("", "") => "-".to_owned(),
-        (from, "") => from.to_owned(),
-        ("", to) => to.to_owned(),
-        (from, to) if from == to => to.to_owned(),
-        (from, to) => format!("{from} -> {to}"),
-    }
-}
-
-fn one_line(text: &str) -> String {
-    text.replace(['\n', '\t'], " ")
-}
-
-fn services_table(services: &[DryRunService]) -> Option<String> {
-    let rows = services.iter().map(|s| {
-        let desired = match (s.wanted_before, s.wanted_after) {
-            (before, after) if before == after => after.to_string(),
-            (before, after) => format!("{before} -> {after}"),
-        };
-        // A dip is a period in which the number of running tasks is below both the old and the new desired count.
-        let dip = if s.dip_ms == 0 { "none".to_owned() } else { format!("for {}", millis(s.dip_ms)) };
-        format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
-    });
-    align_table(["SERVICE\tTASKS WANTED\tLEAST RUNNING\tTOO FEW\n".to_owned()].into_iter().chain(rows).collect())
-}
-
-fn unplaced_table(unplaced: &[DryRunPendingTask]) -> Option<String> {
-    let rows = unplaced.iter().map(|u| format!("{}\t{}\n", task_name(&u.service, u.slot), one_line(&u.reason)));
-    align_table(["NO PLACE FOR\tWHY\n".to_owned()].into_iter().chain(rows).collect())
-}
-
-fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
-    let rows = nodes.iter().map(|n| {
-        let tasks: Vec<String> = n.tasks.iter().map(|(service, count)| format!("{count} {service}")).collect();
-        let host = if n.hostname.is_empty() { &n.node } else { &n.hostname };
-        let tasks = if tasks.is_empty() { "-".to_owned() } else { tasks.join(", ") };
-        format!("{host}\t{tasks}\n")
-    });
-    align_table(["NODE\tTASKS IN THE END\n".to_owned()].into_iter().chain(rows).collect())
-}
-
-fn format_outcome(dry_run: &DryRunReport) -> String {
-    match dry_run.ends.as_str() {
-        "" => "This is a plan; nothing was changed.\n".to_owned(),
-        "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
-        "waiting" if !dry_run.unplaced.is_empty() => {
-            "Some tasks would still be waiting for a suitable node. This is a plan; nothing was changed.\n".to_owned()
-        }
-        "waiting" => "The swarm would not converge: an update would be paused or waiting (such as for a canary \
-             promotion), or some tasks are already unschedulable. This is a plan; nothing was changed.\n"
-            .to_owned(),
-        other => match other.strip_prefix("failed to settle within ") {
-            Some(limit) => {
-                let unit = if crate::opts::duration(limit).is_ok() { " of simulated time" } else { "" };
-                format!(
-                    "The simulation stopped at its limit of {limit}{unit}, before the swarm converged. This is a plan; \
-                     nothing was changed.\n"
-                )
-            }
-            None => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
-        },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    fn render(dry_run: serde_json::Value) -> String {
-        format_plan(&serde_json::from_value(dry_run).unwrap())
-    }
-
-    #[test]
-    fn plan_prints_all_sections_in_order() {
-        let got = render(json!({
-            "Changes": true, "Objects": ["node host1: availability active -> drain"],
-            "Steps": [
-                {"AtMs": 0, "Action": "move", "Service": "web", "Slot": 1, "Task": "t1", "FromNode": "host1", "ToNode": "host2", "Why": "the node is drained"},
-                {"AtMs": 1500, "Action": "stop", "Service": "agent", "Slot": 0, "Task": "t2", "FromNode": "host1", "ToNode": "", "Why": "the node is\ndrained"},
-                {"AtMs": 65000, "Action": "update-status", "Service": "web", "Slot": 0, "Task": "", "FromNode": "", "ToNode": "", "Why": "update completed"},
-            ],
-            "Services": [
-                {"Service": "web", "WantedBefore": 3, "WantedAfter": 3, "LeastRunning": 2, "DipMs": 2500},
-                {"Service": "agent", "WantedBefore": 2, "WantedAfter": 1, "LeastRunning": 1, "DipMs": 0},
-            ],
-            "Unplaced": [{"Service": "db", "Slot": 1, "Reason": "no suitable node"}],
-            "Landing": [{"Node": "n1", "Hostname": "host1", "Tasks": {}}, {"Node": "n2", "Hostname": "host2", "Tasks": {"agent": 1, "web": 3}}],
-            "Ends": "waiting", "Notes": ["health checks are taken to pass"],
-        }));
-        let want = "\
-node host1: availability active -> drain
-
-AT        ACTION          TASK      NODE             WHY
-now       move            web.1     host1 -> host2   the node is drained
-+1.5s     stop            agent     host1            the node is drained
-+1m5s     update-status   web       -                update completed
-
-SERVICE   TASKS WANTED   LEAST RUNNING   TOO FEW
-web       3              2               for 2.5s
-agent     2 -> 1         1               none
-
-NO PLACE FOR   WHY
-db.1           no suitable node
-
-NODE      TASKS IN THE END
-host1     -
-host2     1 agent, 3 web
-
-Some tasks would still be waiting for a suitable node. \
-This is a plan; nothing was changed.
-
-Note: health checks are taken to pass
-";
-        assert_eq!(got, want);
-    }
-
-    #[test]
-    fn plans_of_several_changes_are_merged() {
-        let dry_run = |service: &str, dip_ms: u64, note: &str| -> DryRunReport {
-            serde_json::from_value(json!({
-                "Changes": dip_ms > 0, "Steps": [{"AtMs": 9, "Action": "create", "Service": service, "Slot": 1}],
-                "Services": [{"Service": service, "DipMs": dip_ms}], "Ends": "settled", "Notes": ["all", note],
-            }))
-            .unwrap()
-        };
-        let mut merged = DryRunReport { objects: vec!["network front: new".into()], ..DryRunReport::default() };
-        for other in [dry_run("web", 0, "a"), dry_run("web", 5, "b"), dry_run("db", 0, "b")] {
-            merge(&mut merged, other);
-        }
-        let services: Vec<(&str, u64)> = merged.services.iter().map(|s| (s.service.as_str(), s.dip_ms)).collect();
-        assert_eq!((services, merged.steps.len(), merged.changes), (vec![("web", 5), ("db", 0)], 2, true));
-        assert_eq!(merged.notes, ["all", "a", "b"]);
-        assert_eq!(merged.ends, "settled");
-    }
-
-    #[test]
-    fn empty_plan_reports_no_changes() {
-        assert_eq!(render(json!({"Changes": false, "Ends": "settled"})), "Nothing would change.\n");
-        assert!(
-            render(json!({"Changes": true, "Ends": "failed to settle within 10m"}))
-                .contains("stopped at its limit of 10m of simulated time,")
-        );
-    }
 }

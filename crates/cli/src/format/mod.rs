@@ -2,10 +2,10 @@
 
 pub(crate) mod duration;
 pub(crate) mod json;
-pub(crate) mod size;
-pub(crate) mod table;
 pub(crate) mod template;
 pub(crate) mod view;
+
+pub(crate) use text::{size, table};
 
 /// The width of a progress bar between its brackets.
 const BAR_WIDTH: u64 = 50;

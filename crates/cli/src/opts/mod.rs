@@ -9,6 +9,7 @@ mod resource;
 mod timestamp;
 mod words;
 
+pub(crate) use docker_api::client::filters_query;
 pub(crate) use external_ca::{ExternalCaFlag, external_ca, external_cas};
 pub(crate) use file_reference::{config, matches_reference, secret};
 pub(crate) use mount::{mount, mount_target};
@@ -18,8 +19,7 @@ pub(crate) use resource::{credential_spec, device, generic_resource, generic_res
 pub(crate) use timestamp::timestamp;
 pub(crate) use words::words;
 
-use crate::format::size;
-use docker_api::{GoDuration, PlacementPreference, SpreadOver, Ulimit};
+use docker_api::{GoDuration, InvalidSize, PlacementPreference, SpreadOver, Ulimit, ram_in_bytes};
 use routes::NativeRoute;
 use std::collections::BTreeMap;
 
@@ -145,7 +145,8 @@ pub(crate) fn cpus(text: &str) -> Result<i64, String> {
 
 /// Parses a size in bytes.
 pub(crate) fn bytes(text: &str) -> Result<i64, String> {
-    size::parse(text).map_err(|e| e.to_string())
+    let bytes = ram_in_bytes(text).map_err(|e| e.to_string())?;
+    i64::try_from(bytes).map_err(|_| InvalidSize(text.to_owned()).to_string())
 }
 
 /// Parses a label, `key` or `key=value`. The key must not be empty.
@@ -301,16 +302,6 @@ pub(crate) fn availability(text: &str) -> Result<String, String> {
 pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("bad format of filter (expected name=value)")?;
     Ok((name.trim().to_ascii_lowercase(), value.trim().to_owned()))
-}
-
-/// Encodes filters as a query parameter. The result is empty if there are none.
-pub(crate) fn filters_query(filters: &[(String, String)]) -> Vec<(&'static str, String)> {
-    let mut wire: BTreeMap<&str, BTreeMap<&str, bool>> = BTreeMap::new();
-    for (name, value) in filters {
-        wire.entry(name).or_default().insert(value, true);
-    }
-    let wire = serde_json::json!(wire).to_string();
-    if filters.is_empty() { Vec::new() } else { vec![("filters", wire)] }
 }
 
 /// Collects pairs into a map. The last value of a key wins.

@@ -295,6 +295,7 @@ impl Node {
             engine_api: context.engine_api.clone(),
             version: ServerVersion { version: env!("CARGO_PKG_VERSION").into(), ..ServerVersion::default() },
             counts: self.api_counts().clone(),
+            deployments: self.inner.deployments.clone(),
             tasks: tasks.clone(),
         })
     }

@@ -288,8 +288,7 @@ async fn apply(
         add_to_context(&client, name, destination).await?;
         ctx.line(format!("Saved the swarm as context {name}."))?;
     }
-    let (clock, disk) = (ctx.clock.clone(), ctx.disk.clone());
-    let ctx = &Context { client, clock, disk, captured: None, registry_timeouts: parking_lot::Mutex::default() };
+    let ctx = &Context { client, ..ctx.clone() };
     let mut names = Vec::new();
     if let Host::Ssh(current) = ctx.client.host() {
         for name in Store::of_user().saved_names().await {

@@ -16,9 +16,8 @@ pub(crate) mod logs;
 mod pretty;
 pub(crate) mod progress;
 mod promote;
-pub(crate) mod references;
+mod references;
 mod removal;
-pub(crate) mod resolve;
 mod spec;
 mod spec_fields;
 #[cfg(test)]
@@ -32,7 +31,8 @@ use crate::commands::{inspect, why};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::{Args, Subcommand};
-use docker_api::{Service, ServiceCreateResponse, ServiceSpec, ServiceUpdateResponse};
+use deploy::ServiceUpdate;
+use docker_api::{Service, ServiceCreateResponse, ServiceSpec};
 use std::collections::BTreeMap;
 
 /// Subcommands of `service`.
@@ -171,40 +171,26 @@ async fn registry_auth(
     }
 }
 
-/// A service update that is ready to be sent or planned.
-pub(crate) struct ServiceUpdate<'a> {
-    pub(crate) service: &'a Service,
-    pub(crate) spec: &'a ServiceSpec,
-    /// Query parameters in addition to the version.
-    pub(crate) extra_query: &'a [(&'a str, &'a str)],
-    pub(crate) auth: &'a [(&'a str, String)],
+/// Pins the image unless `--no-resolve-image` is set, and returns a warning if that fails. `existing` is the service's
+/// current spec.
+async fn pin(
+    ctx: &Context,
+    flags: &flags::Flags,
+    auth: &[(&str, String)],
+    spec: &mut ServiceSpec,
+    existing: Option<&ServiceSpec>,
+) -> Option<String> {
+    if flags.switch("no-resolve-image") {
+        return None;
+    }
+    let unpinned = deploy::resolve::pin_image(&ctx.for_deploy(), auth, spec).await.err()?;
+    let kept = existing.and_then(|existing| unpinned.keep_digest(auth, spec, existing));
+    Some(kept.unwrap_or_else(|| unpinned.to_string()))
 }
 
-impl ServiceUpdate<'_> {
-    pub(crate) fn path(&self) -> String {
-        format!("/services/{}/update", self.service.id)
-    }
-
-    pub(crate) fn query(&self) -> Vec<(&str, String)> {
-        let extra_query = self.extra_query.iter().map(|(k, v)| (*k, (*v).to_owned()));
-        [("version", self.service.version.index.to_string())].into_iter().chain(extra_query).collect()
-    }
-
-    /// Sends the update and prints the daemon's warnings.
-    pub(crate) async fn send(&self, ctx: &Context) -> Result<(), CliError> {
-        let path = self.path();
-        let bytes = ctx.client.post_with(&path, &self.query(), self.spec, self.auth).await?;
-        if !bytes.is_empty() {
-            let response: ServiceUpdateResponse = decode(&path, &bytes)?;
-            response.warnings.unwrap_or_default().iter().for_each(|w| ctx.note(w));
-        }
-        Ok(())
-    }
-
-    /// Prints the plan for the update.
-    async fn plan(&self, ctx: &Context) -> Result<(), CliError> {
-        plan::post(ctx, &self.path(), &self.query(), self.spec, self.auth).await
-    }
+/// Prints the plan for an update.
+async fn plan_update(ctx: &Context, update: &ServiceUpdate<'_>) -> Result<(), CliError> {
+    plan::show(ctx, &update.plan(&ctx.for_deploy()).await?)
 }
 
 /// Fails if `spec` newly binds a published port to a host IP and the daemon is not Swarmlite. The host IP is stored in
@@ -225,7 +211,7 @@ async fn create(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
     check_host_ips(ctx, &spec, None).await?;
     references::resolve(ctx, flags, &mut removal::Removals::default(), &mut spec).await?;
     let auth = registry_auth(ctx, flags, &spec).await?;
-    let warning = resolve::pin(ctx, flags, &auth, &mut spec, None).await;
+    let warning = pin(ctx, flags, &auth, &mut spec, None).await;
     if flags.switch("plan") {
         warning.iter().for_each(|w| ctx.note(w));
         return plan::post(ctx, "/services/create", &[], &spec, &auth).await;
@@ -258,15 +244,15 @@ async fn run_update(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError>
         query.retain(|(name, _)| *name != "registryAuthFrom");
     }
     let warning = match flags.given("image") {
-        true => resolve::pin(ctx, flags, &auth, &mut spec, Some(&service.spec)).await,
+        true => pin(ctx, flags, &auth, &mut spec, Some(&service.spec)).await,
         false => None,
     };
     let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &query, auth: &auth };
     if flags.switch("plan") {
         warning.iter().for_each(|w| ctx.note(w));
-        return update.plan(ctx).await;
+        return plan_update(ctx, &update).await;
     }
-    update.send(ctx).await?;
+    update.send(&ctx.for_deploy()).await?;
     warning.iter().for_each(|w| ctx.note(w));
     ctx.line(&name)?;
     let quiet = flags.switch("quiet");
@@ -282,9 +268,9 @@ async fn rollback(ctx: &Context, args: &RolloutArgs) -> Result<(), CliError> {
     let update =
         ServiceUpdate { service: &service, spec: &service.spec, extra_query: &[("rollback", "previous")], auth: &[] };
     if args.plan.plan {
-        return update.plan(ctx).await;
+        return plan_update(ctx, &update).await;
     }
-    update.send(ctx).await?;
+    update.send(&ctx.for_deploy()).await?;
     ctx.line(&args.service)?;
     if args.detach { Ok(()) } else { progress::wait(ctx, &service.id, args.quiet).await }
 }
@@ -330,9 +316,9 @@ async fn scale_one(ctx: &Context, name: &str, replicas: &str, plan: PlanFlag) ->
     spec::set_replicas(&mut spec, number)?;
     let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };
     if plan.plan {
-        update.plan(ctx).await?;
+        plan_update(ctx, &update).await?;
     } else {
-        update.send(ctx).await?;
+        update.send(&ctx.for_deploy()).await?;
         ctx.line(format!("{name} scaled to {number}"))?;
     }
     Ok((name.to_owned(), service.id))

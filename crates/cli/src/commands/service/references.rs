@@ -4,14 +4,12 @@
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
 use super::spec_fields::container;
-use crate::client::escape;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
-use docker_api::{
-    ConfigReference, CredentialSpec, FileTarget, Network, NetworkAttachmentConfig, SecretOrConfig, ServiceSpec,
-};
-use std::collections::{BTreeMap, BTreeSet};
+use deploy::references::{network_id, resolve_secret_and_config_ids};
+use docker_api::{ConfigReference, CredentialSpec, Network, NetworkAttachmentConfig, ServiceSpec};
+use std::collections::BTreeMap;
 
 /// Applies `--secret`. Removals come first, so that one command can replace a reference with `--secret-rm` and
 /// `--secret-add`.
@@ -61,6 +59,7 @@ pub(crate) async fn resolve(
     removals: &mut Removals,
     spec: &mut ServiceSpec,
 ) -> Result<(), CliError> {
+    let ctx = &ctx.for_deploy();
     let added = flags.many::<NetworkAttachmentConfig>("network").into_iter().map(|n| n.target);
     let removed = flags.many::<String>("network-rm").into_iter().map(|named| named_network(&named));
     let mut ids = BTreeMap::new();
@@ -69,43 +68,7 @@ pub(crate) async fn resolve(
         ids.insert(name, id);
     }
     networks(flags, removals, &mut spec.task_template.networks, &ids)?;
-    resolve_secret_and_config_ids(ctx, spec).await
-}
-
-/// Resolves all names in a spec from a Compose file to IDs.
-pub(crate) async fn resolve_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    for network in &mut spec.task_template.networks {
-        network.target = network_id(ctx, &network.target).await;
-    }
-    resolve_secret_and_config_ids(ctx, spec).await
-}
-
-/// Resolves the names of secrets and configs to IDs.
-async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    let Some(c) = &mut spec.task_template.container_spec else { return Ok(()) };
-    let secrets = c.secrets.iter_mut().map(|r| (r.secret_name.as_str(), r.file.as_ref(), &mut r.secret_id));
-    find_ids(ctx, "secret", secrets.collect()).await?;
-    let configs = c.configs.iter_mut().map(|r| (r.config_name.as_str(), r.file.as_ref(), &mut r.config_id));
-    find_ids(ctx, "config", configs.collect()).await?;
-    let credentials = c.privileges.as_mut().and_then(|p| p.credential_spec.as_mut());
-    let config = c.configs.iter().find(|r| r.runtime.is_some());
-    if let (Some(spec), Some(config)) = (credentials.filter(|s| !s.config.is_empty()), config) {
-        spec.config.clone_from(&config.config_id);
-    }
-    Ok(())
-}
-
-/// Returns a network's ID. If the lookup fails, returns the name instead. The daemon then reports an unknown network
-/// when it receives the spec.
-async fn network_id(ctx: &Context, name: &str) -> String {
-    #[derive(serde::Deserialize)]
-    struct Found {
-        #[serde(rename = "Id", default)]
-        id: String,
-    }
-    let path = format!("/networks/{}", escape(name));
-    let found = ctx.client.get::<Found>(&path, &[("scope", "swarm".to_owned())]).await;
-    found.map(|f| f.id).ok().filter(|id| !id.is_empty()).unwrap_or_else(|| name.to_owned())
+    Ok(resolve_secret_and_config_ids(ctx, spec).await?)
 }
 
 /// Returns network names by ID, for display. The map is empty if the request fails.
@@ -144,28 +107,4 @@ pub(super) fn networks(
 /// Parses the network name from `--network-rm`, which accepts a name or the syntax of `--network-add`.
 fn named_network(text: &str) -> String {
     opts::network(text).map_or_else(|_| text.to_owned(), |network| network.target)
-}
-
-/// A reference to a secret or config: its name, its target file and its ID field.
-type Reference<'a> = (&'a str, Option<&'a FileTarget>, &'a mut String);
-
-/// Fills in the missing IDs with a single request.
-async fn find_ids(ctx: &Context, kind: &str, mut references: Vec<Reference<'_>>) -> Result<(), CliError> {
-    references.retain(|(_, _, id)| id.is_empty());
-    let mut targets = BTreeSet::new();
-    if let Some((name, ..)) = references.iter().find(|(_, file, _)| file.is_some_and(|f| !targets.insert(&f.name))) {
-        return Err(CliError::text(format!("duplicate {kind} target for {name} not allowed")));
-    }
-    if references.is_empty() {
-        return Ok(());
-    }
-    let names: Vec<(String, String)> =
-        references.iter().map(|(name, ..)| ("name".to_owned(), (*name).to_owned())).collect();
-    let found: Vec<SecretOrConfig> = ctx.client.get(&format!("/{kind}s"), &opts::filters_query(&names)).await?;
-    let ids: BTreeMap<String, String> = found.into_iter().map(|s| (s.spec.name, s.id)).collect();
-    for (name, _, id) in references {
-        let known = ids.get(name).ok_or_else(|| CliError::text(format!("{kind} not found: {name}")))?;
-        id.clone_from(known);
-    }
-    Ok(())
 }

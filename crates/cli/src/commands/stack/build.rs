@@ -3,10 +3,11 @@
 use crate::commands::image::docker::{self, ImageBuilder};
 use crate::commands::image::export::{ExportedImage, checked_name, export};
 use crate::commands::image::platform::NodePlatforms;
-use crate::commands::service::resolve::{self, familiar_name};
 use crate::context::Context;
 use crate::error::CliError;
+use deploy::resolve;
 use docker_api::Service;
+use images::familiar_name;
 use serde_json::Value;
 use stack::{ImageBuild, Stack};
 use std::path::Path;

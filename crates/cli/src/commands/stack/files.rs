@@ -1,10 +1,10 @@
 //! Loads Compose files from disk, and implements `stack config`. The loader in the `stack` crate does the parsing.
 
-use super::validate;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
 use clap::Args;
-use stack::{BuildMode, Diagnostic, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
+use deploy::{DeployError, print_notes};
+use stack::{BuildMode, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
@@ -43,14 +43,14 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     let errors = match stack::convert_with("stack", &loaded, &directory, &files, BuildMode::IfNoImage) {
         Ok((stack, notes)) => {
             print_notes(ctx, &notes);
-            validate::validate_offline(ctx, &stack)
+            deploy::validate_offline(&stack, ctx.now())
         }
         Err(errors) => errors,
     };
     if errors.is_empty() {
         return Ok(());
     }
-    ctx.note(format_args!("this Compose configuration cannot be deployed:\n{}", to_cli_error(errors)));
+    ctx.note(format_args!("this Compose configuration cannot be deployed:\n{}", DeployError::from(errors)));
     Err(CliError::Silent(1))
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags, builds: B
     let files = DiskFiles::default();
     let loaded = load(ctx, flags, Some(name), &files).await?;
     let (stack, notes) =
-        stack::convert_with(name, &loaded, &directory(&loaded)?, &files, builds).map_err(to_cli_error)?;
+        stack::convert_with(name, &loaded, &directory(&loaded)?, &files, builds).map_err(DeployError::from)?;
     print_notes(ctx, &notes);
     Ok(stack)
 }
@@ -73,17 +73,9 @@ async fn load(
 ) -> Result<LoadedProject, CliError> {
     let sources = sources(ctx, flags).await?;
     let options = LoadOptions { profiles: &flags.profile, stack_name };
-    let loaded = stack::load_with(&sources, options, files).map_err(to_cli_error)?;
+    let loaded = stack::load_with(&sources, options, files).map_err(DeployError::from)?;
     print_notes(ctx, &loaded.notes);
     Ok(loaded)
-}
-
-pub(super) fn to_cli_error(errors: Vec<Diagnostic>) -> CliError {
-    CliError::text(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
-}
-
-pub(super) fn print_notes(ctx: &Context, notes: &[Diagnostic]) {
-    notes.iter().for_each(|note| ctx.note(format_args!("Note: {note}")));
 }
 
 async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliError> {

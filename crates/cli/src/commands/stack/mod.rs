@@ -1,29 +1,20 @@
 //! The `swarmlite stack` command.
 
 mod build;
-mod compare;
 mod deploy;
-mod drift;
 mod files;
-mod host_ip;
-#[cfg(feature = "daemon")]
-pub(crate) mod inline;
 mod list;
-mod ports;
-mod record;
 mod remove;
 mod route_check;
-mod validate;
-mod volume_order;
 
-use crate::client::{ClientError, escape};
+use crate::client::ClientError;
 use crate::commands::LsArgs;
 use crate::commands::tasks::{self, PsFlags};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
+use ::deploy::stack_name;
 use clap::{Args, Subcommand};
-use docker_api::{Network, SecretOrConfig};
 use serde::de::DeserializeOwned;
 
 /// Subcommands of `stack`.
@@ -44,7 +35,7 @@ pub(crate) enum StackCommand {
     #[command(visible_aliases = ["remove", "down"])]
     Rm(remove::RmArgs),
     /// Roll back a stack to its previous deployment
-    Rollback(deploy::rollback::RollbackArgs),
+    Rollback(deploy::RollbackArgs),
     /// List the services in the stack
     Services(ServicesArgs),
 }
@@ -83,7 +74,7 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
             tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await
         }
         StackCommand::Rm(args) => remove::run(ctx, &args).await,
-        StackCommand::Rollback(args) => deploy::rollback::run(ctx, &args).await,
+        StackCommand::Rollback(args) => deploy::rollback(ctx, &args).await,
         StackCommand::Services(args) => {
             let filter = with_stack(&args.stack, &args.flags.filter);
             if is_empty(ctx, "/services", &filter).await? {
@@ -94,17 +85,6 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
             crate::commands::service::ls(ctx, LsArgs { filter, ..args.flags }).await
         }
     }
-}
-
-/// Validates a stack name, which becomes the prefix of its service names.
-fn stack_name(text: &str) -> Result<String, String> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
-    if text.is_empty() || !text.chars().all(is_allowed) || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        return Err(format!(
-            "invalid stack name: \"{text}\": use only letters, digits, '_' and '-', starting with a letter or digit"
-        ));
-    }
-    Ok(text.to_owned())
 }
 
 /// Adds the stack's label filter to the user's filters.
@@ -121,28 +101,4 @@ async fn list_in_stack<T: DeserializeOwned>(ctx: &Context, path: &str, stack: &s
 async fn is_empty(ctx: &Context, path: &str, filters: &[(String, String)]) -> Result<bool, ClientError> {
     let found: Vec<serde_json::Value> = ctx.client.get(path, &opts::filters_query(filters)).await?;
     Ok(found.is_empty())
-}
-
-/// Finds a network by exact name.
-async fn find_network(ctx: &Context, name: &str) -> Result<Option<Network>, CliError> {
-    find(ctx, "networks", name, |network: &Network| &network.name).await
-}
-
-/// Finds a `secret` or `config` by exact name.
-async fn find_secret_or_config(ctx: &Context, kind: &str, name: &str) -> Result<Option<SecretOrConfig>, CliError> {
-    find(ctx, &format!("{kind}s"), name, |object: &SecretOrConfig| &object.spec.name).await
-}
-
-async fn find<T: DeserializeOwned>(
-    ctx: &Context,
-    kind: &str,
-    name: &str,
-    name_of: impl Fn(&T) -> &String,
-) -> Result<Option<T>, CliError> {
-    match ctx.client.get(&format!("/{kind}/{}", escape(name)), &[]).await {
-        // Compare the name, because the daemon may have matched `name` as the ID prefix of another object.
-        Ok(found) => Ok(Some(found).filter(|found| name_of(found) == name)),
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }

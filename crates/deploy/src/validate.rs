@@ -1,17 +1,33 @@
 //! Checks a whole deployment with the API's own rules before anything is changed.
 
-use crate::client::{ClientError, decode, without_rpc_prefix};
+use crate::client::decode;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::DeployError;
 use convert::validate::{fits_in_request, offline};
+use docker_api::client::without_rpc_prefix;
 use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
 use stack::{Diagnostic, Stack};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 const PATH: &str = "/swarmlite/validate";
 
+/// Validates a stack name, which becomes the prefix of its service names.
+///
+/// # Errors
+/// Fails if the name is empty, or has a character that is not allowed.
+pub fn stack_name(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+    if text.is_empty() || !text.chars().all(is_allowed) || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        return Err(format!(
+            "invalid stack name: \"{text}\": use only letters, digits, '_' and '-', starting with a letter or digit"
+        ));
+    }
+    Ok(text.to_owned())
+}
+
 /// Runs the offline checks, which do not depend on the state of a swarm, and returns their errors.
-pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> {
+pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
     let changes = ValidateRequest {
         networks: stack.networks.clone(),
         secrets: stack.secrets.clone(),
@@ -20,7 +36,7 @@ pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> 
         services: stack.services.iter().map(|service| service.spec.clone()).collect(),
         skip_canaries: false,
     };
-    offline(changes, ctx.now()).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
+    offline(changes, unix_now).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
 }
 
 /// Fails if the swarm would reject one of `changes`. `exists` returns whether an object of a given kind and name
@@ -34,7 +50,7 @@ pub(super) async fn against_swarm(
     stack: &Stack,
     changes: ValidateRequest,
     exists: impl Fn(&str, &str) -> bool,
-) -> Result<(), CliError> {
+) -> Result<(), DeployError> {
     // Skip validation when deploying to a Docker daemon. Docker accepts some settings that Swarmlite's checks reject,
     // such as other network drivers.
     if changes == ValidateRequest::default() || !ctx.client.is_swarmlite().await? {
@@ -43,7 +59,7 @@ pub(super) async fn against_swarm(
     // Prefer the daemon's validation to the offline checks: the daemon may be newer than this client and accept more.
     let fits = fits_in_request(&changes);
     let daemon_errors = if fits { validate_on_daemon(ctx, &changes).await? } else { None };
-    let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.now()));
+    let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.clock.unix_now()));
     if !fits && errors.is_empty() {
         let changes = without_data(changes, &exists);
         if fits_in_request(&changes) {
@@ -59,18 +75,18 @@ pub(super) async fn against_swarm(
         let action = if exists(&error.kind, &error.name) { "failed to update" } else { "failed to create" };
         format!("{}\n", to_diagnostic(stack, action, error))
     };
-    Err(CliError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
+    Err(DeployError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
 }
 
 /// Returns the daemon's validation errors, or `None` if the daemon is too old to have the endpoint.
 pub(super) async fn validate_on_daemon(
     ctx: &Context,
     changes: &ValidateRequest,
-) -> Result<Option<Vec<ValidationError>>, CliError> {
+) -> Result<Option<Vec<ValidationError>>, DeployError> {
     match ctx.client.post(PATH, &[], changes).await {
         Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
-        Err(error) => Err(error.into()),
+        Err(DeployError::Daemon { status: 404, .. }) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

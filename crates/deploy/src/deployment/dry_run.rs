@@ -1,16 +1,17 @@
 //! `stack deploy --plan`, which merges the dry runs of a deployment's steps into one plan.
 
 use super::{DeploySteps, Deployment, ResolvedService, is_equivalent, names, new_objects, ports, remove_references};
-use crate::commands::plan;
-use crate::commands::service::{self, references};
-use crate::error::CliError;
+use crate::error::DeployError;
+use crate::report::merge;
+use crate::update::ServiceUpdate;
+use crate::{plan, references};
 use docker_api::DryRunReport;
 use stack::{DEPENDS_ON_LABEL, Stack};
 use std::collections::BTreeSet;
 
 impl Deployment<'_> {
-    /// Prints the plan for a deployment.
-    pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<(), CliError> {
+    /// Returns the plan for a deployment.
+    pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<DryRunReport, DeployError> {
         let mut merged = DryRunReport::default();
         let new = new_objects(&steps.new_networks, &steps.files);
         merged.objects.extend(steps.new_networks.iter().map(|network| format!("network {}: new", network.name)));
@@ -20,7 +21,7 @@ impl Deployment<'_> {
                 continue;
             };
             let (path, version) = (format!("/{kind}s/{}/update", existing.id), existing.version.index.to_string());
-            plan::merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
+            merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
         }
         let mut changed = BTreeSet::new();
         // A service may take over another service's published port, but only if this deployment updates or removes that
@@ -58,18 +59,18 @@ impl Deployment<'_> {
                 None => plan::request(self.ctx, "/services/create", &[], &spec, &auth).await?,
                 Some(existing) => {
                     let query = self.query(existing, &spec, &auth);
-                    let update =
-                        service::ServiceUpdate { service: existing, spec: &spec, extra_query: &query, auth: &auth };
-                    plan::request(self.ctx, &update.path(), &update.query(), &spec, &auth).await?
+                    ServiceUpdate { service: existing, spec: &spec, extra_query: &query, auth: &auth }
+                        .plan(self.ctx)
+                        .await?
                 }
             };
             changed.insert(service.spec.name.clone());
-            plan::merge(&mut merged, dry_run);
+            merge(&mut merged, dry_run);
         }
         for service in self.services_to_remove() {
-            plan::merge(&mut merged, plan::request_delete(self.ctx, &format!("/services/{}", service.id), &[]).await?);
+            merge(&mut merged, plan::request_delete(self.ctx, &format!("/services/{}", service.id), &[]).await?);
         }
         merged.changes |= !merged.objects.is_empty();
-        plan::show(self.ctx, &merged)
+        Ok(merged)
     }
 }

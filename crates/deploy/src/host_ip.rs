@@ -3,7 +3,7 @@
 
 use super::validate::validate_on_daemon;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::DeployError;
 use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, ValidateRequest};
 use stack::Stack;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub(super) async fn adapt(
     ctx: &Context,
     stack: &mut Stack,
     existing: &BTreeMap<String, Service>,
-) -> Result<(), CliError> {
+) -> Result<(), DeployError> {
     let is_bound = |spec: &ServiceSpec| spec.labels.contains_key(HOST_IP_LABEL);
     let bound = stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| is_bound(spec));
     let mut bound: Vec<&mut ServiceSpec> = bound.collect();
@@ -57,7 +57,7 @@ pub(super) async fn adapt(
                  deploy again"
             )),
             Some(ports) if errors.is_none() => {
-                return Err(CliError::text(format!(
+                return Err(DeployError::text(format!(
                     "service {name}: cannot bind {ports}: the manager runs an older release that does not support \
                      host IPs; upgrade all nodes, or remove the host IP to publish the port on all \
                      addresses\nNothing was changed."

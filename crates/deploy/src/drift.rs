@@ -3,10 +3,10 @@
 
 use super::compare::is_equivalent;
 use super::record::{DeployedSpecs, DeploymentRecord};
-use crate::commands::service::resolve::familiar_name;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::DeployError;
 use docker_api::{GoTime, Network, Service, ServiceSpec};
+use model::familiar_name;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The services of a stack as they are now, in the form of the record.
@@ -17,7 +17,7 @@ pub(super) struct LiveStack {
 }
 
 impl LiveStack {
-    pub(super) async fn read(ctx: &Context, services: &BTreeMap<String, Service>) -> Result<LiveStack, CliError> {
+    pub(super) async fn read(ctx: &Context, services: &BTreeMap<String, Service>) -> Result<LiveStack, DeployError> {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
             let networks: Vec<Network> = ctx.client.get("/networks", &[]).await?;
@@ -108,7 +108,7 @@ impl LiveStack {
         stack: &str,
         record: &DeploymentRecord,
         is_forced: bool,
-    ) -> Result<(), CliError> {
+    ) -> Result<(), DeployError> {
         let (now, before) = (record.now.by_name(), record.before.as_ref().unwrap_or(&record.now).by_name());
         let mut changed = self.changed(record);
         for (name, (_, created_at)) in &self.specs {
@@ -116,7 +116,7 @@ impl LiveStack {
             changed.extend((!is_recorded && *created_at > record.written_at).then_some(name.as_str()));
         }
         if !changed.is_empty() && !is_forced {
-            return Err(CliError::text(format!(
+            return Err(DeployError::text(format!(
                 "cannot roll back stack {stack}: these services were changed after the last `swarmlite stack deploy`, \
                  for example by `docker stack deploy`, Portainer or `service update`: {}\nTo undo only that change, \
                  run `swarmlite service rollback SERVICE` or deploy the earlier Compose file. To also undo the last \

@@ -1,11 +1,10 @@
 //! Pins an image to its digest, so that all nodes run the same image even if its tag is moved.
 
-use super::flags::Flags;
-use crate::client::ClientError;
 use crate::context::Context;
+use crate::error::DeployError;
 use docker_api::{Platform, PushedImage, ServiceSpec};
-pub(crate) use images::familiar_name;
 use logins::{is_login, registry_of};
+use model::familiar_name;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -44,49 +43,31 @@ struct ImagePlatform {
     "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} \
      independently,\npossibly leading to different nodes running different\nversions of the image.\n"
 )]
-pub(crate) struct UnpinnedImage {
+pub struct UnpinnedImage {
     image: String,
     /// Whether the registry rejected the request because credentials were missing or wrong.
     pub(crate) is_unauthorized: bool,
 }
 
-/// Pins the image unless `--no-resolve-image` is set, and returns a warning if that fails. `existing` is the service's
-/// current spec.
-pub(super) async fn pin(
-    ctx: &Context,
-    flags: &Flags,
-    auth: &[(&str, String)],
-    spec: &mut ServiceSpec,
-    existing: Option<&ServiceSpec>,
-) -> Option<String> {
-    if flags.switch("no-resolve-image") {
-        return None;
-    }
-    let unpinned = pin_image(ctx, auth, spec).await.err()?;
-    let kept = existing.and_then(|existing| unpinned.keep_digest(auth, spec, existing));
-    Some(kept.unwrap_or_else(|| unpinned.to_string()))
-}
-
 /// Writes the image's digest and platforms into the spec.
-pub(crate) async fn pin_image(
-    ctx: &Context,
-    auth: &[(&str, String)],
-    spec: &mut ServiceSpec,
-) -> Result<(), UnpinnedImage> {
+///
+/// # Errors
+/// Fails if the registry does not provide a digest.
+pub async fn pin_image(ctx: &Context, auth: &[(&str, String)], spec: &mut ServiceSpec) -> Result<(), UnpinnedImage> {
     let task = &mut spec.task_template;
     let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
         return Ok(());
     };
     let registry = registry_of(&container.image);
-    let timeouts = ctx.registry_timeouts.lock().get(&registry).copied().unwrap_or(0);
+    let timeouts = ctx.registry_timeouts.borrow().get(&registry).copied().unwrap_or(0);
     let is_unreachable = timeouts >= MAX_TIMEOUTS;
     if is_unreachable && !is_pushed(ctx, &container.image).await {
         return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: false });
     }
     let path = format!("/distribution/{}/json", container.image);
     let found = ctx.client.get_with_timeout::<Distribution>(&path, auth, REGISTRY_TIMEOUT).await;
-    let timed_out = matches!(found, Err(ClientError::Timeout { .. }));
-    ctx.registry_timeouts.lock().insert(registry, if timed_out || is_unreachable { timeouts + 1 } else { 0 });
+    let timed_out = matches!(found, Err(DeployError::Timeout(_)));
+    ctx.registry_timeouts.borrow_mut().insert(registry, if timed_out || is_unreachable { timeouts + 1 } else { 0 });
     match found {
         Ok(found) if found.descriptor.digest.contains(':') => {
             container.image = format!("{}@{}", container.image, found.descriptor.digest);
@@ -123,16 +104,16 @@ pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
 
 /// Returns whether the registry rejected the credentials. moby reports some authentication failures with status 500, so
 /// the message is also searched for known phrases.
-fn is_auth_error(error: &ClientError) -> bool {
+fn is_auth_error(error: &DeployError) -> bool {
     const PHRASES: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
-    let ClientError::Daemon { status, message } = error else { return false };
+    let DeployError::Daemon { status, message } = error else { return false };
     let is_rejection = |part: &str| PHRASES.iter().any(|word| part.trim().starts_with(*word));
     matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
 
 /// Converts an image platform to a placement platform. The architecture `arm` is cleared, so that any architecture
 /// matches. Comparing `arm` with a node's architecture would require the variant (such as `v7`).
-pub(crate) fn platform(os: String, architecture: String) -> Platform {
+pub fn platform(os: String, architecture: String) -> Platform {
     let architecture = if architecture.eq_ignore_ascii_case("arm") { String::new() } else { architecture };
     Platform { architecture, os }
 }
@@ -143,7 +124,7 @@ impl UnpinnedImage {
     /// Falls back to the digest that the service already has for the same tag, and returns a warning. Returns `None`
     /// and leaves the image unpinned in two cases: the service has no such digest, or the registry requires credentials
     /// and this command sent none.
-    pub(crate) fn keep_digest(
+    pub fn keep_digest(
         &self,
         auth: &[(&str, String)],
         spec: &mut ServiceSpec,
@@ -189,7 +170,7 @@ mod tests {
             (404, "manifest unknown: manifest unknown", false),
             (503, "cannot reach the container engine", false),
         ] {
-            let error = ClientError::Daemon { status, message: message.into() };
+            let error = DeployError::Daemon { status, message: message.into() };
             assert_eq!(is_auth_error(&error), expected, "{message}");
         }
     }

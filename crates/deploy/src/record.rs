@@ -2,9 +2,9 @@
 //! that it is available from any host and is removed with the stack. The managers also read the record's `Image` fields
 //! to protect those images from cleanup (see `control::needed_images`).
 
-use super::find_secret_or_config;
+use super::lookup::find_secret_or_config;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::DeployError;
 use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 use stack::{STACK_LABEL, Stack, StackService};
@@ -50,14 +50,14 @@ impl DeploymentRecord {
 
     /// Reads a stack's record. Returns `None` if there is no record, for example because the stack was deployed with
     /// the `docker` CLI.
-    pub(super) async fn read(ctx: &Context, stack: &str) -> Result<Option<DeploymentRecord>, CliError> {
+    pub(super) async fn read(ctx: &Context, stack: &str) -> Result<Option<DeploymentRecord>, DeployError> {
         let Some(config) = find_secret_or_config(ctx, "config", &DeploymentRecord::name(stack)).await? else {
             return Ok(None);
         };
         let read = serde_json::from_slice(&config.spec.data.0);
         read.map(|record| Some(DeploymentRecord { written_at: config.updated_at, ..record })).map_err(|error| {
             let name = DeploymentRecord::name(stack);
-            CliError::text(format!(
+            DeployError::text(format!(
                 "cannot read the rollback history of stack {stack} from config {name}: {error}; \
                  discard the history with `swarmlite config rm {name}`, and deploy again"
             ))
@@ -75,7 +75,7 @@ impl DeploymentRecord {
         stack: &str,
         now: DeployedSpecs,
         before: Option<DeployedSpecs>,
-    ) -> Result<(), CliError> {
+    ) -> Result<(), DeployError> {
         let name = DeploymentRecord::name(stack);
         let warn = |why: &str| {
             ctx.note(format_args!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));

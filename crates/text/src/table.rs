@@ -2,14 +2,14 @@
 //! spaces apart, and the last cell of a line is not padded.
 
 /// Docker's minimum column width.
-pub(crate) const MIN_WIDTH: usize = 10;
+pub const MIN_WIDTH: usize = 10;
 /// Docker's space between columns.
-pub(crate) const PADDING: usize = 3;
+pub const PADDING: usize = 3;
 
 /// Replaces tabs with spaces so that columns line up. As in `tabwriter`, a cell belongs to a column only if a tab
 /// follows it. If a line has no cell in a column, that column's width is computed separately for the lines above and
 /// below it.
-pub(crate) fn align(text: &str, min_width: usize, padding: usize) -> String {
+pub fn align(text: &str, min_width: usize, padding: usize) -> String {
     let lines: Vec<Vec<&str>> = text.split('\n').map(|line| line.split('\t').collect()).collect();
     let mut widths: Vec<Vec<usize>> = lines.iter().map(|cells| vec![0; cells.len()]).collect();
     let columns = lines.iter().map(Vec::len).max().unwrap_or_default();

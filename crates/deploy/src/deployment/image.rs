@@ -1,11 +1,9 @@
 //! Images in `stack deploy`: pins tags to digests, renews registry credentials, and detects local rebuilds.
 
 use super::{Deployment, ResolveImage};
-use crate::client::ClientError;
-use crate::commands::plan;
-use crate::commands::service::resolve;
-use crate::error::CliError;
-use crate::opts;
+use crate::error::DeployError;
+use crate::{plan, resolve};
+use docker_api::client::filters_query;
 use docker_api::{Service, ServiceSpec};
 use serde_json::Value;
 use stack::IMAGE_LABEL;
@@ -26,7 +24,7 @@ impl Deployment<'_> {
             container.is_some_and(|container| container.image.split('@').next() == Some(image))
         };
         let same = same.filter(|existing| !self.is_rollback || has_tag(existing));
-        let should_resolve = match self.resolve_image {
+        let should_resolve = match self.options.resolve_image {
             ResolveImage::Always => true,
             ResolveImage::Changed => same.is_none(),
             ResolveImage::Never => false,
@@ -46,7 +44,7 @@ impl Deployment<'_> {
         if let Some(kept) = same.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
             return Some(kept);
         }
-        let retry = if self.with_registry_auth { "deploy again" } else { "deploy with --with-registry-auth" };
+        let retry = if auth.is_empty() { "deploy with --with-registry-auth" } else { "deploy again" };
         Some(match unpinned.is_unauthorized {
             true => {
                 format!("{unpinned}The registry denied access: for a private image, run `docker login` and {retry}.\n")
@@ -61,26 +59,24 @@ impl Deployment<'_> {
         &self,
         service: &Service,
         auth: &[(&'static str, String)],
-    ) -> Result<Vec<String>, CliError> {
+    ) -> Result<Vec<String>, DeployError> {
         if auth.is_empty() {
             return Ok(Vec::new());
         }
         let (name, path) = (&service.spec.name, format!("/swarmlite/services/{}/registry-auth", service.id));
         let (version, body) = ([("version", service.version.index.to_string())], serde_json::json!({}));
-        let is_plan = self.flags.plan.plan;
+        let is_plan = self.options.plan;
         let result = if is_plan {
             plan::request(self.ctx, &path, &version, &body, auth).await.map(|report| report.objects)
         } else {
             let sent = self.ctx.client.post_with(&path, &version, &body, auth).await;
-            sent.map(|_| Vec::new()).map_err(CliError::from)
+            sent.map(|_| Vec::new())
         };
         let reason = match result {
-            Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => {
-                "the manager runs an earlier release".to_owned()
-            }
-            Err(CliError::Client(ClientError::Daemon { status: 409, message, .. })) => message,
+            Err(DeployError::Daemon { status: 404, .. }) => "the manager runs an earlier release".to_owned(),
+            Err(DeployError::Daemon { status: 409, message, .. }) => message,
             // Release 0.2.0 renews credentials, but has no dry run for it.
-            Err(CliError::Client(ClientError::Daemon { status: 400, .. })) if is_plan => {
+            Err(DeployError::Daemon { status: 400, .. }) if is_plan => {
                 self.ctx.note(format_args!(
                     "Note: the plan omits whether the registry credentials of service {name} would be renewed"
                 ));
@@ -102,12 +98,16 @@ impl Deployment<'_> {
         let [old, new] = [&existing.spec, spec].map(|spec| spec.task_template.container_spec.as_ref());
         let image = &new?.image;
         let is_updating = existing.update_status.as_ref().is_some_and(|status| status.state == "updating");
-        if self.resolve_image != ResolveImage::Always || is_updating || image.contains('@') || old?.image != *image {
+        if self.options.resolve_image != ResolveImage::Always
+            || is_updating
+            || image.contains('@')
+            || old?.image != *image
+        {
             return Some(false);
         }
         let current: Value =
             self.ctx.client.get(&format!("/images/{image}/json"), &[("manifests", "1".into())]).await.ok()?;
-        let filter = opts::filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);
+        let filter = filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);
         let running: Vec<Value> = self.ctx.client.get("/containers/json", &filter).await.ok()?;
         let Some(older) = running.iter().find(|container| container["ImageID"] != current["Id"]) else {
             return Some(false);

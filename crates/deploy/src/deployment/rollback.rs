@@ -1,35 +1,25 @@
-//! The `stack rollback` command, and the history that deployments keep for it.
+//! Rolls back a stack, and maintains the history that this requires.
 
-use super::{DeployFlags, DeployedSpecs, Deployment, DeploymentRecord, names, stack_name};
-use crate::commands::stack::drift::LiveStack;
+use super::{DeployedSpecs, Deployment, DeploymentRecord, Options, Outcome, ResolveImage, names};
 use crate::context::Context;
-use crate::error::CliError;
-use clap::Args;
+use crate::drift::LiveStack;
+use crate::error::DeployError;
 
-/// Arguments of `stack rollback`.
-#[derive(Args, Debug)]
-pub(crate) struct RollbackArgs {
-    #[command(flatten)]
-    flags: DeployFlags,
-    /// Roll back even if services were changed after the last deployment, and discard those changes
-    #[arg(long)]
-    force: bool,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
-}
-
-/// Redeploys the previous deployment.
-pub(crate) async fn run(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
-    let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
+/// Redeploys the previous deployment. With `plan`, changes nothing. With `force`, also discards the changes that other
+/// clients made after the last deployment.
+///
+/// # Errors
+/// Fails if no previous deployment is recorded, if other clients changed the stack, or if a step fails.
+pub async fn rollback(ctx: &Context, stack: &str, plan: bool, force: bool) -> Result<Outcome, DeployError> {
+    let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
     let Some(before) = record.before.clone() else {
-        return Err(CliError::text(format!(
-            "no previous deployment of stack {0} is recorded: `swarmlite stack deploy` has not updated the stack, or could not record the update; deploy the earlier Compose file instead",
-            args.stack
+        return Err(DeployError::text(format!(
+            "no previous deployment of stack {stack} is recorded: `swarmlite stack deploy` has not updated the stack, or could not record the update; deploy the earlier Compose file instead"
         )));
     };
-    let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
-    LiveStack::read(ctx, &new.existing).await?.check_rollback(ctx, &args.stack, &record, args.force)?;
+    let options = Options { plan, prune: false, resolve_image: ResolveImage::Never };
+    let new = Deployment::new(ctx, stack, options).await?;
+    LiveStack::read(ctx, &new.existing).await?.check_rollback(ctx, stack, &record, force)?;
     // Remove only the services that the last deployment added.
     let to_remove = &names(&record.now.services) - &names(&before.services);
     Deployment { to_remove, is_rollback: true, ..new }.run(before.into()).await
@@ -38,7 +28,7 @@ pub(crate) async fn run(ctx: &Context, args: &RollbackArgs) -> Result<(), CliErr
 impl Deployment<'_> {
     /// Records a deployment together with the state that it replaces. A repeated deployment is recorded only if it
     /// undoes the change of another client.
-    pub(super) async fn record_deployment(&self, now: DeployedSpecs) -> Result<(), CliError> {
+    pub(super) async fn record_deployment(&self, now: DeployedSpecs) -> Result<(), DeployError> {
         let mut before = None;
         if let Some(record) = DeploymentRecord::read(self.ctx, self.stack).await? {
             let live = LiveStack::read(self.ctx, &self.existing).await?;
@@ -53,14 +43,14 @@ impl Deployment<'_> {
 
     /// Records a rollback after all its changes were applied. If it were recorded first, retrying a failed rollback
     /// would restore the version that it replaces.
-    pub(super) async fn record_rollback(&self, restored: DeployedSpecs) -> Result<(), CliError> {
+    pub(super) async fn record_rollback(&self, restored: DeployedSpecs) -> Result<(), DeployError> {
         let save = async {
             let undone = DeploymentRecord::read(self.ctx, self.stack).await?.map(|record| record.now);
             DeploymentRecord::write(self.ctx, self.stack, restored, undone).await
         };
         // The write may have been applied despite an error, so do not suggest a retry.
         save.await.map_err(|error| {
-            CliError::text(format!(
+            DeployError::text(format!(
                 "stack {} was rolled back, but saving its history failed: {error}\nDo not repeat the rollback, which \
                  could undo it.",
                 self.stack

@@ -4,9 +4,14 @@
 //! that `backup` mounts the volumes of both `app` and `db`. If `app` and `db` were created first, their volumes could
 //! end up on two different nodes, and `backup` could never run.
 
-use super::deploy::volumes;
-use docker_api::{Service, ServiceSpec};
+use docker_api::{Mount, Service, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Returns a service's mounts of named volumes.
+pub(super) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
+    mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
+}
 
 /// Rearranges `order`, a list of indexes into `desired`. New services that share volumes, directly or indirectly, form
 /// a group. Within a group, the service with the most placement constraints comes first. Each following service shares

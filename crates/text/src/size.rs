@@ -1,14 +1,7 @@
-//! Byte sizes, as docker/go-units reads and prints them.
-
-use docker_api::{InvalidSize, ram_in_bytes};
-
-/// Parses a size such as `64m`, `1.5GiB` or `1024` into bytes.
-pub(crate) fn parse(text: &str) -> Result<i64, InvalidSize> {
-    i64::try_from(ram_in_bytes(text)?).map_err(|_| InvalidSize(text.to_owned()))
-}
+//! Byte sizes, as docker/go-units prints them.
 
 /// Formats a size like `BytesSize` in docker/go-units, with four significant digits and binary units: `7.657GiB`.
-pub(crate) fn binary(bytes: i64) -> String {
+pub fn binary(bytes: i64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let (mut size, mut unit) = (bytes as f64, 0);
     while size >= 1024.0 && unit + 1 < units.len() {
@@ -18,7 +11,7 @@ pub(crate) fn binary(bytes: i64) -> String {
 }
 
 /// Like [`binary`], for an unsigned size.
-pub(crate) fn unsigned(bytes: u64) -> String {
+pub fn unsigned(bytes: u64) -> String {
     binary(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 

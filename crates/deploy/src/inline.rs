@@ -1,0 +1,103 @@
+//! Runs `stack deploy` inside the daemon, for Compose text that arrives through the API. The text has no access to the
+//! manager's files, environment or registry credentials.
+
+use crate::client::Transport;
+use crate::context::{Context, Progress, print_notes};
+use crate::deployment::{Options, Outcome, deploy};
+use crate::error::DeployError;
+use crate::report::format_plan;
+use crate::validate::stack_name;
+use docker_api::{StackDeployRequest, StackDeployResponse};
+use seams::Clock;
+use stack::{FileSource, LoadOptions, ProjectDirectory, Source, Stack};
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The file name that diagnostics show for the Compose text.
+const FILE_NAME: &str = "compose.yaml";
+/// The timeout for a whole deployment.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A `FileSource` that takes environment variables from the request and rejects every file read.
+struct RequestVariables<'a>(&'a StackDeployRequest);
+
+/// Collects the output of a deployment in the response.
+#[derive(Default)]
+struct Captured(RefCell<StackDeployResponse>);
+
+/// Plans or deploys a stack. The response also describes a failure.
+pub async fn deploy_inline(
+    transport: Box<dyn Transport>,
+    clock: Arc<dyn Clock>,
+    name: &str,
+    request: &StackDeployRequest,
+) -> StackDeployResponse {
+    let captured = Rc::new(Captured::default());
+    let ctx = Context::new(transport, captured.clone(), clock);
+    let result = tokio::time::timeout(TIMEOUT, Box::pin(run(&ctx, name, request))).await;
+    let mut response = captured.0.take();
+    match result {
+        Ok(Ok(Outcome::Applied(_))) => {}
+        Ok(Ok(Outcome::Planned(plan))) => {
+            response.output.push_str(&format_plan(&plan));
+            response.plan = Some(*plan);
+        }
+        Ok(Err(error)) => response.error = error.to_string(),
+        Err(_) => {
+            response.error =
+                format!("deployment of stack {name} timed out after {TIMEOUT:?} and may be incomplete: try again");
+        }
+    }
+    response
+}
+
+async fn run(ctx: &Context, name: &str, request: &StackDeployRequest) -> Result<Outcome, DeployError> {
+    stack_name(name).map_err(DeployError::Text)?;
+    let options = Options { plan: request.plan, prune: request.prune, ..Options::default() };
+    deploy(ctx, name, convert(ctx, name, request)?, options, None).await
+}
+
+fn convert(ctx: &Context, name: &str, request: &StackDeployRequest) -> Result<Stack, DeployError> {
+    let sources = [Source { name: FILE_NAME.to_owned(), text: request.compose.0.clone().into_bytes() }];
+    let (options, variables) = (LoadOptions { profiles: &[], stack_name: Some(name) }, RequestVariables(request));
+    let loaded = stack::load_with(&sources, options, &variables)?;
+    print_notes(&*ctx.progress, &loaded.notes);
+    let (stack, notes) = stack::convert(name, &loaded, &ProjectDirectory::NONE, &variables)?;
+    print_notes(&*ctx.progress, &notes);
+    for service in &stack.services {
+        let mut mounts = service.spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
+        if let Some(mount) = mounts.find(|mount| mount.kind == "bind" && !mount.source.starts_with('/')) {
+            return Err(DeployError::text(format!(
+                "service {} mounts the relative path {}, but pasted YAML has no directory: use an absolute path",
+                service.spec.name, mount.source
+            )));
+        }
+    }
+    Ok(stack)
+}
+
+impl FileSource for RequestVariables<'_> {
+    fn read(&self, _path: &str) -> io::Result<Vec<u8>> {
+        let text = "pasted YAML cannot refer to files: put the content into the YAML (under `content:` for a secret \
+                    or config), or use `swarmlite stack deploy`";
+        Err(io::Error::new(io::ErrorKind::Unsupported, text))
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        self.0.env.get(name).map(|value| value.0.clone())
+    }
+}
+
+impl Progress for Captured {
+    fn step(&self, text: &str) -> Result<(), DeployError> {
+        self.0.borrow_mut().output.extend([text, "\n"]);
+        Ok(())
+    }
+
+    fn warn(&self, text: &str) {
+        self.0.borrow_mut().notes.push(text.to_owned());
+    }
+}

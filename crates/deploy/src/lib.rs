@@ -1,0 +1,37 @@
+//! Deploys stacks and rolls them back, for the CLI and for the API's deployment endpoint.
+//!
+//! **Owns** the comparison of a stack with the swarm, the order of the changes, the rollback history and dry runs. It
+//! also owns the steps that the `service` commands share with a deployment, such as pinning an image. A deployment is a
+//! sequence of API requests, which a [`Transport`] sends. Its output goes to a [`Progress`].
+//!
+//! **Must never** use a terminal, a file or a socket, or parse a command line.
+
+#![forbid(unsafe_code)]
+
+mod client;
+mod compare;
+mod context;
+mod deployment;
+mod drift;
+mod error;
+mod host_ip;
+mod inline;
+mod lookup;
+pub mod plan;
+mod ports;
+mod record;
+pub mod references;
+pub mod report;
+pub mod resolve;
+mod update;
+mod validate;
+mod volume_order;
+
+pub use client::Transport;
+pub use context::{Context, Progress, print_notes};
+pub use deployment::rollback::rollback;
+pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};
+pub use error::DeployError;
+pub use inline::deploy_inline;
+pub use update::ServiceUpdate;
+pub use validate::{stack_name, validate_offline};
