@@ -25,7 +25,7 @@ const IMAGES: [&str; 5] = ["web:1", "web:2", "web:3", "slow:800", "stubborn"];
 /// service is excluded from the linearizability check.
 const ROLLED_BACK: &str = "the-db";
 /// Images for jobs, which exit successfully after a delay.
-const JOB_IMAGES: [&str; 2] = ["exit:0:700", "exit:0:2500"];
+const JOB_IMAGES: [&str; 2] = ["exit:0", "other/exit:0"];
 /// The ports that services publish. For 0, the swarm chooses a port.
 const PORTS: [u16; 3] = [0, 8080, 8081];
 const REPLICAS_MAX: u64 = 4;
