@@ -199,7 +199,7 @@ impl NodeNetworks {
     }
 
     pub(crate) fn set_mapped_hosts_dir(&self, dir: Option<PathBuf>) {
-        self.mapped_hosts_dir.send_if_modified(|known| std::mem::replace(known, dir) != *known);
+        seams::send_if_changed(&self.mapped_hosts_dir, dir);
     }
 
     /// Resets the state to that of a node outside any swarm.

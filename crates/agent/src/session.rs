@@ -303,8 +303,8 @@ impl Session {
             ended: None,
         };
         self.context.connector.on_session_info(&info);
-        self.context.networks.node.routing.send_if_modified(|old| std::mem::replace(old, routing.clone()) != routing);
-        self.info.send_if_modified(|old| std::mem::replace(old, info.clone()) != info);
+        seams::send_if_changed(&self.context.networks.node.routing, routing);
+        seams::send_if_changed(&self.info, info);
     }
 
     /// Applies session messages until the session ends.

@@ -410,13 +410,7 @@ impl Reporter {
                 outward(desired, driver, &self.members, &networks)
             }
         };
-        let known = &self.context.networks.node.standalone.outward;
-        known.send_if_modified(|known| {
-            *known != found && {
-                *known = found;
-                true
-            }
-        });
+        seams::send_if_changed(&self.context.networks.node.standalone.outward, found);
         Ok(())
     }
 }

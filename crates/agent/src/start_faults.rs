@@ -111,7 +111,7 @@ impl StartFaults {
             Some(cause) => tracing::warn!("this node {}", cause.message()),
             None => tracing::info!("this node no longer reports that it cannot start tasks"),
         }
-        self.report.send_if_modified(|old| std::mem::replace(old, report.clone()) != report);
+        seams::send_if_changed(&self.report, report);
     }
 }
 

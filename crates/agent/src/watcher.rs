@@ -9,7 +9,6 @@ use seams::{Backoff, RandExt as _, RetryLog};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Backoff after an engine failure.
@@ -29,7 +28,7 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
         let is_unresponsive = is_unavailable && !is_responsive(&context).await;
         let followed = if is_unresponsive { None } else { Some(follow(&context, &worker, &mut log).await) };
         context.engine_losses.fetch_add(1, Ordering::Relaxed);
-        set_flag(&context.networks.node.engine_lost, true);
+        seams::send_if_changed(&context.networks.node.engine_lost, true);
         let responds = match followed {
             None => false,
             // The stream worked and then ended, so the engine stopped or is restarting.
@@ -50,7 +49,7 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
         if responds {
             last_response = Instant::now();
         }
-        set_flag(&context.engine_unavailable, last_response.elapsed() >= UNAVAILABLE_AFTER);
+        seams::send_if_changed(&context.engine_unavailable, last_response.elapsed() >= UNAVAILABLE_AFTER);
         let jitter = Duration::from_millis(context.env.rand.below(50));
         tokio::time::sleep(RETRY.delay(failures) + jitter).await;
     }
@@ -58,10 +57,6 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
 
 async fn is_responsive(context: &AgentContext) -> bool {
     !context.engine.describe().await.is_err_and(|error| error.is_unavailable())
-}
-
-fn set_flag(flag: &watch::Sender<bool>, value: bool) {
-    flag.send_if_modified(|was| std::mem::replace(was, value) != value);
 }
 
 /// Forwards events until the engine disconnects or hangs. Listing runs concurrently, because it may be slow or fail.
@@ -72,8 +67,8 @@ async fn follow(context: &AgentContext, worker: &WorkerHandle, log: &mut RetryLo
     if let Some(outage) = log.succeeded() {
         tracing::info!("reconnected to the container engine {outage}");
     }
-    set_flag(&context.engine_unavailable, false);
-    set_flag(&context.networks.node.engine_lost, false);
+    seams::send_if_changed(&context.engine_unavailable, false);
+    seams::send_if_changed(&context.networks.node.engine_lost, false);
     worker.send(WorkerMessage::EngineReconnected).await;
     let forward = async {
         while let Some(event) = events.next().await {

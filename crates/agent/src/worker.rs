@@ -288,7 +288,7 @@ impl Worker {
             let directive = TaskDirective { task: Arc::clone(task), goal, payloads };
             match self.runners.get(&task.id) {
                 Some(runner_handle) => {
-                    runner_handle.directives.send_if_modified(|o| std::mem::replace(o, directive.clone()) != directive);
+                    seams::send_if_changed(&runner_handle.directives, directive);
                 }
                 None => {
                     let runner_handle = self.start_runner(directive);

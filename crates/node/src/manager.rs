@@ -499,7 +499,7 @@ async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<B
         while changes.try_next().is_some_and(|event| !matches!(event, Event::Closed)) {}
         let state = client.local();
         let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect();
-        members.send_if_modified(|m| replace(m, nodes));
+        seams::send_if_changed(&members, nodes);
         if !wait_for_node_change(&mut changes).await {
             return;
         }
@@ -526,12 +526,6 @@ async fn wait_for_node_change(changes: &mut Changes) -> bool {
             Event::Closed => return false,
         }
     }
-}
-
-fn replace<T: PartialEq>(slot: &mut T, value: T) -> bool {
-    let changed = *slot != value;
-    *slot = value;
-    changed
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod rand;
 mod retry_log;
 mod tasks;
 mod threads;
+mod watch;
 
 pub use backoff::Backoff;
 pub use clock::Clock;
@@ -31,6 +32,7 @@ pub use rand::{Rand, RandExt};
 pub use retry_log::RetryLog;
 pub use tasks::Tasks;
 pub use threads::ThreadPerCore;
+pub use watch::send_if_changed;
 
 use std::sync::Arc;
 

@@ -333,7 +333,7 @@ impl Drop for SessionHandle<'_> {
         if next.is_none() {
             *self.daemons.last_disconnect.lock() = Some(Instant::now());
         }
-        self.daemons.primary.send_if_modified(|first| std::mem::replace(first, next) != next);
+        seams::send_if_changed(&self.daemons.primary, next);
     }
 }
 

@@ -87,7 +87,7 @@ pub(crate) async fn watch_engine_rules(networks: Arc<NodeNetworks>) {
                 pause = ENGINE_RULES_GRACE;
             }
             were_missing = are_missing;
-            networks.engine_rules_lost.send_if_modified(|old| std::mem::replace(old, are_lost) != are_lost);
+            seams::send_if_changed(&networks.engine_rules_lost, are_lost);
         }
         let _ = timeout(pause, engine_lost.changed()).await;
     }

@@ -541,11 +541,7 @@ fn derive<A: Send + Sync + 'static, B: PartialEq + Send + Sync + 'static>(
     tasks.spawn(name, async move {
         while source.changed().await.is_ok() {
             let value = map(&source.borrow_and_update());
-            sender.send_if_modified(|old| {
-                let changed = *old != value;
-                *old = value;
-                changed
-            });
+            seams::send_if_changed(&sender, value);
         }
     });
     receiver

@@ -354,7 +354,7 @@ impl ProxySupervisor {
     }
 
     fn report(&self, error: Option<ProxyError>) {
-        self.error.send_if_modified(|old| std::mem::replace(old, error.clone()) != error);
+        seams::send_if_changed(&self.error, error);
     }
 
     async fn release(&self) -> io::Result<()> {
