@@ -1,6 +1,5 @@
 //! Simulated resource usage for the embedded engine. A running container uses 0.01 cores and 16 MiB, unless its
-//! environment sets `SWARMLITE_CPU` (cores) or `SWARMLITE_MEMORY` (bytes), or a test calls
-//! [`EmbeddedEngine::set_usage`].
+//! environment sets `SWARMLITE_CPU` (cores) or `SWARMLITE_MEMORY` (bytes).
 //!
 //! Measuring neither sleeps nor draws random numbers, so it does not change the course of a seeded simulation.
 
@@ -54,17 +53,6 @@ fn meter<'a>(state: &'a mut State, id_or_name: &str, now: Duration) -> Option<&'
 }
 
 // === impl EmbeddedEngine ===
-
-impl EmbeddedEngine {
-    /// Sets a container's CPU and memory usage. Does nothing if it is not running.
-    pub fn set_usage(&self, id_or_name: &str, nano_cpus: u64, memory_bytes: u64) {
-        self.inner.with(|state, now| {
-            if let Some(meter) = meter(state, id_or_name, now) {
-                (meter.nano_cpus, meter.counters.memory_bytes) = (nano_cpus, memory_bytes);
-            }
-        });
-    }
-}
 
 #[async_trait]
 impl Usage for EmbeddedEngine {
