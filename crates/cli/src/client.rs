@@ -10,7 +10,7 @@ use crate::tls::Tls;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use deploy::DeployError;
-use docker_api::client::{RESPONSE_TIMEOUT, error_message, query_string, timeout_note};
+use docker_api::client::{MAX_RESPONSE_BYTES, RESPONSE_TIMEOUT, error_message, query_string, timeout_note};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -31,8 +31,6 @@ pub(crate) const DEFAULT_HOST: &str = "unix:///run/swarmlite.sock";
 const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// Timeout for opening a connection. The TLS handshake has a separate timeout of the same length.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest response that the client buffers in memory.
-const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The address of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]

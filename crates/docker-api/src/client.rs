@@ -8,6 +8,8 @@ pub const API_VERSION: &str = "1.52";
 /// Timeout for the headers of a streamed response, or for a complete buffered response. The daemon has shorter timeouts
 /// for joining (20 s) and for finding a leader during a write, so its more specific error arrives first.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The largest response that a client buffers in memory.
+pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The query part of a URL.
 pub type Query<'a> = &'a [(&'a str, String)];

@@ -11,13 +11,16 @@ use crate::transport::request::Request;
 use async_trait::async_trait;
 use bytes::Bytes;
 use deploy::{DeployError, Transport, deploy_inline};
-use docker_api::client::{API_VERSION, Query, RESPONSE_TIMEOUT, error_message, query_string, timeout_note};
+use docker_api::client::{
+    API_VERSION, MAX_RESPONSE_BYTES, Query, RESPONSE_TIMEOUT, error_message, query_string, timeout_note,
+};
 use docker_api::{Failure, StackDeployRequest};
 use http::{Response, header};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use seams::Tasks;
 use serde_json::{Map, Value};
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -127,7 +130,10 @@ impl InMemory {
         Err(DeployError::Daemon { status: status.as_u16(), message })
     }
 
-    async fn exchange(&self, request: http::Request<Full<Bytes>>) -> Result<Response<Bytes>, hyper::Error> {
+    async fn exchange(
+        &self,
+        request: http::Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
         let (client, server) = tokio::io::duplex(PIPE_BYTES);
         let (api, caller) = (self.api.clone(), self.caller.clone());
         let serve = async move { api.serve_as(Box::new(server), caller).await };
@@ -138,7 +144,7 @@ impl InMemory {
             let _ = connection.await;
         });
         let (parts, body) = sender.send_request(request).await?.into_parts();
-        Ok(Response::from_parts(parts, body.collect().await?.to_bytes()))
+        Ok(Response::from_parts(parts, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
     }
 }
 
