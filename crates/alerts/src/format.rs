@@ -1,7 +1,7 @@
 //! Renders alerts as webhook messages in the Slack, ntfy and Alertmanager formats. Alerts contain untrusted names and
 //! error texts from users, registries and nodes. The receiver must never interpret that text as markup.
 
-use control::alerts::{AlertKind, WebhookFormat, severity};
+use diagnostics::alerts::{AlertKind, WebhookFormat, severity};
 use model::{Alert, Timestamp};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

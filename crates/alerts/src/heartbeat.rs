@@ -2,7 +2,7 @@
 //! heartbeats stop, which covers the failures that the swarm cannot report itself.
 
 use crate::webhook::Sender;
-use control::alerts::AlertSettings;
+use diagnostics::alerts::AlertSettings;
 use std::time::Duration;
 use store::{Snapshot, StoreClient};
 use tokio::sync::watch;

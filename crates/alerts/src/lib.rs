@@ -3,7 +3,7 @@
 //! **Owns** the message formats, the HTTP request, and the loops that send messages.
 //!
 //! **Must never** put either URL into a log or an error, or decide which problems exist. Detecting problems is
-//! the job of `control::alerts`.
+//! the job of `diagnostics::alerts`.
 
 #![forbid(unsafe_code)]
 

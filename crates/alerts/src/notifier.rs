@@ -6,7 +6,7 @@ mod tests;
 
 use crate::heartbeat;
 use crate::webhook::Sender;
-use control::alerts::{AlertInputs, AlertKind, AlertSettings, AlertTracker, after_delivery, is_delivery_due};
+use diagnostics::alerts::{AlertInputs, AlertKind, AlertSettings, AlertTracker, after_delivery, is_delivery_due};
 use model::{Alert, AlertState, Cluster, NodeId, Timestamp};
 use seams::Clock;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::format::render;
 use bytes::Bytes;
-use control::alerts::{DeliveryError, Webhook, WebhookFormat};
+use diagnostics::alerts::{DeliveryError, Webhook, WebhookFormat};
 use http::{Request, StatusCode, header};
 use http_body_util::Full;
 use identity::https::WebClient;

@@ -71,7 +71,7 @@ pub trait Swarm: Send + Sync + 'static {
         Err(SwarmError::NotInSwarm)
     }
     /// Sends a test alert from this node. The error never contains the webhook's URL.
-    async fn send_test_alert(&self, _webhook: &control::alerts::Webhook) -> Result<(), String> {
+    async fn send_test_alert(&self, _webhook: &diagnostics::alerts::Webhook) -> Result<(), String> {
         Err("this node does not support sending test alerts".to_owned())
     }
 

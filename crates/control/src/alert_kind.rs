@@ -1,7 +1,11 @@
 //! The kinds of alerts.
 
+use model::AlertKey;
+
+/// The maximum length of an alert's message and of its subject.
+const TEXT_BYTES_MAX: usize = 400;
 /// The subject of the summary alert that replaces the omitted alerts of a kind.
-pub(crate) const OVERFLOW_SUBJECT: &str = "(others)";
+pub const OVERFLOW_SUBJECT: &str = "(others)";
 
 /// A kind of problem. Messages list alerts in the order of these variants, which puts causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +56,12 @@ pub enum AlertKind {
     CertificateFailing,
     /// A backup failed or is overdue.
     BackupFailing,
+}
+
+/// Returns the text as one line of bounded length, without control characters.
+pub fn one_line(text: &str) -> String {
+    let kept = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+    kept.replace(char::is_control, " ") + if kept.len() < text.len() { "..." } else { "" }
 }
 
 // === impl AlertKind ===
@@ -119,6 +129,11 @@ impl AlertKind {
         use AlertKind::*;
         matches!(self, QuorumLost | NodeDown | QuorumAtRisk | DiskFull | CapacityMissing)
             || matches!(self, UpdateFailed | ServiceDegraded | CertificateFailing | BackupFailing)
+    }
+
+    /// Returns the key of the alert of this kind about `subject`, such as a node or service name.
+    pub fn key(self, subject: &str) -> AlertKey {
+        AlertKey { kind: self.as_str().to_owned(), subject: one_line(subject) }
     }
 
     /// Parses the name of a kind.

@@ -20,40 +20,37 @@
 
 #![forbid(unsafe_code)]
 
-pub mod alerts;
-mod allocator;
+pub mod allocator;
 pub mod autoscale;
 pub mod backup_health;
 pub mod backup_settings;
 pub mod canary;
 pub mod change;
-pub mod doctor;
 pub mod driver;
-pub mod dry_run;
 mod http_routes;
 mod keys;
 pub mod load;
 mod managers;
-mod orchestrator;
-mod planning;
+pub mod orchestrator;
+pub mod planning;
 pub mod scheduler;
 mod tls;
-mod volume_location;
+pub mod volume_location;
 pub mod volume_operations;
 pub mod volumes;
-pub mod why;
 
-mod alert_kind;
-mod alert_settings;
+pub mod alert_kind;
+pub mod alert_settings;
 mod autoscale_settings;
 mod image_access;
 mod images;
 mod injected_bugs;
-mod node_fault;
-mod plural;
+pub mod node_fault;
+pub mod plural;
 
 pub use change::quota::check_state_quota;
 pub use http_routes::authenticators;
+pub use http_routes::forward_auth;
 pub use http_routes::route_settings;
 pub use http_routes::routing;
 pub use image_access::downloadable_images;
@@ -64,7 +61,7 @@ pub use keys::key_ring;
 pub use keys::tunnel_keys;
 pub use managers::autopilot;
 pub use managers::membership;
-pub use managers::quorum::RaftGroup;
+pub use managers::quorum::{RaftGroup, majority};
 pub use node_fault::start_fault;
 pub use orchestrator::data_versions;
 pub use orchestrator::depends_on::unmet_dependency;

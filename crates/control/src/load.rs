@@ -14,6 +14,7 @@ mod tests;
 mod transfer;
 
 pub use counters::{RequestMeter, RestartCounter, TrafficRates};
+pub use failures::{FailureTracker, Failures};
 pub use history::{Gauges, HistoryPoint, HistoryRange, Subject};
 pub use shared::SharedLoad;
 pub use transfer::HistoryRecord;

@@ -29,7 +29,7 @@ pub(crate) fn is_avoided(snapshot: &Snapshot, node: &Node) -> bool {
 }
 
 /// Returns true if the node's last report says that its engine does not respond. Such a node soon ends its session.
-pub(crate) fn has_lost_engine(node: &Node) -> bool {
+pub fn has_lost_engine(node: &Node) -> bool {
     report_of(node).is_some_and(|report| report.cause == StartFault::EngineDown)
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Formats a count with its noun, such as `1 node` or `3 nodes`.
-pub(crate) fn pluralize<N: fmt::Display + PartialEq + From<u8>>(n: N, one: &str, many: &str) -> String {
+pub fn pluralize<N: fmt::Display + PartialEq + From<u8>>(n: N, one: &str, many: &str) -> String {
     if n == N::from(1) { format!("1 {one}") } else { format!("{n} {many}") }
 }
 

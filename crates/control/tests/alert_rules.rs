@@ -3,9 +3,9 @@
 
 use crate::alerts::{NO_MESSAGES, messages, messages_of, set, stored, world};
 use crate::common::*;
+use diagnostics::alerts::{AlertInputs, AlertTracker, format_4_setting, problems};
 use model::*;
 use std::sync::Arc;
-use swarmlite_control::alerts::{AlertInputs, AlertTracker, format_4_setting, problems};
 use swarmlite_control::certificate_use::CertificateScope;
 use swarmlite_control::change::service::{self, ServiceUpdate};
 use swarmlite_control::load::Sampled;

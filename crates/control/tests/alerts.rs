@@ -3,10 +3,10 @@
 //! The image name selects a simulated task's behavior. For example, `crash/20s` fails after 20 seconds.
 
 use crate::common::*;
+use diagnostics::alerts::*;
 use model::*;
 use std::time::Duration;
 use swarmlite_control::RaftGroup;
-use swarmlite_control::alerts::*;
 
 pub(crate) const NO_MESSAGES: [&str; 0] = [];
 
@@ -179,7 +179,7 @@ fn missing_capacity_is_listed_without_a_webhook() {
     let nowhere = Placement { constraints: vec!["node.labels.typo==1".parse().unwrap()], ..Placement::default() };
     world.create_service("typo", 1, TaskSpec { placement: Some(nowhere), ..large });
     assert_eq!(messages(&mut world, 120), NO_MESSAGES);
-    let (alerts, _) = swarmlite_control::alerts::list(&world.snapshot(), &AlertInputs::default(), world.now);
+    let (alerts, _) = diagnostics::alerts::list(&world.snapshot(), &AlertInputs::default(), world.now);
     let alert = alerts.iter().find(|alert| alert.key.kind == "capacity-missing").unwrap();
     assert_eq!(alert.message, "no node has capacity for 2 tasks (3 CPUs and 2 GiB of memory in total)");
     assert_eq!(alert.phase, AlertPhase::Firing);

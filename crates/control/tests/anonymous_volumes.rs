@@ -1,9 +1,9 @@
 //! Tests of the warning for updates that discard data in anonymous volumes.
 
 use crate::common::*;
+use diagnostics::dry_run::{DryRunOptions, simulate};
 use model::*;
 use std::sync::Arc;
-use swarmlite_control::dry_run::{DryRunOptions, simulate};
 
 /// Returns the warnings from a dry run of `change`. The service's task reports anonymous volumes at `paths`.
 fn warnings(paths: &[&str], change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {

@@ -1,13 +1,13 @@
 //! Tests of autoscaling together with the control loops and users' changes.
 
 use crate::common::*;
+use diagnostics::why::explain_service;
 use model::*;
 use std::sync::Arc;
 use swarmlite_control::autoscale::Autoscaler;
 use swarmlite_control::change::Rejection;
 use swarmlite_control::change::service::{self, ServiceUpdate};
 use swarmlite_control::load::{Load, Sampled};
-use swarmlite_control::why::explain_service;
 
 /// A cluster of one node with one autoscaled service.
 struct Fixture {

@@ -6,19 +6,20 @@
 mod wording;
 
 use crate::common::*;
+use diagnostics::alerts::conditions;
+use diagnostics::dry_run::{DryRunOptions, StepAction, simulate};
+use diagnostics::why;
 use model::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Transaction;
-use swarmlite_control::alerts::conditions;
 use swarmlite_control::canary::{AUTO_PROMOTE_LABEL, COUNT_LABEL, TRAFFIC_LABEL, rollback_reason, traffic_percent};
 use swarmlite_control::change::secret::{self, SecretUpdate};
 use swarmlite_control::change::service::ServiceUpdate;
 use swarmlite_control::change::{self, Rejection};
-use swarmlite_control::dry_run::{DryRunOptions, StepAction, simulate};
 use swarmlite_control::load::Load;
-use swarmlite_control::{RaftGroup, promotion, why};
+use swarmlite_control::{RaftGroup, promotion};
 
 type SpecChange = fn(&mut ServiceSpec);
 

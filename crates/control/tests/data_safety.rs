@@ -3,6 +3,8 @@
 
 use crate::volume_operations::{MINUTE, assert_failed, back_up, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
+use diagnostics::dry_run::{DryRunOptions, simulate};
+use diagnostics::why::explain_service;
 use model::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,9 +12,7 @@ use store::Transaction;
 use swarmlite_control::anonymous_volumes::operation_warnings;
 use swarmlite_control::change::Rejection;
 use swarmlite_control::change::node::{NodeUpdate, update as update_node};
-use swarmlite_control::dry_run::{DryRunOptions, simulate};
 use swarmlite_control::volume_operations::start_move;
-use swarmlite_control::why::explain_service;
 use tokio::time::sleep;
 
 /// The path of the data in the container, and of a bind mount on the host.

@@ -1,12 +1,12 @@
 //! Tests of dry runs, which simulate a change without committing it. The tests check the contents of the report and
 //! compare its predictions with the result of applying the change.
 use crate::common::*;
+use diagnostics::dry_run::{DryRun, DryRunOptions, DryRunOutcome, StepAction, WhatIfError, simulate, what_if};
 use model::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Conflict, Store, Transaction};
-use swarmlite_control::dry_run::{DryRun, DryRunOptions, DryRunOutcome, StepAction, WhatIfError, simulate, what_if};
 
 /// Creates a cluster with the nodes `a`, `b`, `c` and so on.
 fn world(nodes: usize) -> World {
@@ -40,7 +40,7 @@ fn plan(world: &World, transactions: &[Transaction]) -> DryRun {
 
 /// Formats each step as `MILLISECONDS ACTION SERVICE.SLOT FROM_NODE>TO_NODE REASON`, with `-` for no node.
 fn steps(report: &DryRun) -> Vec<String> {
-    let line = |s: &swarmlite_control::dry_run::DryRunStep| {
+    let line = |s: &diagnostics::dry_run::DryRunStep| {
         let node = |n: &Option<String>| n.clone().unwrap_or_else(|| "-".into());
         let (ms, from, to) = (s.at.as_millis(), node(&s.from_node), node(&s.to_node));
         format!("{ms} {} {}.{} {from}>{to} {}", s.action, s.service, s.slot, s.reason).trim_end().to_owned()

@@ -1,11 +1,11 @@
 //! Tests that when a node cannot start a task, tasks go to other nodes and users learn the reason.
 
 use crate::common::*;
+use diagnostics::alerts::{AlertInputs, problems};
+use diagnostics::why::explain_service;
 use model::*;
 use std::sync::Arc;
-use swarmlite_control::alerts::{AlertInputs, problems};
 use swarmlite_control::start_fault;
-use swarmlite_control::why::explain_service;
 
 /// Fails the task on one of two nodes, and returns whether its replacement is on the same node.
 fn retries_on_same_node(spread_by_zone: bool, state: TaskState, exit_code: Option<i64>) -> bool {

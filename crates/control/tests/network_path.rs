@@ -2,8 +2,8 @@
 //! tests scheduling when a node cannot use swarm networks.
 
 use crate::common::{World, image};
+use diagnostics::why::{self, ConnectionTrace, TraceStage};
 use model::*;
-use swarmlite_control::why::{self, ConnectionTrace, TraceStage};
 
 struct Swarm {
     world: World,

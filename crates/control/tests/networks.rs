@@ -1,11 +1,11 @@
 //! Tests of address and port allocation for services and tasks, and of changes to their networks.
 
 use crate::common::{SECOND, World};
+use diagnostics::why;
 use model::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use swarmlite_control::why;
 
 /// Creates a network with this subnet.
 fn network(world: &mut World, name: &str, subnet: &str) -> NetworkId {

@@ -1,12 +1,12 @@
 //! Tests of rebalancing, which moves running tasks between nodes to spread them evenly. A service moves one task at a
 //! time, and only if the move improves the balance.
 use crate::common::*;
+use diagnostics::dry_run::{DryRunOptions, StepAction, simulate};
 use model::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_control::dry_run::{DryRunOptions, StepAction, simulate};
 
 /// Requests a rebalance of the service, as the API does.
 fn request_rebalance(world: &mut World, id: &ServiceId) {

@@ -3,13 +3,13 @@
 //! tests write the operation records directly to the store instead of running real operations.
 use crate::common::*;
 use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, set_label, warnings};
+use diagnostics::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
 use model::*;
 use std::sync::Arc;
 use store::Transaction;
 use swarmlite_control::backup_health::{self, BackupHealth, OVERDUE_AFTER};
 use swarmlite_control::backup_settings::{self, REPOSITORY_LABEL, SCHEDULE_LABEL, SECRET_LABEL};
 use swarmlite_control::change::{self, Rejection};
-use swarmlite_control::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
 
 /// Creates a cluster in which a database service runs on node `a` with the volume `rows`. Unlike in
 /// [`volumes::database`], all nodes run a release that can move volumes.

@@ -314,7 +314,7 @@ async fn summary_after_a_restore_describes_the_new_task_and_not_the_lost_one() {
     new.status.state = TaskState::Starting;
     let store: Arc<store::Store> = snapshot.clone().into();
     store.apply(snapshot.index() + 1, Transaction::new(swarm.now()).update(new)).unwrap();
-    let why = swarmlite_control::why::explain_service(&store.snapshot(), &service, swarm.now());
+    let why = diagnostics::why::explain_service(&store.snapshot(), &service, swarm.now());
     assert_eq!(why.tasks.len(), 2, "{why:#?}");
     assert!(!why.lines[0].contains("down"), "{why:#?}");
 }

@@ -1,12 +1,13 @@
 //! Tests that a task with a named local volume is scheduled on the node that has the volume's data. `World`, the
 //! simulated cluster, also checks this rule on every commit and reports a violation as `S37`.
 use crate::common::*;
+use diagnostics::dry_run::{DryRunOptions, simulate, what_if};
+use diagnostics::why;
 use model::{BugSwitch, *};
 use std::sync::Arc;
 use store::{Change, Object, Transaction};
 use swarmlite_control::change::{self, Rejection};
-use swarmlite_control::dry_run::{DryRunOptions, simulate, what_if};
-use swarmlite_control::{Budget, InjectedBugs, reconcile_with_bugs, volumes, why};
+use swarmlite_control::{Budget, InjectedBugs, reconcile_with_bugs, volumes};
 
 /// Creates a simulated cluster with default settings and the nodes `a`, `b` and `c`.
 fn world() -> World {

@@ -1,9 +1,9 @@
 //! Tests of the explanations of `service why`.
 use crate::common::*;
+use diagnostics::why::{self, ServiceExplanation};
 use model::*;
 use std::sync::Arc;
 use swarmlite_control::scheduler::Filter;
-use swarmlite_control::why::{self, ServiceExplanation};
 
 const CPU: i64 = 1_000_000_000;
 const MIB: i64 = 1 << 20;

@@ -2,7 +2,7 @@
 //! that they never block an unrelated update.
 
 use super::backup_settings::{check_managers, is_new};
-use control::alerts::{AlertSettings, LABELS, parse_url};
+use diagnostics::alerts::{AlertSettings, LABELS, parse_url};
 use docker_api::Failure;
 use docker_api::errors::Code;
 use model::{Cluster, Data, Dependency, DependencyKind, Feature};
@@ -21,7 +21,7 @@ pub fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), F
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
     check_managers(state, Feature::Alerts, changed.map(str::to_owned))?;
     if let Some((setting, old)) =
-        control::alerts::format_4_setting(&cluster.spec).zip(state.manager_without(Feature::NewerAlerts))
+        diagnostics::alerts::format_4_setting(&cluster.spec).zip(state.manager_without(Feature::NewerAlerts))
     {
         return Err(Failure::rpc(
             Code::FailedPrecondition,

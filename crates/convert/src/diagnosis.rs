@@ -1,6 +1,6 @@
 //! Conversion of service, task and network path diagnoses to JSON.
 
-use control::why::{ConnectionTrace, NodeRejection, ServiceExplanation, TaskExplanation, TraceStage, TraceStep};
+use diagnostics::why::{ConnectionTrace, NodeRejection, ServiceExplanation, TaskExplanation, TraceStage, TraceStep};
 use docker_api::{DiagnosedService, NetworkPath, NetworkPathStep, RejectedNode, TaskDiagnosis};
 
 /// The maximum number of tasks in a response. The limit is needed because each task's diagnosis may list every node.
@@ -29,7 +29,7 @@ pub fn diagnosis(w: ServiceExplanation) -> docker_api::Diagnosis {
     }
 }
 
-fn route_fault(fault: control::why::RouteFault) -> docker_api::RouteFaultDiagnosis {
+fn route_fault(fault: diagnostics::why::RouteFault) -> docker_api::RouteFaultDiagnosis {
     docker_api::RouteFaultDiagnosis { message: fault.message, is_provisional: fault.is_provisional }
 }
 

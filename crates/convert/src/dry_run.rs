@@ -1,6 +1,6 @@
 //! Conversion of dry-run results to JSON.
 
-use control::dry_run::{DryRun, DryRunStep, NodePlacement, ServiceImpact, UnschedulableTask};
+use diagnostics::dry_run::{DryRun, DryRunStep, NodePlacement, ServiceImpact, UnschedulableTask};
 use docker_api::{DryRunNode, DryRunPendingTask, DryRunReportStep, DryRunService, VolumeMovePlan};
 use std::time::Duration;
 

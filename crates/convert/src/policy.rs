@@ -72,10 +72,11 @@ const ACME_SERVERS: [(&str, &str); 2] = [
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
     let all = labels;
     let labels = Labels::new("swarm", all);
-    labels
-        .check_known(&[&KNOWN_LABELS[..], &acme_settings::LABELS, &SWARM_LABELS, &control::alerts::LABELS].concat())?;
+    labels.check_known(
+        &[&KNOWN_LABELS[..], &acme_settings::LABELS, &SWARM_LABELS, &diagnostics::alerts::LABELS].concat(),
+    )?;
     AcmeSettings::from_labels(all).map_err(Failure::invalid)?;
-    control::alerts::AlertSettings::from_labels(all).map_err(Failure::invalid)?;
+    diagnostics::alerts::AlertSettings::from_labels(all).map_err(Failure::invalid)?;
     SwarmBackup::from_labels(all).map_err(Failure::invalid)?;
     labels.one_of(OnNodeLoss::POLICY_LABEL, &OnNodeLoss::VALUES)?;
     let allowed = |label| labels.one_of(label, &[("allow", true), ("deny", false)]);

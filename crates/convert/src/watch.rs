@@ -1,7 +1,7 @@
 //! Builds the summaries that `GET /swarmlite/watch` streams.
 
 use crate::raft_view::{RaftView, Reachability};
-use control::why::RouteHealth;
+use diagnostics::why::RouteHealth;
 use docker_api::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 use model::{Mode, NodeId, PortConfig, STACK_LABEL, ServiceId, TaskId, TaskState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};

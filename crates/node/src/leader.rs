@@ -111,7 +111,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
 }
 
 async fn send_alerts(store: Arc<LeaderStore>, raft: Raft<TokioRuntime>, load: control::load::SharedLoad, env: Env) {
-    let inputs = || control::alerts::AlertInputs {
+    let inputs = || diagnostics::alerts::AlertInputs {
         managers: managers(&raft.view(), raft.config().unreachable_after),
         load: load.clone(),
         parse_certificate: api::certificate_scope,

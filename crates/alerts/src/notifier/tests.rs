@@ -2,7 +2,7 @@
 //! webhook fail at random.
 
 use super::*;
-use control::alerts::{DeliveryError, Webhook};
+use diagnostics::alerts::{DeliveryError, Webhook};
 use model::{Node, NodeState, testing};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

@@ -3,10 +3,10 @@
 use crate::Api;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use control::alerts::{self, AlertInputs, AlertSettings, AlertStatus, severity};
 use convert::rejection::no_cluster;
 use convert::secrets::certificate_scope;
 use convert::time;
+use diagnostics::alerts::{self, AlertInputs, AlertSettings, AlertStatus, severity};
 use docker_api::{AlertList, AlertSummary, Failure, WebhookStatus};
 use model::AlertState;
 use store::Snapshot;

@@ -4,8 +4,8 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use control::why;
 use convert::lookup;
+use diagnostics::why;
 use docker_api::{DiagnosedService, Diagnosis, Failure};
 
 /// `GET /swarmlite/services/{id}/why`

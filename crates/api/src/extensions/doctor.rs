@@ -3,10 +3,10 @@
 use super::network_check;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
-use control::alerts::AlertInputs;
-use control::doctor::{self, Evidence, Finding, MissingRules, NoFacts};
-use control::why::connectivity;
 use convert::secrets::certificate_scope;
+use diagnostics::alerts::AlertInputs;
+use diagnostics::doctor::{self, Evidence, Finding, MissingRules, NoFacts};
+use diagnostics::why::connectivity;
 use docker_api::{DoctorFinding, DoctorHost, DoctorReport, Failure, FirewallChange, FirewallRule};
 use futures::future::join_all;
 use model::{HostFacts, NodeId, Protocol, Timestamp};

@@ -5,10 +5,10 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use control::why::connectivity::{
+use convert::lookup;
+use diagnostics::why::connectivity::{
     self, ConnectivityReport, NodeConnectivity, PathCount, ProbeFailure, ProbePlan, ProbeResponse,
 };
-use convert::lookup;
 use docker_api::{CheckedNode, Failure, NetworkCheck, NetworkCheckRequest, PathCounts};
 use futures::future::join_all;
 use model::{NodeId, ProbeRequest};

@@ -4,10 +4,10 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use control::why::route_list::{self, RouteStatus};
-use control::why::traefik_check;
 use convert::lookup;
 use convert::secrets::certificate_scope;
+use diagnostics::why::route_list::{self, RouteStatus};
+use diagnostics::why::traefik_check;
 use docker_api::{Failure, RouteCertificate, RouteCheck, RouteCheckRequest, RouteFinding, RouteSummary};
 
 /// `GET /swarmlite/routes`

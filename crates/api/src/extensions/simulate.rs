@@ -4,8 +4,8 @@
 use crate::transport::reply::Reply;
 use crate::transport::request::Request;
 use crate::{Api, extensions::dry_run};
-use control::dry_run::{DryRunOptions, WhatIfError, what_if};
 use convert::lookup;
+use diagnostics::dry_run::{DryRunOptions, WhatIfError, what_if};
 use docker_api::{Failure, SimulateRequest};
 use model::NodeId;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Allocates network addresses to services and tasks, and ingress ports to services.
 //!
 //! The leader builds one plan at a time. A plan is a set of changes that are committed in one transaction.
-//! [`Allocations`] tracks what the current plan has allocated but not yet committed. Meanwhile, `change::attachment`
+//! `Allocations` tracks what the current plan has allocated but not yet committed. Meanwhile, `change::attachment`
 //! may give one of those addresses to a standalone container, so a plan checks at commit time that its addresses are
 //! still free.
 
@@ -44,7 +44,7 @@ struct NetworkAllocations {
 
 /// The reason why a task cannot be attached to its networks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AllocationError {
+pub enum AllocationError {
     /// The network has no free address.
     #[error(
         "no address left on network {network} ({subnets}): remove tasks or services from it, or use a network with a larger subnet"
@@ -78,21 +78,21 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
 /// - The ingress network exists and the service needs it, but the task was assigned to a node without being attached.
 ///
 /// It matters only whether the service needs the ingress network, not which ports and routes it has.
-pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
+pub fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
     let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
     !is_stranded && (task.node_id.is_none() || !service.needs_ingress() || ingress(snapshot).is_none_or(is_on))
 }
 
 /// Simulates the address allocation for a new task of the service, and returns the error, if any.
-pub(crate) fn allocation_error(snapshot: &Snapshot, service: &Service) -> Option<AllocationError> {
+pub fn allocation_error(snapshot: &Snapshot, service: &Service) -> Option<AllocationError> {
     let mut allocations = Allocations::default();
     let endpoint = allocations.endpoint(snapshot, service);
     allocations.attach(snapshot, &Service { endpoint, ..service.clone() }).err()
 }
 
 /// Returns the ingress ports that the service requested but did not get because another service has them.
-pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
+pub fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
     let ports = service.spec.match_mesh_ports(&service.endpoint.ports);
     ports.filter_map(|(requested, allocated)| allocated.is_none().then_some(requested))
 }

@@ -1,5 +1,5 @@
 //! Allocation of subnets, addresses and published ports.
 
 pub(crate) mod address;
-pub(crate) mod endpoint;
+pub mod endpoint;
 pub(crate) mod ingress;

@@ -43,7 +43,7 @@ struct LoadHistory {
 
 /// A limit that an unfinished update puts on scaling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Restriction {
+pub enum Restriction {
     /// Only scaling up is allowed. Scaling down could remove canaries. It could also remove failed tasks, which are
     /// needed to decide whether the update has failed.
     OnlyUp,
@@ -52,7 +52,7 @@ pub(crate) enum Restriction {
 }
 
 /// Returns the limit that the service's update puts on scaling.
-pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
+pub fn restriction(service: &Service) -> Option<Restriction> {
     // Scaling up is safe even if the canaries have failed, because additional tasks use the stable spec.
     if service.active_canary().is_some() {
         return Some(Restriction::OnlyUp);
@@ -67,7 +67,7 @@ pub(crate) fn restriction(service: &Service) -> Option<Restriction> {
 
 /// Returns the reason why a service with `min=0` must not sleep (scale to zero), if there is one. Sleeping is safe only
 /// if every request to the service can wake it.
-pub(crate) fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<String> {
+pub fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<String> {
     if service.progress.is_authenticator {
         return Some(
             "a forwardauth middleware sends it authentication requests, which cannot wake a sleeping service".into(),

@@ -19,6 +19,6 @@ pub use model::AUTOSCALE_LABEL as LABEL;
 pub use recommendation::describe_load;
 
 pub(crate) use crate::autoscale_settings::{set_bounded_count, validate};
-pub(crate) use autoscaler::{Restriction, restriction, sleep_obstacle};
-pub(crate) use recommendation::ProxyCoverage;
-pub(crate) use saturation::saturated_services;
+pub use autoscaler::{Restriction, restriction, sleep_obstacle};
+pub use recommendation::ProxyCoverage;
+pub use saturation::saturated_services;

@@ -20,7 +20,7 @@ pub(super) struct Recommendation {
 
 /// The kinds of HTTP routes that the built-in proxy serves. The autoscaler can count requests only on these routes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ProxyCoverage {
+pub struct ProxyCoverage {
     native_routes: bool,
     traefik_routes: bool,
 }
@@ -65,7 +65,8 @@ fn proportional(current: u64, total: f64, measured: u64, unmeasured: u64) -> u64
 // === impl ProxyCoverage ===
 
 impl ProxyCoverage {
-    pub(crate) fn new(snapshot: &Snapshot) -> ProxyCoverage {
+    /// Finds the kinds of routes that the built-in proxy serves in this snapshot.
+    pub fn new(snapshot: &Snapshot) -> ProxyCoverage {
         let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|p| p.route_nodes.is_some());
         // A service that publishes port 80 or 443 is normally Traefik. In that case Traefik, not the built-in proxy,
         // serves the routes that are defined by Traefik labels.

@@ -7,11 +7,7 @@ use model::{Service, Timestamp};
 use store::Snapshot;
 
 /// Returns each service whose load requires more replicas than its maximum, with the measurement that shows it.
-pub(crate) fn saturated_services<'a>(
-    snapshot: &'a Snapshot,
-    load: &Load,
-    now: Timestamp,
-) -> Vec<(&'a Service, String)> {
+pub fn saturated_services<'a>(snapshot: &'a Snapshot, load: &Load, now: Timestamp) -> Vec<(&'a Service, String)> {
     let (mut found, mut observation) = (Vec::new(), None);
     for service in snapshot.services() {
         let policy = AutoscalePolicy::of(&service.spec).filter(|policy| service.spec.replicas() == Some(policy.max));

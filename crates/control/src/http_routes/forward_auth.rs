@@ -13,7 +13,7 @@ type Names<'a> = BTreeMap<(&'a NetworkId, String), Vec<&'a Arc<Service>>>;
 
 /// Resolves the host in a middleware's address. The result depends on the stack and networks of the service that
 /// defines the middleware.
-pub(crate) struct AuthenticatorResolver<'a> {
+pub struct AuthenticatorResolver<'a> {
     snapshot: &'a Snapshot,
     /// Built on first use: most swarms have no `forwardauth`.
     names: OnceCell<Names<'a>>,
@@ -22,12 +22,13 @@ pub(crate) struct AuthenticatorResolver<'a> {
 // === impl AuthenticatorResolver ===
 
 impl<'a> AuthenticatorResolver<'a> {
-    pub(crate) fn new(snapshot: &'a Snapshot) -> Self {
+    /// Creates a resolver for the services in this snapshot.
+    pub fn new(snapshot: &'a Snapshot) -> Self {
         AuthenticatorResolver { snapshot, names: OnceCell::new() }
     }
 
     /// Returns the host of each `forwardauth` address in a service's labels, and the service that it resolves to.
-    pub(crate) fn of(&self, service: &Service) -> Vec<(String, Option<&'a Arc<Service>>)> {
+    pub fn of(&self, service: &Service) -> Vec<(String, Option<&'a Arc<Service>>)> {
         let policy = self.snapshot.cluster().map(|cluster| &cluster.spec.policy);
         let policy = policy.filter(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
         if !policy.is_some_and(|policy| policy.routes.traefik.exposes(&service.effective_spec().labels)) {

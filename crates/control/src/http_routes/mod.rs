@@ -1,6 +1,6 @@
 //! Derives the swarm's HTTP routes and forward-auth services from the labels of all services.
 
 pub mod authenticators;
-pub(crate) mod forward_auth;
+pub mod forward_auth;
 pub mod route_settings;
 pub mod routing;

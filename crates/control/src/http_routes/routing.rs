@@ -29,7 +29,7 @@ pub fn route_input(snapshot: &Snapshot) -> (Vec<&Arc<Service>>, RouteInput) {
 }
 
 /// Adds the swarm's route settings and users files to the inputs from [`service_inputs`].
-pub(crate) fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: Vec<ServiceInput>) -> RouteInput {
+pub fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: Vec<ServiceInput>) -> RouteInput {
     let mut input = settings.apply(services);
     if input.services.is_empty() {
         return input;
@@ -52,7 +52,7 @@ pub fn is_users_file(object: &store::Object) -> bool {
 
 /// If the route uses `basicauth.usersfile` and a manager or route node is too old to support it, returns a message that
 /// names the node. That node rejects all requests to such a route.
-pub(crate) fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
+pub fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
     let policy = &snapshot.cluster().filter(|_| route.middlewares.needs_users_file())?.spec.policy;
     let outdated = snapshot.nodes().filter(|node| !node.supports(Feature::UsersFiles));
     let mut involved = outdated.filter(|node| node.manager.is_some() || policy.is_route_node(node));
@@ -66,10 +66,7 @@ fn resolutions(hosts: Vec<(String, Option<&Arc<Service>>)>) -> Resolutions {
 }
 
 /// Like [`route_input`], but without the values of the whole swarm.
-pub(crate) fn service_inputs<'a>(
-    snapshot: &'a Snapshot,
-    policy: &RoutePolicy,
-) -> Vec<(&'a Arc<Service>, ServiceInput)> {
+pub fn service_inputs<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(&'a Arc<Service>, ServiceInput)> {
     let resolver = AuthenticatorResolver::new(snapshot);
     let services = snapshot.services().map(|service| (service, resolved_input(&resolver, service, policy)));
     // Include authenticators even if they have no labels, because the proxies need to know their tasks.
@@ -80,16 +77,12 @@ pub(crate) fn service_inputs<'a>(
 }
 
 /// Returns the input for a service's routes, with its `forwardauth` hosts resolved.
-pub(crate) fn resolved_input(
-    resolver: &AuthenticatorResolver<'_>,
-    service: &Service,
-    policy: &RoutePolicy,
-) -> ServiceInput {
+pub fn resolved_input(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> ServiceInput {
     ServiceInput { authenticators: resolutions(resolver.of(service)), ..spec_input(service.effective_spec(), policy) }
 }
 
 /// Returns each service that has routing labels, paired with the parsed labels. Inactive routes are omitted.
-pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
+pub fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
     let (services, input) = route_input(snapshot);
     let mut readings = routes::read(&input);
     readings.iter_mut().for_each(|parsed| parsed.routes.retain(|route| route.is_active));
@@ -99,7 +92,7 @@ pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLa
 
 /// Returns a warning for each override that involves a route of the service `id`. In an override, one route rejects or
 /// redirects requests that are meant for another route. This differs from Traefik, which might serve these requests.
-pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
+pub fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (services, input) = route_input(snapshot);
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
     if input.file.is_empty() && input.services.iter().all(|own| own.traefik.is_empty() && own.inactive.is_empty()) {
@@ -179,7 +172,7 @@ fn ignored_options(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
 
 /// Returns true if the service publishes this TCP port. The service then receives all traffic on the port, bypassing
 /// the routes.
-pub(crate) fn publishes(service: &Service, port: u16) -> bool {
+pub fn publishes(service: &Service, port: u16) -> bool {
     let specified = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let is_match = |p: &PortConfig| p.protocol == Protocol::Tcp && p.published_port == port;
     service.endpoint.ports.iter().chain(specified).any(is_match)

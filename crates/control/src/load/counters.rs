@@ -13,7 +13,8 @@ const HOURS_PER_DAY: u64 = 24;
 pub struct RequestMeter {
     /// The requests since this manager started.
     pub total: RequestCounts,
-    pub(crate) failures: FailureTracker,
+    /// The current period of failing requests.
+    pub failures: FailureTracker,
     pub(super) updated_at: Timestamp,
     /// The totals at the start of the previous and the current history interval. A history interval is the time between
     /// two calls to `advance`.

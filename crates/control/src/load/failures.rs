@@ -21,7 +21,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3600);
 
 /// The recent errors of a route.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FailureTracker {
+pub struct FailureTracker {
     share: f64,
     failing_since: Option<Timestamp>,
     last_error_at: Timestamp,
@@ -31,11 +31,13 @@ pub(crate) struct FailureTracker {
 
 /// A period in which many requests fail.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Failures {
-    pub(crate) since: Timestamp,
-    pub(crate) last_error_at: Timestamp,
+pub struct Failures {
+    /// When the period began.
+    pub since: Timestamp,
+    /// When the latest error was recorded.
+    pub last_error_at: Timestamp,
     /// The share of errors among the latest requests, from 0 to 1.
-    pub(crate) share: f64,
+    pub share: f64,
 }
 
 impl FailureTracker {
@@ -60,7 +62,7 @@ impl FailureTracker {
     }
 
     /// Returns the period of failures, unless it is over.
-    pub(crate) fn current(&self, now: Timestamp) -> Option<Failures> {
+    pub fn current(&self, now: Timestamp) -> Option<Failures> {
         let is_over = self.has_recovered(now) || now.since(self.last_error_at) > SILENCE_MAX;
         let since = self.failing_since.filter(|_| !is_over)?;
         Some(Failures { since, last_error_at: self.last_error_at, share: self.share })

@@ -35,7 +35,7 @@ impl RaftGroup {
 }
 
 /// Returns the quorum size for this number of managers.
-pub(crate) fn majority(of: usize) -> usize {
+pub fn majority(of: usize) -> usize {
     of / 2 + 1
 }
 

@@ -10,7 +10,7 @@ use store::Snapshot;
 /// Caches whether a task's spec is equivalent to the service's task spec. The key is the spec's address. Tasks share
 /// their specs, so one comparison serves many tasks.
 #[derive(Default)]
-pub(crate) struct SpecMatchCache(RefCell<BTreeMap<*const TaskSpec, (Arc<TaskSpec>, bool)>>);
+pub struct SpecMatchCache(RefCell<BTreeMap<*const TaskSpec, (Arc<TaskSpec>, bool)>>);
 
 /// Returns true if the task matches the service's spec and can be kept (the negation of SwarmKit's `IsTaskDirty`).
 /// Equivalent specs match even if their version numbers differ.
@@ -25,7 +25,7 @@ pub fn is_up_to_date(snapshot: &Snapshot, service: &Service, task: &Task) -> boo
 
 impl SpecMatchCache {
     /// Like [`is_up_to_date`], but caches results for the tasks of one service.
-    pub(crate) fn is_up_to_date(&self, snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
+    pub fn is_up_to_date(&self, snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
         // Equal versions normally mean equal specs. The exception is an update that is waiting for the service's
         // dependencies: during that wait, the old and the new spec can have the same version.
         if task.spec_version == service.spec_version && service.revision_before_pending_change().is_none() {

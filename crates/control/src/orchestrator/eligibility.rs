@@ -6,7 +6,7 @@ use store::Snapshot;
 
 /// The eligibility of a node for a global service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Eligibility {
+pub enum Eligibility {
     /// The node should run a task.
     Eligible,
     /// The node keeps its task but gets no new one: it is paused, or has sent no heartbeat since it joined.
@@ -19,7 +19,7 @@ pub(crate) enum Eligibility {
 
 /// Returns a node's eligibility for a global service with this spec. The scheduler checks capacity separately: a task
 /// that does not fit stays pending and reports why.
-pub(crate) fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> Eligibility {
+pub fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> Eligibility {
     let Some(node) = snapshot.node(id) else { return Eligibility::Removed };
     let drained = node.spec.availability == Availability::Drain;
     if drained || is_down(Some(node)) || !spec.is_allowed_on(node) {
@@ -34,12 +34,12 @@ pub(crate) fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> 
 /// Returns true if the node is removed or down. The tasks of such a node do not count as running. Returns false for a
 /// node whose daemon disconnected gracefully: its containers keep running, and most daemons return quickly. If the
 /// daemon does not return, the node is soon marked down.
-pub(crate) fn is_down(node: Option<&Arc<Node>>) -> bool {
+pub fn is_down(node: Option<&Arc<Node>>) -> bool {
     node.is_none_or(|n| n.status.state == NodeState::Down)
 }
 
 /// Returns the time at which a node went down. Older releases did not record it. In that case, returns the time of the
 /// node's last update, which is never earlier than the true time.
-pub(crate) fn down_since(node: &Node) -> Timestamp {
+pub fn down_since(node: &Node) -> Timestamp {
     if node.status.since == Timestamp::default() { node.meta.updated_at } else { node.status.since }
 }

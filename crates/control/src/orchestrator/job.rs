@@ -17,9 +17,12 @@ use store::Snapshot;
 
 /// The state of one slot of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SlotState {
+pub enum SlotState {
+    /// A task of the slot succeeded, and none is active.
     Complete,
+    /// The slot failed and is not restarted.
     Failed,
+    /// The slot has a task that runs or will run.
     InProgress,
 }
 
@@ -43,7 +46,7 @@ pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool
 }
 
 /// Returns the active runs, oldest first. A job without a schedule has only its latest run.
-pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
+pub fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
     if !service.spec.mode.is_job() {
         return BTreeSet::new();
     }
@@ -106,7 +109,8 @@ fn slot_states(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) 
     of_run.map(move |s| slot_state(snapshot, service, s))
 }
 
-pub(crate) fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState {
+/// Returns the state of a slot of a job.
+pub fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState {
     let open =
         || slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible);
     let succeeded = |i: &SlotTask| i.task.status.state == TaskState::Complete;

@@ -35,12 +35,12 @@ use std::sync::Arc;
 use store::Snapshot;
 
 /// Returns true if a rebalance was requested and has not been aborted.
-pub(crate) fn is_requested(progress: &ServiceProgress) -> bool {
+pub fn is_requested(progress: &ServiceProgress) -> bool {
     progress.rebalance.as_ref().is_some_and(|r| r.given_up.is_none())
 }
 
 /// Describes the progress of the rebalance for the user, or returns `None` if none was requested.
-pub(crate) fn status_line(service: &Service) -> Option<String> {
+pub fn status_line(service: &Service) -> Option<String> {
     let rebalance = service.progress.rebalance.as_ref()?;
     Some(match (&rebalance.given_up, &rebalance.moving) {
         (Some(task), _) => format!(

@@ -112,7 +112,7 @@ fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> boo
 /// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
 /// node does not count as an attempt. As in Docker, the condition `none` allows no replacement, except for a task that
 /// was stopped for a volume operation or a migration.
-pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
+pub fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
     if newest.was_stopped_for_volume() || newest.was_stopped_for_migration() {
         return true;
     }
@@ -189,7 +189,7 @@ fn failures_with(service: &Service, item: &SlotTask) -> u32 {
 ///
 /// There is no backoff if the policy sets both `max_attempts` and `window`. With growing delays, too few attempts would
 /// fall within the window to ever reach the limit.
-pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
+pub fn restart_delay(service: &Service, failures: u32) -> Duration {
     let policy = service.spec.task.restart_policy();
     let (delay, backoff) = (policy.delay(), &service.spec.backoff);
     let counts = policy.max_attempts.is_some_and(|n| n > 0) && policy.window.is_some_and(|w| !w.is_zero());
@@ -225,7 +225,7 @@ pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
 /// Whether a task that was told to stop may still be running. A task and its replacement write to the same volume, so
 /// the replacement waits for the task to stop. The wait has no time limit unless the node is down or removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ShutdownState {
+pub enum ShutdownState {
     /// The task has stopped or is treated as stopped. It is treated as stopped if its node was removed, or if the node
     /// went down before the stop request.
     Ended,
@@ -237,7 +237,7 @@ pub(crate) enum ShutdownState {
 }
 
 /// Returns the shutdown state of a task that was told to stop.
-pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
+pub fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
     let Some(node) = node.filter(|_| !task.status.state.is_terminal()) else { return ShutdownState::Ended };
     if !is_down(Some(node)) {
@@ -258,7 +258,7 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
 
 /// Returns how long the agent may keep the task running after the stop request: for the shutdown delay, or
 /// for the stop grace period if the proxies have requests in flight.
-pub(crate) fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
+pub fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
     let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
     let Some(spec) = service.map(|service| service.effective_spec()) else { return Duration::ZERO };
     let delay = spec.shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT);
@@ -299,7 +299,7 @@ fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey
 
 /// Returns true if a stopping task in slot `old` must end before a task starts in slot `new`: the slots are the same,
 /// or belong to job runs that must not overlap.
-pub(crate) fn must_precede(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
+pub fn must_precede(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
     let may_overlap = service.spec.cron.as_ref().is_some_and(|c| c.concurrency == Concurrency::Allow);
     old == new || old.run != new.run && old.node() == new.node() && !may_overlap
 }

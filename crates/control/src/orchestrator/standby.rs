@@ -24,7 +24,7 @@ pub(crate) fn vacated_node(slot: &Slot) -> Option<&NodeId> {
 }
 
 /// Returns the node that has both the slot's old task and its standby, which count as one task there.
-pub(crate) fn doubled_node(slot: &Slot) -> Option<&NodeId> {
+pub fn doubled_node(slot: &Slot) -> Option<&NodeId> {
     slot.handover().filter(|h| h.old.node_id == h.standby.node_id)?.old.node_id.as_ref()
 }
 

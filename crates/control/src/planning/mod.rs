@@ -4,5 +4,5 @@ pub(crate) mod affected;
 pub(crate) mod context;
 pub(crate) mod plan;
 pub(crate) mod reconciler;
-pub(crate) mod slot;
+pub mod slot;
 pub(crate) mod task_id;

@@ -14,19 +14,21 @@ use store::Snapshot;
 const MAX_PRUNED_PER_GROUP: usize = 1000;
 
 /// The slots of a service that have tasks.
-pub(crate) type Slots = BTreeMap<SlotKey, Slot>;
+pub type Slots = BTreeMap<SlotKey, Slot>;
 
 /// The tasks of one slot, oldest first.
 #[derive(Debug)]
-pub(crate) struct Slot {
-    pub(crate) key: SlotKey,
+pub struct Slot {
+    /// The identity of the slot.
+    pub key: SlotKey,
     pub(crate) items: Vec<SlotTask>,
 }
 
 /// A task and its pending edit.
 #[derive(Debug)]
-pub(crate) struct SlotTask {
-    pub(crate) task: Arc<Task>,
+pub struct SlotTask {
+    /// The task, including the edit.
+    pub task: Arc<Task>,
     edit: Edit,
 }
 
@@ -41,7 +43,7 @@ enum Edit {
 }
 
 /// Loads the tasks of a service, which may have been removed.
-pub(crate) fn load(snapshot: &Snapshot, id: &ServiceId) -> Slots {
+pub fn load(snapshot: &Snapshot, id: &ServiceId) -> Slots {
     let mut slots = Slots::new();
     for task in snapshot.tasks_of_service(id) {
         get_or_insert(&mut slots, task.slot_key()).items.push(SlotTask { task: task.clone(), edit: Edit::None });
@@ -79,9 +81,11 @@ pub(crate) struct RestartState {
 
 /// A running task and its standby: the replacement that is prepared, but not started until the running task has
 /// stopped.
-pub(crate) struct Handover<'a> {
-    pub(crate) old: &'a Task,
-    pub(crate) standby: &'a Task,
+pub struct Handover<'a> {
+    /// The running task.
+    pub old: &'a Task,
+    /// Its replacement.
+    pub standby: &'a Task,
 }
 
 // === impl SlotTask ===
@@ -105,7 +109,7 @@ impl SlotTask {
     }
 
     /// Returns true if the task has not been told to stop, whether or not it has ended.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub fn is_wanted(&self) -> bool {
         self.is_present() && self.task.should_run()
     }
 
@@ -147,7 +151,7 @@ impl SlotTask {
     }
 
     /// Returns true if the task ended without being told to stop.
-    pub(crate) fn ended_on_its_own(&self) -> bool {
+    pub fn ended_on_its_own(&self) -> bool {
         matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
             && !self.was_stopped_for_volume()
     }
@@ -177,7 +181,8 @@ impl Slot {
         });
     }
 
-    pub(crate) fn present(&self) -> impl DoubleEndedIterator<Item = &SlotTask> {
+    /// Returns the tasks that this plan does not delete, oldest first.
+    pub fn present(&self) -> impl DoubleEndedIterator<Item = &SlotTask> {
         self.items.iter().filter(|i| i.is_present())
     }
 
@@ -186,22 +191,22 @@ impl Slot {
     }
 
     /// Returns true if the slot counts as one of the service's replicas.
-    pub(crate) fn is_occupied(&self) -> bool {
+    pub fn is_occupied(&self) -> bool {
         self.present().any(|i| i.task.desired < TaskState::Remove)
     }
 
     /// Returns true if the slot has a task that has not been told to stop.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub fn is_wanted(&self) -> bool {
         self.present().any(SlotTask::is_wanted)
     }
 
     /// Returns the newest task, which represents the slot whatever its state.
-    pub(crate) fn newest(&self) -> Option<&SlotTask> {
+    pub fn newest(&self) -> Option<&SlotTask> {
         self.present().next_back()
     }
 
     /// Returns the slot's standby and the task that it replaces, if the slot has a standby.
-    pub(crate) fn handover(&self) -> Option<Handover<'_>> {
+    pub fn handover(&self) -> Option<Handover<'_>> {
         let wanted = || self.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref());
         let standby = wanted().rfind(|t| t.is_held_back())?;
         let old = wanted().find(|t| !t.is_held_back() && t.node_id.is_some())?;

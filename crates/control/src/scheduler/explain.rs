@@ -71,7 +71,7 @@ impl Filter {
     }
 
     /// Returns true if the filter rejects nodes only for a lack of capacity, which can be freed.
-    pub(crate) fn is_capacity(self) -> bool {
+    pub fn is_capacity(self) -> bool {
         matches!(self, Filter::Resources | Filter::HostPorts | Filter::MaxReplicas | Filter::Disk)
     }
 

@@ -24,7 +24,7 @@ pub use reason::NodeRejection;
 pub use request::{HeldResources, TaskDistribution, TaskRequirements};
 pub use view::ClusterView;
 
-pub(crate) use reason::{format_bytes, format_cpus, unavailable, unmet};
+pub use reason::{format_bytes, format_cpus, unavailable, unmet};
 
 use model::{GenericResource, NodeId};
 

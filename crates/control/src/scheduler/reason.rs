@@ -108,7 +108,7 @@ fn reason(
 }
 
 /// Describes why a node accepts no tasks.
-pub(crate) fn unavailable(node: &Node) -> String {
+pub fn unavailable(node: &Node) -> String {
     let because = if node.status.message.is_empty() { String::new() } else { format!(" ({})", node.status.message) };
     match (node.status.state, node.spec.availability) {
         (NodeState::Ready, Availability::Pause) => "paused".into(),
@@ -144,7 +144,7 @@ fn describe_shortage(view: &NodeView, request: &TaskRequirements<'_>, held: Opti
 }
 
 /// Describes an unmet constraint and the node's actual value.
-pub(crate) fn unmet(constraint: &Constraint, node: &Node) -> String {
+pub fn unmet(constraint: &Constraint, node: &Node) -> String {
     let (key, value) = (constraint.key(), constraint.value());
     let label = key.to_ascii_lowercase();
     let label = label.strip_prefix("node.labels.").or(label.strip_prefix("engine.labels.")).map(str::len);
@@ -173,14 +173,14 @@ fn platform(platform: &Platform) -> String {
 
 /// Formats a CPU amount, such as `0.5 CPU` or `2 CPUs`. Rounds up to three decimals, so that a shortage never shows as
 /// zero.
-pub(crate) fn format_cpus(nano: i64) -> String {
+pub fn format_cpus(nano: i64) -> String {
     let thousandths = nano.saturating_add(999_999) / 1_000_000;
     let unit = if thousandths > 1000 { "CPUs" } else { "CPU" };
     format!("{} {unit}", decimal(thousandths))
 }
 
 /// Formats a size, such as `512 MiB` or `1.5 GiB`.
-pub(crate) fn format_bytes(n: i64) -> String {
+pub fn format_bytes(n: i64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let power = (n.max(1).ilog2() / 10).min(5);
     let unit = 1_i64 << (10 * power);

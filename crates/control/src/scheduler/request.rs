@@ -171,7 +171,7 @@ impl TaskDistribution {
     }
 
     /// Removes one task on the node from the count.
-    pub(crate) fn subtract(&mut self, node: &NodeId) {
+    pub fn subtract(&mut self, node: &NodeId) {
         let tasks = count(&mut self.tasks, node);
         *tasks = tasks.saturating_sub(1);
     }

@@ -31,7 +31,7 @@ pub fn warnings(snapshot: &Snapshot, now: Timestamp) -> Vec<String> {
 }
 
 /// Describes a failed order in one sentence.
-pub(crate) fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> String {
+pub fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> String {
     let subject = match order.expires_at {
         None => format!("no certificate for {host} yet"),
         Some(at) if at <= now => format!("failed to renew the certificate for {host}, which has expired"),

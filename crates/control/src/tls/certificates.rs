@@ -96,7 +96,7 @@ pub fn retry_failed(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
 }
 
 /// Explains in one sentence why a host's certificate has not been issued or renewed yet.
-pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
+pub fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
     let (host, order) = order_for(cluster, &host.to_string())?;
     match order.error.as_str() {
         "" => Some(format!("a certificate for {host} has been ordered")),

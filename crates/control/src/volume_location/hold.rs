@@ -5,7 +5,7 @@ use model::{NodeId, OperationKind, Task, VolumeName, VolumeOperation};
 use store::Snapshot;
 
 /// Returns the operation that is in progress on the volume, if any.
-pub(crate) fn operation_in_progress<'a>(snapshot: &'a Snapshot, volume: &VolumeName) -> Option<&'a VolumeOperation> {
+pub fn operation_in_progress<'a>(snapshot: &'a Snapshot, volume: &VolumeName) -> Option<&'a VolumeOperation> {
     snapshot.operations_of(volume).map(AsRef::as_ref).find(|operation| operation.is_in_progress())
 }
 
@@ -13,7 +13,7 @@ pub(crate) fn operation_in_progress<'a>(snapshot: &'a Snapshot, volume: &VolumeN
 ///
 /// An operation affects only the nodes that it involves, because a task on any other node uses a different copy of the
 /// volume. A task without a node is always affected, because it could be placed on any node.
-pub(crate) fn hold_on<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<(VolumeName, &'a VolumeOperation)> {
+pub fn hold_on<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<(VolumeName, &'a VolumeOperation)> {
     if snapshot.volume_operations().len() == 0 {
         return None;
     }
@@ -38,7 +38,7 @@ fn involves(operation: &VolumeOperation, node: &NodeId) -> bool {
 }
 
 /// Describes what the operation does with the volume, such as `volume rows is being moved to node b`.
-pub(crate) fn describe_operation(snapshot: &Snapshot, volume: &VolumeName, operation: &VolumeOperation) -> String {
+pub fn describe_operation(snapshot: &Snapshot, volume: &VolumeName, operation: &VolumeOperation) -> String {
     let target = operation.target.as_ref().map_or("", |node| node_name(snapshot, node));
     match operation.kind {
         OperationKind::Move => format!("volume {volume} is being moved to node {target}"),
@@ -52,7 +52,7 @@ pub(crate) fn describe_operation(snapshot: &Snapshot, volume: &VolumeName, opera
 }
 
 /// Returns the node's host name, or else its ID.
-pub(crate) fn node_name<'a>(snapshot: &'a Snapshot, id: &'a NodeId) -> &'a str {
+pub fn node_name<'a>(snapshot: &'a Snapshot, id: &'a NodeId) -> &'a str {
     let description = snapshot.node(id).and_then(|node| node.description.as_ref());
     description.map(|d| d.hostname.as_str()).filter(|name| !name.is_empty()).unwrap_or(id.as_str())
 }

@@ -18,14 +18,14 @@ use std::fmt;
 use store::Snapshot;
 
 /// Tracks which nodes have each volume. It starts from a snapshot, and is updated as the current plan places tasks.
-pub(crate) struct VolumeLocator<'a> {
+pub struct VolumeLocator<'a> {
     snapshot: &'a Snapshot,
     volumes: BTreeMap<VolumeName, Volume>,
 }
 
 /// The nodes that a task's volumes allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum PlacementTarget {
+pub enum PlacementTarget {
     /// Any node.
     Any,
     /// Only the node of this volume.
@@ -34,18 +34,21 @@ pub(crate) enum PlacementTarget {
     Blocked(String),
 }
 
-/// The outcome of [`VolumeLocator::decide`].
-pub(crate) struct PlacementDecision {
-    pub(crate) target: PlacementTarget,
+/// The outcome of [`VolumeLocator::decide_task`].
+pub struct PlacementDecision {
+    /// The nodes that the task may run on.
+    pub target: PlacementTarget,
     /// The volume copies that the task leaves behind on other nodes if it runs on `target`.
     pub(crate) abandoned: Vec<VolumeLocation>,
 }
 
 /// The copy of a volume that a service uses or would use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VolumeLocation {
-    pub(crate) volume: VolumeName,
-    pub(crate) copy: VolumeCopy,
+pub struct VolumeLocation {
+    /// The volume's name.
+    pub volume: VolumeName,
+    /// The copy.
+    pub copy: VolumeCopy,
 }
 
 /// A reason why a task cannot run on the node of its volume.
@@ -62,7 +65,8 @@ enum Obstacle {
 // === impl VolumeLocator ===
 
 impl<'a> VolumeLocator<'a> {
-    pub(crate) fn new(snapshot: &'a Snapshot) -> Self {
+    /// Creates a locator that starts from this snapshot.
+    pub fn new(snapshot: &'a Snapshot) -> Self {
         VolumeLocator { snapshot, volumes: BTreeMap::new() }
     }
 
@@ -83,7 +87,7 @@ impl<'a> VolumeLocator<'a> {
     }
 
     /// Decides where a task of the service may run.
-    pub(crate) fn decide_task(&mut self, service: &Service, task: &Task) -> PlacementDecision {
+    pub fn decide_task(&mut self, service: &Service, task: &Task) -> PlacementDecision {
         if let Some(reason) = hold_reason(self.snapshot, task) {
             return PlacementDecision { target: PlacementTarget::Blocked(reason), abandoned: Vec::new() };
         }
@@ -229,7 +233,7 @@ fn has_backup(snapshot: &Snapshot, volume: &VolumeName) -> bool {
 }
 
 /// Returns the reason why the policy `restore` cannot replace this copy when its node is lost.
-pub(crate) fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &VolumeCopy) -> Option<String> {
+pub fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &VolumeCopy) -> Option<String> {
     if SwarmBackup::of(snapshot).is_none() {
         return Some("the swarm has no backup repository".into());
     }
@@ -304,7 +308,7 @@ fn start_empty_remedy(services: &[ServiceName], data: &str) -> String {
 // === impl VolumeLocation ===
 
 /// Returns the host name of the copy's node, or else its ID.
-pub(crate) fn host(copy: &VolumeCopy) -> &str {
+pub fn host(copy: &VolumeCopy) -> &str {
     if copy.hostname.is_empty() { copy.node.as_str() } else { &copy.hostname }
 }
 
@@ -316,7 +320,7 @@ impl fmt::Display for VolumeLocation {
 
 impl VolumeLocation {
     /// Returns the status message to show when the scheduler's filters reject the volume's node.
-    pub(crate) fn rejected(&self, reason: &str) -> String {
+    pub fn rejected(&self, reason: &str) -> String {
         format!(
             "{self}, which cannot run the task ({reason}); correct that on the node, change the service's \
              requirements, or {}",

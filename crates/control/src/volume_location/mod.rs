@@ -10,9 +10,11 @@ mod hold;
 mod locator;
 mod observe;
 
-pub(crate) use hold::{describe_operation, hold_on, hold_reason, node_name, operation_in_progress};
-pub(crate) use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle};
-pub(crate) use observe::{Evidence, can_set_aside, observe, on_node_loss};
+pub(crate) use hold::hold_reason;
+pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
+pub use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle};
+pub(crate) use observe::can_set_aside;
+pub use observe::{Evidence, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};
 

@@ -21,7 +21,7 @@ const DOWN_DETECTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The tasks that count as evidence of a volume's location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Evidence {
+pub enum Evidence {
     /// Tasks that have started. A location derived from them can be stored in the record.
     Started,
     /// Tasks that have started, and tasks that are assigned to a node and may start at any moment. A location derived
@@ -31,7 +31,7 @@ pub(crate) enum Evidence {
 
 /// Returns the volume's record, updated with the evidence from its tasks. The record lists no copies if the volume was
 /// never used.
-pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
+pub fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
     let empty = || Volume::new(name.clone());
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
     // A location is stored as soon as a task is starting. If the task then fails to start and was the copy's first
@@ -143,7 +143,7 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
 }
 
 /// Returns the behavior on node loss that applies to the service.
-pub(crate) fn on_node_loss(snapshot: &Snapshot, service: &Service) -> OnNodeLoss {
+pub fn on_node_loss(snapshot: &Snapshot, service: &Service) -> OnNodeLoss {
     OnNodeLoss::of(&service.spec, snapshot.cluster().map(AsRef::as_ref))
 }
 

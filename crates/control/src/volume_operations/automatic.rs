@@ -41,11 +41,11 @@ pub(super) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(30);
 
 /// The move that a drain would start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MovePlan {
+pub struct MovePlan {
     /// The volumes that move together.
-    pub(crate) volumes: BTreeSet<VolumeName>,
+    pub volumes: BTreeSet<VolumeName>,
     /// The node that receives them.
-    pub(crate) target: NodeId,
+    pub target: NodeId,
 }
 
 /// One pass over the volumes and the swarm's own backup schedule.
@@ -74,12 +74,11 @@ enum Due {
 
 /// Returns the move that a drain of the node would cause for the volume, or the reason why a drain cannot move it.
 /// The move may be in progress, or may have to wait for another operation or for a retry delay.
-pub(crate) fn drain_plan(
-    snapshot: &Snapshot,
-    node: &NodeId,
-    name: &VolumeName,
-    _now: Timestamp,
-) -> Result<MovePlan, String> {
+///
+/// # Errors
+///
+/// Returns the reason why a drain cannot move the volume.
+pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: Timestamp) -> Result<MovePlan, String> {
     let is_moving = |o: &&Arc<VolumeOperation>| {
         o.kind == OperationKind::Move && o.is_in_progress() && o.source.as_ref() == Some(node)
     };
@@ -118,7 +117,7 @@ pub(crate) fn drain_plan(
 }
 
 /// Returns the volume records that a successful move from `source` would produce.
-pub(crate) fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, now: Timestamp) -> Vec<Volume> {
+pub fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, now: Timestamp) -> Vec<Volume> {
     plan.volumes.iter().map(|name| records::relocated(snapshot, name, Some(source), &plan.target, now)).collect()
 }
 

@@ -36,4 +36,4 @@ pub use revert::start_revert;
 pub use start::{Started, estimate_downtime, start_backup, start_move, start_restore, start_state_backup};
 
 pub(crate) use arrival::arriving_specs;
-pub(crate) use automatic::{MovePlan, apply_move, drain_plan};
+pub use automatic::{MovePlan, apply_move, drain_plan};

@@ -62,7 +62,7 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
 
 /// Returns a dry run's warnings about slots that end up on another node than their data. `base` is the state before
 /// the change, and `end` the final state.
-pub(crate) fn relocation_warnings<'a>(
+pub fn relocation_warnings<'a>(
     base: &Snapshot,
     end: &Snapshot,
     affected: impl Iterator<Item = &'a ServiceId>,
@@ -109,7 +109,7 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
 }
 
 /// Returns the lines of `service why` about the data outside named volumes.
-pub(crate) fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
+pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let all: Vec<&Task> = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref).collect();
     let tasks = all.iter().copied().filter(|task| has_data(task) && ties_to_node(service, task));
     let Some(places) = places(tasks.clone()) else { return Vec::new() };

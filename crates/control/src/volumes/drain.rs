@@ -39,12 +39,12 @@ pub(super) fn restart_node(snapshot: &Snapshot, service: &Service, task: &Task, 
 }
 
 /// Returns the volumes that have a current copy on the node.
-pub(crate) fn current_on<'a>(snapshot: &'a Snapshot, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Volume>> {
+pub fn current_on<'a>(snapshot: &'a Snapshot, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Volume>> {
     snapshot.volumes().filter(move |v| v.copies.iter().any(|copy| copy.node == *node && !copy.services.is_empty()))
 }
 
 /// Explains why the volume stays on the drained node, or returns `None` if it moves.
-pub(crate) fn stays_behind(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, now: Timestamp) -> Option<String> {
+pub fn stays_behind(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, now: Timestamp) -> Option<String> {
     let reason = drain_plan(snapshot, node, name, now).err().filter(|_| !is_moving_from(snapshot, name, node))?;
     let volume = observe(snapshot, name, Evidence::Started);
     let copy = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty())?;

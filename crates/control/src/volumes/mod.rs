@@ -15,6 +15,7 @@ mod report;
 pub use report::{service_warnings, swarm_warnings};
 
 pub(crate) use affinity::{Affinity, previous_node, required_volumes};
-pub(crate) use drain::{awaits_move, current_on, stays_behind};
+pub(crate) use drain::awaits_move;
+pub use drain::{current_on, stays_behind};
 pub(crate) use record::{prune, record_locations};
-pub(crate) use report::{drain_warnings, dry_run_notes, pending_warnings};
+pub use report::{drain_warnings, dry_run_notes, pending_warnings};

@@ -120,7 +120,7 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
 }
 
 /// Warnings for pending tasks that wait for a volume's node. `is_selected` filters the tasks.
-pub(crate) fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool) -> Vec<String> {
+pub fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool) -> Vec<String> {
     let mut locator = VolumeLocator::new(snapshot);
     let lines = snapshot.unplaced_tasks().filter(|task| is_selected(task)).filter_map(|task| {
         match locator.decide_task(snapshot.service(&task.service_id)?, task).target {
@@ -264,7 +264,7 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
 
 /// Returns a dry run's warnings about volumes left behind on newly drained nodes. `base` is the state before the
 /// change, and `end` the final state.
-pub(crate) fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<String> {
+pub fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<String> {
     let is_drained = |state: &Snapshot, id| state.node(id).is_some_and(|n| n.spec.availability == Availability::Drain);
     let drained = end.nodes().filter(|node| is_drained(end, &node.id) && !is_drained(base, &node.id));
     let lines = drained.flat_map(|node| {
@@ -284,7 +284,7 @@ fn was_moved_to([base, end]: [&Snapshot; 2], volume: &VolumeName, node: &NodeId)
 
 /// Returns a dry run's notes and warnings about volumes. `base` is the state before the change, `changed` the state
 /// right after it, and `end` the final state.
-pub(crate) fn dry_run_notes<'a>(
+pub fn dry_run_notes<'a>(
     [base, changed, end]: [&Snapshot; 3],
     transactions: &[Transaction],
     affected: impl Iterator<Item = &'a ServiceId>,

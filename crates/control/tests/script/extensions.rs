@@ -4,11 +4,12 @@
 use super::flags::{format_duration, parse_flags};
 use super::show::table;
 use super::{Script, duration, number};
+use diagnostics::dry_run::{DryRun, DryRunOptions, DryRunStep, simulate, what_if};
+use diagnostics::why;
 use model::{Autopilot, NodeState, Rebalance, RebalancePolicy, Role};
 use std::collections::BTreeMap;
 use store::Transaction;
-use swarmlite_control::dry_run::{DryRun, DryRunOptions, DryRunStep, simulate, what_if};
-use swarmlite_control::{autopilot, why};
+use swarmlite_control::autopilot;
 
 impl Script {
     /// `plan COMMAND`: shows what the command would do, without doing it.

@@ -138,7 +138,7 @@ fn manager_metrics(manager: &Manager) -> ManagerMetrics {
     }
     let failing = control::certificate_health::failing(&state);
     let first_expiry = failing.first().and_then(|(_, order)| order.expires_at);
-    let missing = control::alerts::missing_capacity(&state);
+    let missing = diagnostics::alerts::missing_capacity(&state);
     ManagerMetrics {
         missing_tasks: missing.tasks,
         missing_cpus: missing.nano_cpus as f64 / 1e9,

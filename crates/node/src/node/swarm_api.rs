@@ -62,7 +62,7 @@ impl Swarm for Node {
         Ok(manager.client.clone())
     }
 
-    async fn send_test_alert(&self, webhook: &control::alerts::Webhook) -> Result<(), String> {
+    async fn send_test_alert(&self, webhook: &diagnostics::alerts::Webhook) -> Result<(), String> {
         alerts::send_test(&self.context().env, webhook).await.map_err(|error| error.reason)
     }
 

@@ -1,0 +1,146 @@
+//! The alert rules for the swarm itself: its managers, certificates, networks, state and webhook.
+
+use super::condition::{AlertKind, Condition, long_delay};
+use control::RaftGroup;
+use control::alert_settings::AlertSettings;
+use control::node_fault::start_fault;
+use control::plural::pluralize;
+use control::scheduler::format_bytes;
+use control::volume_location::node_name;
+use model::{Availability, Node, NodeState, NodeTls, Role, Timestamp, limits};
+use std::time::Duration;
+use store::Snapshot;
+
+/// The maximum number of nodes that a message names.
+const NAMED_MAX: usize = 3;
+
+/// Returns the problems of the swarm itself.
+pub(super) fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
+    let mut all: Vec<Condition> =
+        [root_rotation(snapshot, delay), attestation(snapshot, delay), state_size(snapshot, delay), webhook(snapshot)]
+            .into_iter()
+            .flatten()
+            .collect();
+    let uses_networks = snapshot.services().any(|s| s.needs_ingress() || s.spec.task.swarm_networks().next().is_some());
+    for node in snapshot.nodes() {
+        all.extend(absent_manager(snapshot, managers, node, delay));
+        all.extend(overdue_renewal(snapshot, node, now));
+        all.extend(failing_node(snapshot, node, delay));
+        all.extend(uses_networks.then(|| missing_networks(snapshot, node, delay)).flatten());
+    }
+    all
+}
+
+/// Returns advice to append to a message about an absent node, if it may be a locked manager. A locked manager cannot
+/// read its certificate, so it cannot tell the others that it is locked.
+pub(super) fn unlock_advice(snapshot: &Snapshot, node: &Node) -> &'static str {
+    match node.manager.is_some() && snapshot.cluster().is_some_and(|cluster| cluster.spec.autolock) {
+        true => "; if it has restarted, it is locked: run `swarmlite swarm unlock` on it",
+        false => "",
+    }
+}
+
+fn absent_manager(snapshot: &Snapshot, managers: &RaftGroup, node: &Node, delay: Duration) -> Option<Condition> {
+    let is_reported_as_down = node.status.state != NodeState::Ready && node.spec.availability != Availability::Drain;
+    let is_present = managers.voters.is_empty() || managers.reachable.contains(&node.id);
+    if node.spec.role != Role::Manager || is_present || is_reported_as_down {
+        return None;
+    }
+    let name = node_name(snapshot, &node.id);
+    let key = AlertKind::ManagerUnreachable.key(name);
+    if managers.voters.contains(&node.id) {
+        let summary = format!("manager {name} is unreachable{}", unlock_advice(snapshot, node));
+        return Some(Condition::new(key, summary, delay));
+    }
+    let summary = format!("manager {name} has not joined the Raft group; check its log, or demote it");
+    Some(Condition { since: Some(node.meta.updated_at), ..Condition::new(key, summary, long_delay(delay)) })
+}
+
+fn tls(node: &Node) -> Option<&NodeTls> {
+    node.description.as_ref()?.tls.as_ref()
+}
+
+fn overdue_renewal(snapshot: &Snapshot, node: &Node, now: Timestamp) -> Option<Condition> {
+    let (issued_at, expires_at) = tls(node)?.valid?;
+    // A node renews its certificate before 80% of the validity period has passed.
+    let overdue_at = issued_at.plus(expires_at.since(issued_at) / 10 * 9);
+    if now < overdue_at {
+        return None;
+    }
+    let name = node_name(snapshot, &node.id);
+    let summary = match expires_at.since(now).as_secs().div_ceil(3600) {
+        0 => format!("the certificate of node {name} has expired; join the node again, or remove it"),
+        hours => format!(
+            "node {name} has not renewed its certificate; it expires within {}: check the node's log",
+            pluralize(hours, "hour", "hours")
+        ),
+    };
+    let condition = Condition::new(AlertKind::NodeCertificateExpiring.key(name), summary, Duration::ZERO);
+    Some(Condition { is_critical: expires_at <= now, since: Some(overdue_at), ..condition })
+}
+
+fn failing_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {
+    let fault = start_fault(snapshot, node).filter(|_| node.is_schedulable())?;
+    let name = node_name(snapshot, &node.id);
+    Some(Condition::new(AlertKind::NodeFailing.key(name), format!("node {name} {}", fault.message()), delay))
+}
+
+fn missing_networks(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {
+    let reason = node.description.as_ref().filter(|_| node.is_schedulable())?.no_networks.as_ref()?;
+    let name = node_name(snapshot, &node.id);
+    let summary = format!("node {name} cannot use swarm networks: {reason}");
+    Some(Condition::new(AlertKind::NetworkUnavailable.key(name), summary, delay))
+}
+
+fn root_rotation(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
+    let rotation = snapshot.cluster()?.security.root_rotation.as_ref()?;
+    let lacks_root =
+        |node: &Node| tls(node).is_none_or(|tls| !tls.trust_root_pem.contains(rotation.new.cert_pem.trim()));
+    let advice = match name_nodes(snapshot, lacks_root) {
+        Some(names) => format!("it is waiting for {names}: bring the nodes back, or remove them"),
+        None => "the leader's log names the nodes that have no new certificate".to_owned(),
+    };
+    let summary = format!("the root CA rotation has not finished; {advice}");
+    let condition = Condition::new(AlertKind::RotationStuck.key("root-ca"), summary, long_delay(delay));
+    Some(Condition { since: Some(rotation.started_at), ..condition })
+}
+
+fn attestation(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
+    snapshot.cluster()?.security.attestation.as_ref().filter(|key| !key.required)?;
+    let names = name_nodes(snapshot, |node| tls(node).is_none_or(|tls| !tls.attested))?;
+    let summary = format!(
+        "the setup of the external CA has not finished; it is waiting for a new certificate on {names}: check the \
+         nodes, or remove them"
+    );
+    Some(Condition::new(AlertKind::RotationStuck.key("external-ca"), summary, delay))
+}
+
+/// Names the matching nodes, or returns `None` if there are none.
+fn name_nodes(snapshot: &Snapshot, matches: impl Fn(&Node) -> bool) -> Option<String> {
+    let mut nodes = snapshot.nodes().filter(|node| matches(node));
+    let names: Vec<&str> = nodes.by_ref().take(NAMED_MAX).map(|node| node_name(snapshot, &node.id)).collect();
+    (!names.is_empty()).then(|| match nodes.count() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    })
+}
+
+fn state_size(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
+    let (bytes, max) = (snapshot.bytes(), limits::STATE_BYTES_MAX);
+    if bytes <= max / 5 * 4 {
+        return None;
+    }
+    let [used, limit] = [bytes, max].map(|bytes| format_bytes(i64::try_from(bytes).unwrap_or(i64::MAX)));
+    let summary = format!(
+        "the swarm's state uses {used} of {limit}; remove unused services, secrets and configs, or lower \
+         --task-history-limit"
+    );
+    Some(Condition { is_critical: bytes >= max, ..Condition::new(AlertKind::StateFull.key(""), summary, delay) })
+}
+
+fn webhook(snapshot: &Snapshot) -> Option<Condition> {
+    let (url, state) = (AlertSettings::of(snapshot).webhook(snapshot)?.url, &snapshot.cluster()?.alerts);
+    let error = url.err().or_else(|| state.failure.as_ref().map(|failure| failure.error.clone()))?;
+    let summary = format!("alerts are not being delivered: {error}");
+    Some(Condition { is_critical: true, ..Condition::new(AlertKind::WebhookFailing.key(""), summary, Duration::ZERO) })
+}

@@ -1,0 +1,26 @@
+//! Detects problems that need an operator's attention, and decides when to report them to the alert webhook.
+//!
+//! [`problems`] derives the current problems. The webhook, `alert ls` and the dashboard all rely on it. If a problem lasts long enough, the leader's
+//! [`AlertTracker`] stores an alert in [`model::AlertState`]. That state also serves as the outbox: each change to an
+//! alert is first committed to Raft, then sent, and then marked as delivered.
+
+mod capacity;
+mod cluster;
+mod condition;
+mod jobs;
+mod problems;
+mod routes;
+mod rules;
+mod services;
+mod status;
+mod tracker;
+mod updates;
+mod volumes;
+
+pub use capacity::{MissingCapacity, missing_capacity};
+pub use condition::{AlertKind, Condition, severity};
+pub use control::alert_settings::{AlertSettings, LABELS, Webhook, WebhookFormat, format_4_setting, parse_url};
+pub use problems::{AlertInputs, problems};
+pub use rules::conditions;
+pub use status::{AlertPhase, AlertStatus, list};
+pub use tracker::{ALERTS_MAX, ALERTS_PER_KIND_MAX, AlertTracker, DeliveryError, after_delivery, is_delivery_due};

@@ -1,0 +1,50 @@
+//! The single list of the swarm's current problems, from which all alerts are derived.
+
+use super::condition::{AlertKind, Condition};
+use super::{routes, rules};
+use control::RaftGroup;
+use control::autoscale::saturated_services;
+use control::certificate_use::ParseCertificate;
+use control::load::SharedLoad;
+use model::Timestamp;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The inputs of the alert rules that are not in a snapshot.
+#[derive(Debug, Clone)]
+pub struct AlertInputs {
+    /// This manager's view of the Raft group.
+    pub managers: RaftGroup,
+    /// The measured usage and traffic.
+    pub load: SharedLoad,
+    /// Reads the certificate in a secret.
+    pub parse_certificate: ParseCertificate,
+}
+
+impl Default for AlertInputs {
+    fn default() -> AlertInputs {
+        AlertInputs { managers: RaftGroup::default(), load: SharedLoad::default(), parse_certificate: |_| None }
+    }
+}
+
+/// Returns the current problems, critical ones first, with at most one per alert key. `delay` is the swarm's setting
+/// for how long a problem must last before its alert fires.
+pub fn problems(snapshot: &Snapshot, inputs: &AlertInputs, delay: Duration, now: Timestamp) -> Vec<Condition> {
+    let mut all = rules::conditions(snapshot, &inputs.managers, delay, now);
+    all.extend(routes::conditions(snapshot, &inputs.load, delay, now));
+    all.extend(routes::expiring_certificates(snapshot, inputs.parse_certificate, delay, now));
+    for (service, reason) in inputs.load.read(|load| saturated_services(snapshot, load, now)) {
+        let (name, max) = (service.spec.name.as_str(), service.spec.replicas().unwrap_or(0));
+        let summary = format!(
+            "service {name} needs more replicas than its autoscaling maximum of {max}; {reason}; raise max= with \
+             `swarmlite service update --autoscale`"
+        );
+        all.push(Condition::new(AlertKind::AutoscaleAtMax.key(name), summary, delay));
+    }
+    // If problems share a key, one that is not due yet must not hide one that is.
+    let rank = |c: &Condition| (!c.is_due(now), !c.is_critical, c.wait);
+    all.sort_by(|a, b| (&a.key, rank(a)).cmp(&(&b.key, rank(b))));
+    all.dedup_by(|a, b| a.key == b.key);
+    all.sort_by_key(|condition| !condition.is_critical);
+    all
+}

@@ -1,0 +1,109 @@
+//! The alert rules that need only a snapshot and the state of the Raft group.
+
+use super::capacity::missing_capacity;
+use super::condition::{AlertKind, Condition};
+use super::{cluster, jobs, services, updates, volumes};
+use control::RaftGroup;
+use control::backup_health::{self, BackupHealth};
+use control::certificate_health;
+use control::node_fault::has_lost_engine;
+use control::orchestrator::eligibility::down_since;
+use control::plural::pluralize;
+use control::scheduler::{format_bytes, format_cpus};
+use control::volume_location::node_name;
+use model::{Availability, Node, NodeState, StartFault, Timestamp};
+use std::time::Duration;
+use store::Snapshot;
+
+/// A certificate's alert fires after this many consecutive failed ACME orders. A single failure is often transient.
+const CERTIFICATE_FAILURES_MIN: u32 = 3;
+/// A failing renewal is critical if the certificate expires within this time.
+const CERTIFICATE_CRITICAL_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Returns the problems that the stored state shows. Several can have the same alert key. `delay` is the swarm's
+/// setting for how long a problem must last before its alert fires.
+pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
+    let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay, now)).collect();
+    all.extend(quorum(snapshot, managers, delay));
+    all.extend(capacity(snapshot, delay));
+    all.extend(cluster::conditions(snapshot, managers, delay, now));
+    all.extend(volumes::conditions(snapshot, delay));
+    for service in snapshot.services() {
+        let exit_loop = services::exit_loop(snapshot, service, delay, now);
+        let degraded = exit_loop.or_else(|| services::degraded(snapshot, service, delay, now));
+        all.extend(degraded.or_else(|| services::slow_crash_loop(snapshot, service, now)));
+        all.extend(services::failed_update(service, now).or_else(|| services::stalled_canary(snapshot, service, now)));
+        all.extend(updates::conditions(snapshot, service, delay, now));
+        all.extend(jobs::conditions(snapshot, service, delay));
+    }
+    for (host, order) in certificate_health::failing(snapshot) {
+        let is_critical = order.expires_at.is_some_and(|at| at.since(now) < CERTIFICATE_CRITICAL_VALIDITY);
+        let is_lasting = is_critical || order.is_limited || order.failures >= CERTIFICATE_FAILURES_MIN;
+        let wait = if is_lasting { delay } else { Duration::MAX };
+        let summary = certificate_health::describe(host, order, now);
+        all.push(Condition { is_critical, ..Condition::new(AlertKind::CertificateFailing.key(host), summary, wait) });
+    }
+    all.extend(backup("", backup_health::of_state(snapshot, now), delay));
+    // Skip volumes that no service uses. They are no longer backed up, so their alerts would never resolve.
+    for volume in snapshot.volumes() {
+        if volume.copies.iter().flat_map(|copy| &copy.services).any(|name| snapshot.service_named(name).is_some()) {
+            all.extend(backup(volume.id.as_str(), backup_health::of_volume(snapshot, volume, now), delay));
+        }
+    }
+    all
+}
+
+fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration, now: Timestamp) -> Option<Condition> {
+    let name = node_name(snapshot, &node.id);
+    if node.status.state == NodeState::Ready {
+        let summary = node.is_disk_full().then(|| format!("the disk of node {name} is nearly full"))?;
+        return Some(Condition::new(AlertKind::DiskFull.key(name), summary, delay));
+    }
+    if node.spec.availability == Availability::Drain {
+        return None;
+    }
+    let engine = if has_lost_engine(node) { format!("; {}", StartFault::EngineDown) } else { String::new() };
+    let advice = engine + cluster::unlock_advice(snapshot, node);
+    let summary = match node.status.message.as_str() {
+        "" => format!("node {name} is down{advice}"),
+        reason => format!("node {name} is down: {reason}{advice}"),
+    };
+    // A clock that was ahead must not postpone the alert. Without a start time, the leader measures the delay itself.
+    let since = Some(down_since(node)).filter(|since| since.since(now) <= delay);
+    Some(Condition { since, ..Condition::new(AlertKind::NodeDown.key(name), summary, delay) })
+}
+
+fn quorum(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<Condition> {
+    let lost: Vec<&str> = managers.voters.difference(&managers.reachable).map(|id| node_name(snapshot, id)).collect();
+    let (kind, effect) = match managers.fault_tolerance() {
+        _ if lost.is_empty() => return None,
+        None => (AlertKind::QuorumLost, "the swarm has no quorum"),
+        Some(0) => (AlertKind::QuorumAtRisk, "the swarm loses quorum if one more manager fails"),
+        Some(_) => return None,
+    };
+    let (reachable, voters) = (managers.reachable.len(), managers.voters.len());
+    let summary = format!("{reachable} of {voters} managers respond, so {effect}; unreachable: {}", lost.join(", "));
+    Some(Condition { is_critical: true, ..Condition::new(kind.key(""), summary, delay) })
+}
+
+fn capacity(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
+    let missing = missing_capacity(snapshot);
+    let since = missing.since?;
+    let cpus = (missing.nano_cpus > 0).then(|| format_cpus(missing.nano_cpus));
+    let memory = (missing.memory_bytes > 0).then(|| format!("{} of memory", format_bytes(missing.memory_bytes)));
+    let amounts = cpus.into_iter().chain(memory).collect::<Vec<_>>().join(" and ");
+    let needs = if amounts.is_empty() { amounts } else { format!(" ({amounts} in total)") };
+    let summary = format!("no node has capacity for {}{needs}", pluralize(missing.tasks, "task", "tasks"));
+    Some(Condition { since: Some(since), ..Condition::new(AlertKind::CapacityMissing.key(""), summary, delay) })
+}
+
+/// Returns the problem with the backups of a volume, or of the swarm's state if `volume` is empty.
+fn backup(volume: &str, health: BackupHealth, delay: Duration) -> Option<Condition> {
+    let problem = match health {
+        BackupHealth::Failed { error } => format!("failed: {error}"),
+        BackupHealth::Overdue { .. } => "is overdue".to_owned(),
+        BackupHealth::NotConfigured | BackupHealth::Pending | BackupHealth::Ok => return None,
+    };
+    let object = if volume.is_empty() { "the swarm's state".to_owned() } else { format!("volume {volume}") };
+    Some(Condition::new(AlertKind::BackupFailing.key(volume), format!("the backup of {object} {problem}"), delay))
+}

@@ -1,0 +1,168 @@
+//! The checks of the swarm's state: the alert rules, routes, managers, the root CA and volumes without backups.
+
+use super::finding::Finding;
+use super::finding::Severity::{self, Advice, NotChecked, Problem};
+use super::hosts::FREE_SPACE;
+use super::{Case, FINDINGS_MAX, NAMED_MAX};
+use crate::alerts::{self, AlertKind, AlertSettings, Condition};
+use crate::why::format::join_list;
+use control::backup_health::{self, BackupHealth};
+use control::plural::pluralize;
+use control::volume_location::node_name;
+use model::{Availability, NodeState};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The root CA's expiry gets advice this long in advance.
+const ROOT_NOTICE: Duration = Duration::from_hours(180 * 24);
+/// The root CA's expiry is a problem this long in advance.
+const ROOT_CRITICAL: Duration = Duration::from_hours(30 * 24);
+
+/// Returns the findings of a manager that has no leader. Its state may be outdated, so the alert rules do not run.
+pub(super) fn without_leader(case: &Case<'_>) -> Vec<Finding> {
+    let managers = &case.evidence.alerts.managers;
+    let lost = managers.voters.difference(&managers.reachable).map(|id| node_name(case.snapshot, id).to_owned());
+    let message = format!(
+        "the swarm has no leader, so running tasks continue, but nothing can change; unreachable managers: {}",
+        join_list(&lost.collect::<Vec<_>>(), "and", NAMED_MAX)
+    );
+    let remedy = "More than half of the managers must run and reach each other on the control port (2377/tcp). Start \
+                  or unlock them, and give them back any address that has changed. If they are lost for good, run \
+                  `swarmlite init --force-new-cluster` on a survivor.";
+    let skipped = "without a leader, only this manager's host was checked";
+    vec![
+        Problem.finding("no-leader", "", &message, remedy),
+        NotChecked.finding("swarm", "", skipped, "Run the check again when the swarm has a leader."),
+    ]
+}
+
+pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
+    let settings = AlertSettings::of(case.snapshot);
+    let conditions = alerts::problems(case.snapshot, &case.evidence.alerts, settings.delay, case.now);
+    let mut ranked: Vec<_> = conditions.iter().map(|own| (severity(case, own, &settings), own)).collect();
+    ranked.sort_by_key(|(severity, condition)| (*severity, AlertKind::parse(&condition.key.kind)));
+    // A message can be expensive. One finding beyond the limit is enough for the report to say that it is incomplete.
+    ranked.truncate(FINDINGS_MAX + 1);
+    let describe = |(severity, condition): (Severity, &Condition)| {
+        let (key, message) = (&condition.key, condition.message(case.snapshot, case.now));
+        severity.finding(&key.kind, &key.subject, &message, &remedy(AlertKind::parse(&key.kind), &key.subject))
+    };
+    let mut all: Vec<Finding> = ranked.into_iter().map(describe).collect();
+    all.extend(routes(case, &conditions, &settings));
+    all.extend(drained_nodes(case));
+    all.extend([manager_count(case), root_expiry(case), volumes_without_backups(case)].into_iter().flatten());
+    all
+}
+
+/// A condition is a problem at once, without the delay of alerts. It is only advice if the user has muted it, or while
+/// it is within a longer grace period, as a starting task is.
+fn severity(case: &Case<'_>, condition: &Condition, settings: &AlertSettings) -> Severity {
+    let is_choice = settings.mutes(&condition.key)
+        || matches!(AlertKind::parse(&condition.key.kind), Some(AlertKind::CanaryWaiting | AlertKind::AutoscaleAtMax));
+    let has_lasted = condition.since.is_some_and(|since| case.now.since(since) >= condition.wait);
+    Severity::problem_if(!is_choice && (condition.wait <= settings.delay || has_lasted))
+}
+
+fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
+    use AlertKind as Kind;
+    match kind {
+        Some(Kind::NodeDown | Kind::ManagerUnreachable) => format!(
+            "Check that {subject} is on and reaches the managers, and run `systemctl status swarmlite docker` there. \
+             If an address has changed, allow the new one in the other nodes' firewalls, and see \"A changed address\" \
+             in the recovery guide. If the node is gone for good, remove it with `swarmlite node rm`."
+        ),
+        Some(Kind::QuorumLost | Kind::QuorumAtRisk) => {
+            "Bring the unreachable managers back, or demote them and promote other nodes.".to_owned()
+        }
+        Some(Kind::NodeFailing) => {
+            format!("For the errors of its tasks, see `swarmlite node ps --no-trunc {subject}`.")
+        }
+        Some(Kind::DiskFull) => FREE_SPACE.to_owned(),
+        Some(Kind::WebhookFailing) => "Correct the webhook's URL, and run `swarmlite alert test`.".to_owned(),
+        Some(Kind::StateFull) => "Remove what you do not need. `swarmlite info` shows the state's size.".to_owned(),
+        Some(Kind::NetworkUnavailable | Kind::NodeCertificateExpiring) => {
+            format!("Read the log of {subject} with `journalctl -u swarmlite`.")
+        }
+        Some(Kind::RotationStuck) => "Find the missing nodes with `swarmlite node ls`.".to_owned(),
+        Some(Kind::CapacityMissing) => "Add a node, or lower the reservations of services.".to_owned(),
+        Some(Kind::VolumeStuck) => format!("See `swarmlite volume inspect {subject}`."),
+        Some(Kind::BackupFailing) if subject.is_empty() => {
+            "Fix the cause, and run `swarmlite backup upload`.".to_owned()
+        }
+        Some(Kind::BackupFailing) => format!("Fix the cause, and run `swarmlite volume backup {subject}`."),
+        Some(Kind::CertificateFailing) => "See `swarmlite route ls` for the state of each certificate.".to_owned(),
+        Some(Kind::CanaryWaiting) => format!("Run `swarmlite service promote {subject}`, or roll the service back."),
+        Some(Kind::UpdateFailed | Kind::UpdateStuck | Kind::ServiceDegraded | Kind::JobFailed | Kind::JobStuck)
+        | Some(Kind::AutoscaleAtMax | Kind::RouteFailing) => {
+            format!("See `swarmlite service why {subject}` and `swarmlite service logs {subject}`.")
+        }
+        _ => "See the alerts guide for this kind of alert.".to_owned(),
+    }
+}
+
+/// Returns the problems that `route ls` shows, except for services that an alert rule already reports.
+fn routes(case: &Case<'_>, conditions: &[Condition], settings: &AlertSettings) -> Vec<Finding> {
+    let reported: BTreeSet<_> = conditions.iter().map(|condition| &condition.key).collect();
+    let mut all = Vec::new();
+    for route in case.routes.iter().filter(|route| !route.problems.is_empty()) {
+        let name = route.service.spec.name.as_str();
+        let key = AlertKind::RouteFailing.key(name);
+        if !reported.contains(&key) && !reported.contains(&AlertKind::ServiceDegraded.key(name)) {
+            let message = format!("route {} of service {name}: {}", route.name, route.problems.join("; "));
+            let severity = Severity::problem_if(!settings.mutes(&key));
+            all.push(severity.finding(&key.kind, name, &message, &remedy(Some(AlertKind::RouteFailing), name)));
+        }
+    }
+    all
+}
+
+/// Reports the drained nodes that are down, which the alert rules ignore.
+fn drained_nodes(case: &Case<'_>) -> Vec<Finding> {
+    let drained = case.snapshot.nodes().filter(|node| node.spec.availability == Availability::Drain);
+    let names = drained.filter(|node| node.status.state != NodeState::Ready).map(|n| node_name(case.snapshot, &n.id));
+    let remedy = "Start the node, or remove it with `swarmlite node rm`.";
+    names.map(|name| NotChecked.finding("host", name, &format!("{name} is drained and down"), remedy)).collect()
+}
+
+fn manager_count(case: &Case<'_>) -> Option<Finding> {
+    let message = match case.snapshot.managers().count() {
+        1 if case.snapshot.nodes().count() > 1 => {
+            "the swarm has 1 manager, so no task is replaced while it is down".into()
+        }
+        2 => "the swarm has 2 managers, so it loses quorum if either of them fails".into(),
+        count if count > 2 && count.is_multiple_of(2) => {
+            format!("the swarm has {count} managers, which tolerate no more failures than {}", count - 1)
+        }
+        _ => return None,
+    };
+    let remedy = "For high availability, use 3 or 5 managers: see `swarmlite node promote`.";
+    Some(Advice.finding("manager-count", "", &message, remedy))
+}
+
+fn root_expiry(case: &Case<'_>) -> Option<Finding> {
+    let Some(expires_at) = case.evidence.root_expires_at else {
+        let remedy = "Inspect the output of `swarmlite swarm ca`.";
+        return Some(NotChecked.finding("ca-expiry", "", "the root CA's certificate is unreadable", remedy));
+    };
+    let left = expires_at.since(case.now);
+    let message = match left.as_secs().div_ceil(24 * 3600) {
+        0 => "the swarm's root CA has expired".to_owned(),
+        days => format!("the swarm's root CA expires within {}", pluralize(days, "day", "days")),
+    };
+    let remedy = "Replace it with `swarmlite swarm ca --rotate`.";
+    (left < ROOT_NOTICE).then(|| Severity::problem_if(left < ROOT_CRITICAL).finding("ca-expiry", "", &message, remedy))
+}
+
+fn volumes_without_backups(case: &Case<'_>) -> Option<Finding> {
+    let (snapshot, mut names) = (case.snapshot, Vec::new());
+    for volume in snapshot.volumes() {
+        let is_used = volume.copies.iter().flat_map(|copy| &copy.services).any(|s| snapshot.service_named(s).is_some());
+        if is_used && backup_health::of_volume(snapshot, volume, case.now) == BackupHealth::NotConfigured {
+            names.push(volume.id.as_str().to_owned());
+        }
+    }
+    let message = format!("volumes without backups are lost with their node: {}", join_list(&names, "and", NAMED_MAX));
+    let remedy = "Set up a repository, and give their services the label `swarmlite.backup.schedule`. See the backups \
+                  guide.";
+    (!names.is_empty()).then(|| Advice.finding("no-backup", "", &message, remedy))
+}

@@ -1,0 +1,13 @@
+//! Explanations, checks, predictions and alerts, derived from a snapshot and from the rules of the control loops.
+//!
+//! [`why`] explains a state, [`doctor`] checks a swarm, [`dry_run`] predicts the effects of a change, and [`alerts`]
+//! decides which problems to report. The control loops do not depend on any of them.
+//!
+//! This crate must never do I/O, read a clock, or change a service or task.
+
+#![forbid(unsafe_code)]
+
+pub mod alerts;
+pub mod doctor;
+pub mod dry_run;
+pub mod why;

@@ -1,0 +1,350 @@
+//! Explains why one task is not in its desired state.
+
+use super::format::{by_reason, format_duration, ordinal};
+use super::{Explainer, NodeRejection};
+use control::allocator::endpoint::allocation_error;
+use control::orchestrator::eligibility::{Eligibility, down_since, eligibility, is_down};
+use control::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
+use control::planning::slot::{Slot, SlotTask};
+use control::scheduler::{HeldResources, TaskRequirements};
+use control::volume_location::PlacementTarget;
+use model::{
+    NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskCause, TaskState, Timestamp, UpdateState,
+    limits,
+};
+use std::sync::Arc;
+
+/// The maximum number of nodes that are listed for each reason.
+const NODES_NAMED_MAX: usize = 3;
+
+/// Returns the nodes that cannot take an unassigned task.
+pub(super) fn rejections(
+    explainer: &mut Explainer<'_>,
+    slot: &Slot,
+    task: &Task,
+    target: &PlacementTarget,
+) -> Vec<NodeRejection> {
+    if task.node_id.is_some() || !task.should_run() || matches!(target, PlacementTarget::Blocked(_)) {
+        return Vec::new();
+    }
+    // As in the scheduler, the task can reuse the resources of earlier tasks in its slot, unless one of those tasks
+    // will keep running alongside it.
+    let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+    let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
+    let request = TaskRequirements::new(&task.spec, &task.host_ports);
+    let only =
+        if let PlacementTarget::Node(location) = target { Some(&location.copy.node) } else { task.for_node.as_ref() };
+    explainer.view.rejections(&request, &explainer.spread, only, &old)
+}
+
+/// Returns the explanation for a task that cannot be scheduled because of its volume.
+pub(super) fn volume_line(
+    explainer: &Explainer<'_>,
+    target: &PlacementTarget,
+    rejected: &[NodeRejection],
+) -> Option<String> {
+    match target {
+        _ if explainer.blocked_reason.is_some() && explainer.service.revision_before_pending_change().is_none() => None,
+        PlacementTarget::Any => None,
+        PlacementTarget::Node(location) => rejected.first().map(|rejection| location.rejected(&rejection.reason)),
+        PlacementTarget::Blocked(reason) => Some(reason.clone()),
+    }
+}
+
+/// Explains the task's state in one sentence.
+pub(super) fn line(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected: &[NodeRejection]) -> String {
+    if !explainer.needs_explanation(task) && task.should_run() {
+        return describe_converged(explainer, task);
+    }
+    if task.should_run() {
+        return describe_active(explainer, slot, task, rejected);
+    }
+    if task.holds_resources() {
+        return describe_stopping(explainer, task);
+    }
+    let replaced = slot.newest().filter(|n| n.is_wanted() && n.task.id != task.id);
+    match replaced {
+        Some(newer) => {
+            format!("{}; it was replaced by {}", describe_end(task), explainer.names.task_with_id(&newer.task))
+        }
+        None => format!("{}; {}", describe_end(task), describe_restart_decision(explainer, slot, task)),
+    }
+}
+
+fn describe_converged(explainer: &Explainer<'_>, task: &Task) -> String {
+    let node = task.node_id.as_ref().map(|id| explainer.names.node(id)).unwrap_or_default();
+    match task.status.state {
+        TaskState::Complete => format!("completed on node {node}"),
+        _ => format!("is running on node {node}"),
+    }
+}
+
+fn describe_active(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected: &[NodeRejection]) -> String {
+    let state = task.status.state;
+    let Some(node) = &task.node_id else { return describe_unassigned(explainer, slot, task, rejected) };
+    let name = explainer.names.node(node);
+    if state.is_terminal() {
+        return format!("{}; {}", describe_end(task), describe_restart_decision(explainer, slot, task));
+    }
+    if is_down(explainer.snapshot.node(node)) {
+        let decision = describe_restart_decision(explainer, slot, task);
+        return format!("was on node {name}, which was removed or is down; {decision}");
+    }
+    if let Some(handover) = slot.handover().filter(|_| explainer.service.progress.canary.is_none()) {
+        return match handover.standby.id == task.id {
+            true => format!("{}{}", describe_starting(explainer, task, &name), error_suffix(task)),
+            false => format!("is running on node {name} until its replacement has its image and is ready to start"),
+        };
+    }
+    if task.desired < TaskState::Running {
+        let prepared = if state < TaskState::Ready { format!(" (meanwhile {state} on {name})") } else { String::new() };
+        return format!("{}{prepared}", describe_held_back(explainer, slot, task));
+    }
+    if state == TaskState::Running {
+        return format!("{}{}", describe_outdated(explainer, task, &name), replacement_error(explainer, slot));
+    }
+    format!(
+        "{}{}{}",
+        describe_starting(explainer, task, &name),
+        describe_old_task(explainer, slot, task),
+        error_suffix(task)
+    )
+}
+
+fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected: &[NodeRejection]) -> String {
+    if let Some(blocked) =
+        explainer.blocked_reason.as_ref().filter(|_| explainer.service.revision_before_pending_change().is_none())
+    {
+        return blocked.clone();
+    }
+    if let Some(error) = allocation_error(explainer.snapshot, explainer.service) {
+        return error.to_string();
+    }
+    let reason = |r: &NodeRejection| (explainer.names.node(&r.node), r.reason.clone());
+    match (&task.for_node, rejected.len()) {
+        (Some(_), 0) => describe_predecessor_wait(explainer, slot)
+            .unwrap_or_else(|| "the node fits; the task is about to be assigned to it".into()),
+        (Some(node), _) => format!("waiting for node {}: {}", explainer.names.node(node), rejected[0].reason),
+        (None, 0) if explainer.snapshot.nodes().len() == 0 => "the swarm has no nodes".into(),
+        // `rejected` lacks the nodes that are excluded only because they have a stale copy of a volume.
+        (None, n) if n < explainer.snapshot.nodes().len() && task.status.cause == Some(TaskCause::StaleCopy) => {
+            task.status.err.clone()
+        }
+        (None, n) if n < explainer.snapshot.nodes().len() => describe_predecessor_wait(explainer, slot)
+            .unwrap_or_else(|| "a node fits; the task is about to be assigned".into()),
+        (None, _) => {
+            // Only a few reasons are listed, so start with a lack of capacity, which the user can fix.
+            let (capacity, others): (Vec<_>, Vec<_>) = rejected.iter().partition(|r| r.filter.is_capacity());
+            let reasons: Vec<(String, String)> = capacity.into_iter().chain(others).map(reason).collect();
+            format!("no node fits: {}", by_reason(&reasons, NODES_NAMED_MAX))
+        }
+    }
+}
+
+/// Explains a task that is held in the `Ready` state.
+fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
+    let before: Vec<&SlotTask> = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted()).collect();
+    let delay = restart_delay(explainer.service, task.failures);
+    // If `run_after` is more than one restart delay in the future, the clock was set back. Treat the delay as over.
+    if let Some(at) = task.run_after.filter(|at| *at > explainer.now && at.since(explainer.now) <= delay) {
+        let last = before.iter().rev().find(|i| i.ended_on_its_own());
+        let cause = last.map_or_else(String::new, |i| format!(": {}", describe_failure(&i.task, task.failures)));
+        return format!("restarts in {}{cause}", format_duration(at.since(explainer.now)));
+    }
+    describe_predecessor_wait(explainer, slot).unwrap_or_else(|| "is about to start".into())
+}
+
+/// Describes an earlier task in the slot that is not known to have stopped.
+fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<String> {
+    let before = explainer.snapshot.tasks_of_service(&explainer.service.id).filter(|t| !t.should_run());
+    let mut before = before.filter(|t| must_precede(explainer.service, &t.slot_key(), &slot.key));
+    before.find_map(|old| match shutdown_state(explainer.snapshot, old) {
+        ShutdownState::Ended => None,
+        ShutdownState::Stopping => Some(format!("waiting for old task {} to stop", name_with_node(explainer, old))),
+        ShutdownState::Unconfirmed(since, time) => {
+            let remaining = time_left(explainer, since, time);
+            let old = name_with_node(explainer, old);
+            (!remaining.is_zero()).then(|| {
+                format!("waiting {} more for old task {old} to stop; that node went down", format_duration(remaining))
+            })
+        }
+    })
+}
+
+/// Describes how the previous task ended, such as `3rd failure in a row, last error: …`.
+fn describe_failure(before: &Task, failures: u32) -> String {
+    let error = match before.status.err.as_str() {
+        "" => format!("the previous task {}", describe_end(before)),
+        err => format!("last error: {err}"),
+    };
+    if failures > 1 { format!("{} failure in a row, {error}", ordinal(failures)) } else { error }
+}
+
+fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> String {
+    let since = format_duration(explainer.now.since(task.status.at));
+    let assigned = task.node_id.as_ref().and_then(|id| explainer.snapshot.node(id));
+    if assigned.is_some_and(|n| n.status.state == NodeState::Unknown) {
+        return format!("waiting for a heartbeat from node {node} (last known task state: {})", task.status.state);
+    }
+    match task.status.state {
+        TaskState::Assigned => format!("has been waiting for node {node} to accept it for {since}"),
+        TaskState::Accepted => format!("was accepted by node {node} {since} ago and is not being prepared yet"),
+        TaskState::Preparing if !task.required_volumes.is_empty() && !task.status.err.is_empty() => {
+            format!("has been preparing on node {node} for {since}")
+        }
+        TaskState::Preparing => {
+            let activity = match &task.spec.runtime {
+                Runtime::Container(container) => format!("pulling {} or creating the container", container.image),
+                Runtime::Plugin(plugin) => format!("installing the plugin {}", plugin.remote),
+            };
+            format!("has been preparing on node {node} for {since}: {activity}")
+        }
+        TaskState::Ready => format!("has been ready on node {node} for {since} but has not started"),
+        TaskState::Starting if task.spec.container().is_some_and(|c| c.healthcheck.is_some()) => {
+            format!("has been starting on node {node} for {since}; it is reported as running once it is healthy")
+        }
+        state => format!("has been {state} on node {node} for {since}"),
+    }
+}
+
+/// In a start-first update, describes the old task that keeps running until `task` is running.
+fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
+    let old = slot.present().find(|i| i.is_wanted() && i.task.id != task.id);
+    let old = old.filter(|_| explainer.service.progress.canary.is_none());
+    old.map_or_else(String::new, |i| format!("; {} runs until this task is up", name_with_node(explainer, &i.task)))
+}
+
+fn error_suffix(task: &Task) -> String {
+    let err = &task.status.err;
+    match task.status.cause == Some(TaskCause::NetworkDriver) {
+        true => format!(
+            " ({err}); the node's engine cannot reach the swarm's network driver: check that the Swarmlite \
+             daemon is running there and listens on the socket that the engine uses (--network-socket)"
+        ),
+        false if err.is_empty() => String::new(),
+        false => format!(" ({err})"),
+    }
+}
+
+/// Explains a running task that does not match the service's spec.
+fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> String {
+    let is_kept =
+        |id: &NodeId| eligibility(explainer.snapshot, id, &explainer.service.spec.task) == Eligibility::KeepExisting;
+    let is_ready = |id: &NodeId| explainer.snapshot.node(id).is_some_and(|n| n.status.state == NodeState::Ready);
+    if let Some(blocked) = &explainer.blocked_reason {
+        return format!("is running on node {node} with the previous spec; the update is {blocked}");
+    }
+    let waits = match explainer.service.current_update().map(|u| u.state) {
+        Some(UpdateState::Paused | UpdateState::RollbackPaused) => "the update is paused",
+        _ if task.for_node.as_ref().is_some_and(is_kept) => match task.for_node.as_ref().is_some_and(is_ready) {
+            true => "the task is not replaced while its node is paused",
+            false => "the task is not replaced until its node reconnects",
+        },
+        Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
+            "its replacement failed and is retried periodically"
+        }
+        _ => "the update has not replaced it yet",
+    };
+    format!("is running on node {node} with the previous spec; {waits}")
+}
+
+/// Returns the error of the slot's most recent failed replacement task.
+fn replacement_error(explainer: &Explainer<'_>, slot: &Slot) -> String {
+    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == explainer.service.spec_version;
+    let error = slot.present().rfind(of_update).map(|i| &i.task.status.err).filter(|error| !error.is_empty());
+    error.map_or_else(String::new, |error| format!(" (last error: {error})"))
+}
+
+fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
+    let Some(node) = &task.node_id else { return "is about to be deleted".into() };
+    let name = explainer.names.node(node);
+    match explainer.snapshot.node(node) {
+        None => format!("node {name} was removed; the task is about to be marked as orphaned"),
+        Some(n) if is_down(Some(n)) => {
+            let remaining = time_left(explainer, down_since(n), limits::NODE_ORPHAN_PERIOD);
+            format!(
+                "node {name} is down; the task's state is unknown until the node returns, and it will be marked as orphaned in {}",
+                format_duration(remaining)
+            )
+        }
+        Some(_) if task.status.stop_reason() == Some(StopReason::NodeUnsuitable) => {
+            format!("is leaving node {name}, which no longer meets its constraints or resource reservations")
+        }
+        Some(_) => match &task.spec.runtime {
+            Runtime::Container(_) => {
+                let grace = task.spec.stop_grace_period();
+                // `updated_at` approximates the time of the stop request: the request updates the task, and the node
+                // sends no further status until the task has stopped.
+                let delay = control::orchestrator::restart::shutdown_delay(explainer.snapshot, task);
+                let limit = delay.saturating_add(grace).saturating_add(limits::KILL_MARGIN);
+                let late = explainer.now.since(task.meta.updated_at.plus(limit));
+                if late.is_zero() {
+                    return format!(
+                        "is being stopped on node {name}; its stop grace period is {}",
+                        format_duration(grace)
+                    );
+                }
+                format!(
+                    "should have been killed on node {name} {} ago: check the engine on that node; no replacement starts until the task has stopped or the node is down or removed",
+                    format_duration(late)
+                )
+            }
+            Runtime::Plugin(_) => format!("its plugin is being disabled on node {name}"),
+        },
+    }
+}
+
+/// Describes how the task ended.
+fn describe_end(task: &Task) -> String {
+    let how = match task.status.state {
+        TaskState::Complete => "completed",
+        TaskState::Failed => "failed",
+        TaskState::Rejected => "was rejected",
+        TaskState::Orphaned => "was orphaned because its node was down or removed",
+        _ => "was stopped",
+    };
+    let code = task.status.container.as_ref().and_then(|c| c.exit_code).filter(|c| *c != 0);
+    match (&task.status.err, code) {
+        (err, _) if !err.is_empty() => format!("{how}: {err}"),
+        (_, Some(code)) => format!("{how} with exit code {code}"),
+        _ => how.into(),
+    }
+}
+
+fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
+    let policy = task.spec.restart_policy();
+    let newest = slot.newest().filter(|n| n.task.id == task.id);
+    match (policy.condition(), newest) {
+        _ if explainer.is_of_old_run(slot) => "the job run that it belongs to has finished".into(),
+        (_, Some(n)) if may_restart(slot, n) => {
+            let ineligible = slot.key.node().filter(|id| {
+                let status = eligibility(explainer.snapshot, id, &explainer.service.spec.task);
+                status != Eligibility::Eligible
+            });
+            match ineligible {
+                Some(id) => format!("it will be replaced when node {} accepts tasks again", explainer.names.node(id)),
+                None => "it is about to be replaced".into(),
+            }
+        }
+        (RestartCondition::None, _) => "it will not restart (condition: none)".into(),
+        (RestartCondition::OnFailure, _) if task.status.state == TaskState::Complete => {
+            "it will not restart (condition: on-failure)".into()
+        }
+        _ if task.status.state == TaskState::Complete && task.job_iteration.is_some() => "no restart is needed".into(),
+        _ => match policy.max_attempts.filter(|n| *n > 0 && newest.is_some()) {
+            Some(1) => "its only restart attempt is used up".into(),
+            Some(attempts) => format!("its {attempts} restart attempts are used up"),
+            None => "it is no longer the current task of its replica".into(),
+        },
+    }
+}
+
+fn name_with_node(explainer: &Explainer<'_>, task: &Arc<Task>) -> String {
+    let node = task.node_id.as_ref().map(|n| format!(" on node {}", explainer.names.node(n)));
+    format!("{}{}", explainer.names.task_with_id(task), node.unwrap_or_default())
+}
+
+/// Returns the remaining part of a period that began at `start`.
+pub(super) fn time_left(explainer: &Explainer<'_>, start: Timestamp, time: std::time::Duration) -> std::time::Duration {
+    start.plus(time).since(explainer.now).min(time)
+}
