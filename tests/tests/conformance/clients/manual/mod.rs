@@ -13,13 +13,14 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
 
 /// The commands that cannot run in a test, as (command prefix, reason) pairs. Every other command is run.
-const EXCEPTIONS: [(&str, &str); 9] = [
+const EXCEPTIONS: [(&str, &str); 10] = [
     ("swarmlite node add ", "needs machines with systemd; the package test runs it"),
     ("cargo install ", "makes a release build from crates.io; the binary under test is used instead"),
     ("cargo xtask package", "makes a release build"),
     ("apt install ", "installs packages on the host"),
     ("sudo install -m 755 ", "writes to the host's /usr/local/bin"),
     ("install -m 644 ", "writes to the host's /etc/systemd"),
+    ("rm /usr/local/bin/swarmlite ", "deletes the host's own installation"),
     ("systemctl ", "needs systemd, which the test's hosts do not run"),
     ("swarmlite swarm update --acme-server letsencrypt ", "needs the public ACME server; routes.rs uses a local one"),
     ("curl --silent --head https://hello.example.org", "needs public DNS and a publicly trusted certificate"),
