@@ -149,6 +149,19 @@ fn leader_change_or_clock_jump_restarts_the_delay() {
 }
 
 #[test]
+fn service_sleeps_after_the_clock_was_set_back() {
+    let mut web = Fixture::new(routed("min=0,max=1,idle=10s"));
+    let (mut load, node) = (Load::default(), web.world.node_ids()[0].clone());
+    let mut steps_at = |now: Timestamp, requests: f64| {
+        load.set_demand(&web.id, &node, requests, 0, now);
+        web.autoscaler.evaluate(&web.world.snapshot(), &load, now).len()
+    };
+    let now = web.world.now;
+    assert_eq!(steps_at(now.plus(3600 * SECOND), 1.0), 0);
+    assert_eq!([0, 5, 10].map(|seconds: u32| steps_at(now.plus(seconds * SECOND), 0.0)), [0, 0, 1]);
+}
+
+#[test]
 fn updates_and_rollbacks_keep_the_count() {
     let original = spec("max=9,cpu=50");
     let mut web = Fixture::new(original.clone());
