@@ -2,25 +2,24 @@
 
 mod hijack;
 
-pub(crate) use docker_api::client::{API_VERSION, Query, escape, without_rpc_prefix};
+pub(crate) use docker_api::client::{API_VERSION, ClientError, Query, decode, escape, without_rpc_prefix};
 
-use crate::error::CliError;
 use crate::ssh::{Destination, InvalidDestination, SshError, Tunnel};
 use crate::tls::Tls;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
-use deploy::DeployError;
-use docker_api::client::{MAX_RESPONSE_BYTES, RESPONSE_TIMEOUT, error_message, query_string, timeout_note};
+use docker_api::client::{MAX_RESPONSE_BYTES, RESPONSE_TIMEOUT, Transport, encode, request_head};
+use http::request::Builder;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use seams::{BoxStream, Net, Tasks};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::error::Error as _;
 use std::fmt;
 use std::io::IsTerminal as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,72 +68,8 @@ pub(crate) enum InvalidHost {
     Remote(String),
 }
 
-/// The error of a failed request.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ClientError {
-    /// No daemon could be reached. Holds the address, followed by the cause or by advice.
-    #[error("Cannot connect to the Swarmlite daemon at {0}")]
-    NoDaemon(String),
-    /// The user has no permission to use the socket.
-    #[error(
-        "permission denied while trying to connect to the Swarmlite daemon socket at {0}{advice}",
-        advice = denied_advice(.0)
-    )]
-    Denied(Host),
-    /// The daemon could not be reached over SSH, so the request was not sent.
-    #[error(transparent)]
-    Ssh(#[from] SshError),
-    /// The connection was accepted, but the TLS handshake failed.
-    #[error("cannot connect to the Swarmlite daemon at {host}: {reason}")]
-    Tls {
-        /// The daemon's address.
-        host: Host,
-        /// The cause.
-        reason: String,
-    },
-    /// The daemon did not respond in time.
-    #[error(
-        "the Swarmlite daemon at {host} did not respond to {operation} within {after:?}{}",
-        timeout_note(.operation)
-    )]
-    Timeout {
-        /// The daemon's address.
-        host: Host,
-        /// The request's method and path.
-        operation: String,
-        /// The timeout that expired.
-        after: Duration,
-    },
-    /// The daemon returned an error.
-    #[error("Error response from daemon: {message}")]
-    Daemon {
-        /// HTTP status.
-        status: u16,
-        /// The daemon's error message.
-        message: String,
-    },
-    /// The connection failed, or the response was not valid HTTP.
-    #[error("error during connect to {host}: {operation}: {reason}")]
-    Connection {
-        /// The daemon's address.
-        host: Host,
-        /// The request's method and path.
-        operation: String,
-        /// The cause.
-        reason: String,
-    },
-    /// The response does not match the API.
-    #[error("invalid response from the daemon to {operation}: {reason}")]
-    InvalidResponse {
-        /// The request's method and path.
-        operation: String,
-        /// Why the response is invalid.
-        reason: String,
-    },
-}
-
 /// Sends requests to one daemon. Each request opens a new connection, which is cheap on the same host and
-/// within an SSH tunnel.
+/// within an SSH tunnel. The requests with buffered responses are methods of [`Transport`].
 #[derive(Clone)]
 pub(crate) struct Client {
     host: Host,
@@ -255,45 +190,6 @@ impl Client {
         self.tunnel.as_ref().map_or_else(|| self.host.clone(), |tunnel| Host::Ssh(Box::new(tunnel.destination())))
     }
 
-    /// Sends a `GET` request and decodes the JSON response.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str, query: Query<'_>) -> Result<T, ClientError> {
-        decode(&format!("GET {path}"), &self.get_raw(path, query).await?)
-    }
-
-    /// Sends a `GET` request and returns the raw response body.
-    pub(crate) async fn get_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
-        self.request_buffered("GET", path, query, Bytes::new(), &[], RESPONSE_TIMEOUT).await
-    }
-
-    /// Like `get`, with extra headers and a custom timeout.
-    pub(crate) async fn get_with_timeout<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        headers: &[(&str, String)],
-        timeout: Duration,
-    ) -> Result<T, ClientError> {
-        decode(&format!("GET {path}"), &self.request_buffered("GET", path, &[], Bytes::new(), headers, timeout).await?)
-    }
-
-    /// Sends a JSON `POST` request and returns the raw response body, which may be empty.
-    pub(crate) async fn post(&self, path: &str, query: Query<'_>, body: &impl Serialize) -> Result<Bytes, ClientError> {
-        self.post_with(path, query, body, &[]).await
-    }
-
-    /// Like `post`, with extra headers.
-    pub(crate) async fn post_with(
-        &self,
-        path: &str,
-        query: Query<'_>,
-        body: &impl Serialize,
-        headers: &[(&str, String)],
-    ) -> Result<Bytes, ClientError> {
-        let operation = format!("POST {path}");
-        let body =
-            serde_json::to_vec(body).map_err(|e| ClientError::InvalidResponse { operation, reason: e.to_string() })?;
-        self.request_buffered("POST", path, query, body.into(), headers, RESPONSE_TIMEOUT).await
-    }
-
     /// Sends a request with a raw body, for an operation that is expected to take up to `timeout`.
     pub(crate) async fn send_slow(
         &self,
@@ -302,37 +198,10 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<(), ClientError> {
-        let response = tokio::time::timeout(timeout, self.send(method, path, &[], body, &[])).await;
         let operation = format!("{method} {path}");
-        response.map_err(|_| ClientError::Timeout { host: self.host(), operation, after: timeout })?.map(drop)
-    }
-
-    /// Sends a `DELETE` request.
-    pub(crate) async fn delete(&self, path: &str, query: Query<'_>) -> Result<(), ClientError> {
-        self.delete_raw(path, query).await.map(drop)
-    }
-
-    /// Sends a `DELETE` request and returns the raw response body.
-    pub(crate) async fn delete_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
-        self.request_buffered("DELETE", path, query, Bytes::new(), &[], RESPONSE_TIMEOUT).await
-    }
-
-    /// Returns the daemon's `Server` header, such as `Swarmlite/0.1.0 (linux)`, or an empty string if there is none.
-    pub(crate) async fn server_name(&self) -> Result<String, ClientError> {
-        self.ping_header("server").await
-    }
-
-    /// Returns a header of the daemon's response to a ping, or an empty string if there is none.
-    pub(crate) async fn ping_header(&self, name: &str) -> Result<String, ClientError> {
-        let send = self.send("GET", "/_ping", &[], Bytes::new(), &[]);
-        let response = self.with_timeout(RESPONSE_TIMEOUT, "GET /_ping", send).await?;
-        let value = response.headers().get(name).and_then(|v| v.to_str().ok());
-        Ok(value.unwrap_or_default().to_owned())
-    }
-
-    /// Returns whether the daemon is Swarmlite's rather than Docker's.
-    pub(crate) async fn is_swarmlite(&self) -> Result<bool, ClientError> {
-        Ok(self.server_name().await?.starts_with("Swarmlite/"))
+        let send = self.send(&operation, request_head(method, path, &[], &[]), body);
+        let response = tokio::time::timeout(timeout, send).await;
+        response.map_err(|_| ClientError::timeout(self.host(), &operation, timeout))?.map(drop)
     }
 
     /// Sends a `GET` request and streams the response.
@@ -342,10 +211,7 @@ impl Client {
 
     /// Sends a JSON `POST` request and streams the response.
     pub(crate) async fn post_stream(&self, path: &str, body: &impl Serialize) -> Result<ResponseStream, ClientError> {
-        let operation = format!("POST {path}");
-        let body =
-            serde_json::to_vec(body).map_err(|e| ClientError::InvalidResponse { operation, reason: e.to_string() })?;
-        self.request_streamed("POST", path, &[], body.into()).await
+        self.request_streamed("POST", path, &[], encode(path, body)?).await
     }
 
     async fn request_streamed(
@@ -356,28 +222,11 @@ impl Client {
         body: Bytes,
     ) -> Result<ResponseStream, ClientError> {
         let operation = format!("{method} {path}");
-        let send = self.send(method, path, query, body, &[]);
+        let send = self.send(&operation, request_head(method, path, query, &[]), body);
         let response = self.with_timeout(RESPONSE_TIMEOUT, &operation, send).await?;
         let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
         Ok(ResponseStream { content_type, body: response.into_body(), host: self.host(), operation })
-    }
-
-    async fn request_buffered(
-        &self,
-        method: &str,
-        path: &str,
-        query: Query<'_>,
-        body: Bytes,
-        headers: &[(&str, String)],
-        timeout: Duration,
-    ) -> Result<Bytes, ClientError> {
-        let operation = format!("{method} {path}");
-        self.with_timeout(timeout, &operation, async {
-            let response = self.send(method, path, query, body, headers).await?;
-            self.collect(response.into_body(), &operation).await
-        })
-        .await
     }
 
     async fn with_timeout<T>(
@@ -405,22 +254,11 @@ impl Client {
                 work.await
             }
         };
-        done.unwrap_or_else(|_| {
-            Err(ClientError::Timeout { host: self.host(), operation: operation.to_owned(), after: timeout })
-        })
+        done.unwrap_or_else(|_| Err(ClientError::timeout(self.host(), operation, timeout)))
     }
 
-    async fn send(
-        &self,
-        method: &str,
-        path: &str,
-        query: Query<'_>,
-        body: Bytes,
-        headers: &[(&str, String)],
-    ) -> Result<http::Response<Incoming>, ClientError> {
-        let operation = format!("{method} {path}");
-        let broken =
-            |reason: String| ClientError::Connection { host: self.host(), operation: operation.clone(), reason };
+    async fn send(&self, operation: &str, head: Builder, body: Bytes) -> Result<http::Response<Incoming>, ClientError> {
+        let broken = |reason: String| ClientError::connection(self.host(), operation, reason);
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(io).await.map_err(|e| broken(e.to_string()))?;
@@ -428,33 +266,20 @@ impl Client {
             // A connection error can be ignored here, because the pending request also receives it.
             let _ = connection.await;
         });
-        let mut request = http::Request::builder()
-            .method(method)
-            .uri(format!("/v{API_VERSION}{path}{}", query_string(query)))
-            .header(http::header::HOST, "swarmlite")
-            .header(http::header::USER_AGENT, concat!("swarmlite/", env!("CARGO_PKG_VERSION")));
-        if method == "POST" {
-            request = request.header(http::header::CONTENT_TYPE, "application/json");
-        }
-        for (name, value) in headers {
-            request = request.header(*name, value);
-        }
-        let request = request.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
+        let request = head.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
         let response = sender.send_request(request).await.map_err(|e| match (&self.host, tls_alert(&e)) {
             // A TLS port responds to plain HTTP with an alert, which does not parse as HTTP.
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port requires TLS, use --tlsverify")),
             // The server verifies the client certificate only after the client has finished its side of the handshake.
             // A rejection therefore appears here and not in `connect`.
-            (_, Some(reason)) => ClientError::Tls { host: self.host(), reason },
-            _ => broken(format!("{e}{}", timeout_note(&operation))),
+            (_, Some(reason)) => ClientError::Tls { host: self.host().to_string(), reason },
+            _ => ClientError::interrupted(self.host(), operation, &e),
         })?;
         if response.status().is_success() {
             return Ok(response);
         }
         let status = response.status();
-        let body = self.collect(response.into_body(), &operation).await?;
-        let message = error_message(&body).unwrap_or_else(|| status.to_string());
-        Err(ClientError::Daemon { status: status.as_u16(), message })
+        Err(ClientError::from_response(status, &self.collect(response.into_body(), operation).await?))
     }
 
     /// Opens a connection to the daemon.
@@ -474,7 +299,9 @@ impl Client {
         let connected: std::io::Result<BoxStream> =
             connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
         let stream = connected.map_err(|e| match e.kind() {
-            std::io::ErrorKind::PermissionDenied => ClientError::Denied(self.host.clone()),
+            std::io::ErrorKind::PermissionDenied => {
+                ClientError::Denied(format!("{}{}", self.host, denied_advice(&self.host)))
+            }
             // A DNS failure or a timeout says nothing about whether a remote daemon is running.
             kind if kind != std::io::ErrorKind::ConnectionRefused && matches!(self.host, Host::Tls { .. }) => {
                 ClientError::NoDaemon(format!("{}: {e}", self.host))
@@ -482,7 +309,7 @@ impl Client {
             _ => ClientError::NoDaemon(format!("{}. Is the swarmlite daemon running?", self.host)),
         })?;
         let (Host::Tls { name, .. }, Some(tls)) = (&self.host, &self.tls) else { return Ok(stream) };
-        let no_tls = |reason: String| ClientError::Tls { host: self.host(), reason };
+        let no_tls = |reason: String| ClientError::Tls { host: self.host().to_string(), reason };
         match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect(name, stream)).await {
             Ok(done) => done.map_err(|e| no_tls(tls_failure(&e))),
             Err(_) => Err(no_tls(format!("TLS handshake timed out after {CONNECT_TIMEOUT:?}"))),
@@ -504,15 +331,10 @@ impl Client {
     async fn collect(&self, mut body: Incoming, operation: &str) -> Result<Bytes, ClientError> {
         let mut bytes = BytesMut::new();
         while let Some(frame) = body.frame().await {
-            let broken = |e: hyper::Error| ClientError::Connection {
-                host: self.host(),
-                operation: operation.to_owned(),
-                reason: format!("{e}{}", timeout_note(operation)),
-            };
-            if let Ok(data) = frame.map_err(broken)?.into_data() {
+            if let Ok(data) = frame.map_err(|e| ClientError::interrupted(self.host(), operation, e))?.into_data() {
                 if bytes.len() + data.len() > MAX_RESPONSE_BYTES {
                     let reason = format!("the body exceeds the CLI's limit of {} MiB", MAX_RESPONSE_BYTES >> 20);
-                    return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
+                    return Err(ClientError::invalid(operation, reason));
                 }
                 bytes.extend_from_slice(&data);
             }
@@ -521,23 +343,34 @@ impl Client {
     }
 }
 
-#[async_trait(?Send)]
-impl deploy::Transport for Client {
-    async fn request(
+#[async_trait]
+impl Transport for Client {
+    async fn exchange(
         &self,
-        method: &str,
-        path: &str,
-        query: Query<'_>,
+        operation: &str,
+        head: Builder,
         body: Bytes,
-        headers: &[(&str, String)],
         timeout: Duration,
-    ) -> Result<Bytes, DeployError> {
-        let response = self.request_buffered(method, path, query, body, headers, timeout).await;
-        response.map_err(|error| CliError::Client(error).into())
+    ) -> Result<http::Response<Bytes>, ClientError> {
+        self.with_timeout(timeout, operation, async {
+            let (parts, body) = self.send(operation, head, body).await?.into_parts();
+            Ok(http::Response::from_parts(parts, self.collect(body, operation).await?))
+        })
+        .await
     }
+}
 
-    async fn server_header(&self) -> Result<String, DeployError> {
-        self.server_name().await.map_err(|error| CliError::Client(error).into())
+impl Deref for Client {
+    type Target = dyn Transport;
+
+    fn deref(&self) -> &Self::Target {
+        self
+    }
+}
+
+impl From<SshError> for ClientError {
+    fn from(error: SshError) -> ClientError {
+        ClientError::Ssh(error.to_string())
     }
 }
 
@@ -547,25 +380,12 @@ impl ResponseStream {
     /// Returns the next chunk, or `None` at the end of the body.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         while let Some(frame) = self.body.frame().await {
-            let broken = |e: hyper::Error| ClientError::Connection {
-                host: self.host.clone(),
-                operation: self.operation.clone(),
-                reason: e.to_string(),
-            };
-            if let Ok(data) = frame.map_err(broken)?.into_data() {
+            if let Ok(data) = frame.map_err(|e| ClientError::connection(&self.host, &self.operation, e))?.into_data() {
                 return Ok(Some(data));
             }
         }
         Ok(None)
     }
-}
-
-/// Decodes a JSON response. `operation` names the request in errors.
-pub(crate) fn decode<T: DeserializeOwned>(operation: &str, bytes: &[u8]) -> Result<T, ClientError> {
-    serde_json::from_slice(bytes).map_err(|e| ClientError::InvalidResponse {
-        operation: operation.to_owned(),
-        reason: format!("cannot decode the JSON body: {e}"),
-    })
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 use crate::client::Client;
 use crate::error::{CliError, EXIT_PIPE};
 use bytes::Bytes;
+use docker_api::client::Transport;
 use seams::{Clock, Disk};
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -36,11 +36,6 @@ impl Context {
         let host = crate::client::Host::Ssh(Box::new(destination.clone()));
         let client = Client::new(host, None, seams::real::env().net, tasks.clone());
         Context { client, ..self.clone() }
-    }
-
-    /// Returns the context for the functions of the `deploy` crate.
-    pub(crate) fn for_deploy(&self) -> deploy::Context {
-        deploy::Context::new(Box::new(self.client.clone()), Rc::new(self.clone()), self.clock.clone())
     }
 
     /// Writes text to standard output, without adding a newline.
@@ -119,9 +114,17 @@ impl Context {
     }
 }
 
-impl deploy::Progress for Context {
-    fn step(&self, text: &str) -> Result<(), deploy::DeployError> {
-        Ok(self.line(text)?)
+impl deploy::Context for Context {
+    fn client(&self) -> &dyn Transport {
+        &self.client
+    }
+
+    fn unix_now(&self) -> Duration {
+        self.now()
+    }
+
+    fn step(&self, text: &str) -> Result<(), CliError> {
+        self.line(text)
     }
 
     fn warn(&self, text: &str) {

@@ -5,17 +5,17 @@ mod image;
 pub(super) mod rollback;
 mod undo;
 
-use crate::client::decode;
 use crate::compare::{is_equivalent, is_stable_spec};
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use crate::lookup::{find_network, find_secret_or_config};
 use crate::record::{DeployedSpecs, DeploymentRecord};
+use crate::resolve::RegistryTimeouts;
 use crate::update::ServiceUpdate;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, validate};
 use async_trait::async_trait;
-use docker_api::client::filters_query;
+use docker_api::client::{decode, filters_query};
 use docker_api::{
     DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
     ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus, ValidateRequest,
@@ -57,13 +57,13 @@ pub enum ResolveImage {
 #[async_trait(?Send)]
 pub trait LocalImages {
     /// Builds the stack's images, and pins each service to the digest of its image.
-    async fn build(&self, stack: &mut Stack) -> Result<(), DeployError>;
+    async fn build(&self, stack: &mut Stack) -> Result<(), CommandError>;
 
     /// Pushes the built images to the swarm. Called after validation, and before anything else changes.
-    async fn push(&self) -> Result<(), DeployError>;
+    async fn push(&self) -> Result<(), CommandError>;
 
     /// Returns the `X-Registry-Auth` header for an image, or `None` if no credentials are to be sent.
-    async fn registry_auth(&self, image: &str) -> Result<Option<String>, DeployError>;
+    async fn registry_auth(&self, image: &str) -> Result<Option<String>, CommandError>;
 }
 
 /// The result of a deployment or a rollback.
@@ -87,7 +87,7 @@ pub struct AppliedStack {
 
 /// A deployment in progress.
 struct Deployment<'a> {
-    ctx: &'a Context,
+    ctx: &'a dyn Context,
     stack: &'a str,
     options: Options,
     images: Option<&'a dyn LocalImages>,
@@ -101,6 +101,7 @@ struct Deployment<'a> {
     ids: BTreeMap<String, String>,
     /// The names of the services that were created or updated.
     changed: BTreeSet<String>,
+    registry_timeouts: RegistryTimeouts,
 }
 
 /// A service that is ready to be sent, with its references resolved to IDs and its image pinned.
@@ -138,19 +139,19 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 /// # Errors
 /// Fails if the swarm would reject the stack, or if a step fails. The message describes the state of the stack.
 pub async fn deploy(
-    ctx: &Context,
+    ctx: &dyn Context,
     stack_name: &str,
     mut stack: Stack,
     options: Options,
     images: Option<&dyn LocalImages>,
-) -> Result<Outcome, DeployError> {
+) -> Result<Outcome, CommandError> {
     for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
         let why = match find_network(ctx, name).await? {
             Some(network) if network.scope == "swarm" => continue,
             Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
             None => format!("could not be found: create it with `swarmlite network create -d overlay {name}`"),
         };
-        return Err(DeployError::text(format!("network \"{name}\" is declared as external, but {why}")));
+        return Err(CommandError::text(format!("network \"{name}\" is declared as external, but {why}")));
     }
     if let Some(images) = images {
         images.build(&mut stack).await?;
@@ -160,7 +161,7 @@ pub async fn deploy(
     let mut to_remove: BTreeSet<String> = new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
     if !options.prune && !to_remove.is_empty() {
         let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
-        ctx.note(format_args!(
+        ctx.warn(&format!(
             "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
             left.join(", ")
         ));
@@ -236,15 +237,15 @@ impl AppliedStack {
     ///
     /// # Errors
     /// Also fails if the service cannot be read.
-    pub async fn check_not_rolled_back(&self, ctx: &Context, name: &str, id: &str) -> Result<(), DeployError> {
+    pub async fn check_not_rolled_back(&self, ctx: &dyn Context, name: &str, id: &str) -> Result<(), CommandError> {
         let Some(before) = self.existing.get(name) else { return Ok(()) };
-        let now: Service = ctx.client.get(&format!("/services/{id}"), &[]).await?;
+        let now: Service = ctx.client().get(&format!("/services/{id}"), &[]).await?;
         let is_new =
             |status: &UpdateStatus| before.update_status.as_ref().is_none_or(|s| s.started_at != status.started_at);
         let stops_canaries = self.is_rollback && is_stable_spec(before, &now.spec);
         match now.update_status.filter(|status| status.state.starts_with("rollback") && is_new(status)) {
             Some(status) if stops_canaries && status.canary_failure.is_none() => Ok(()),
-            Some(_) => Err(DeployError::text(format!(
+            Some(_) => Err(CommandError::text(format!(
                 "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see what failed"
             ))),
             None => Ok(()),
@@ -256,9 +257,9 @@ impl AppliedStack {
 
 impl<'a> Deployment<'a> {
     /// Creates a deployment that prunes nothing and has no local images.
-    async fn new(ctx: &'a Context, stack: &'a str, options: Options) -> Result<Deployment<'a>, DeployError> {
+    async fn new(ctx: &'a dyn Context, stack: &'a str, options: Options) -> Result<Deployment<'a>, CommandError> {
         let filter = filters_query(&[("label".to_owned(), format!("{STACK_LABEL}={stack}"))]);
-        let existing: Vec<Service> = ctx.client.get("/services", &filter).await?;
+        let existing: Vec<Service> = ctx.client().get("/services", &filter).await?;
         Ok(Deployment {
             ctx,
             stack,
@@ -269,10 +270,11 @@ impl<'a> Deployment<'a> {
             existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
+            registry_timeouts: RegistryTimeouts::default(),
         })
     }
 
-    async fn run(mut self, mut stack: Stack) -> Result<Outcome, DeployError> {
+    async fn run(mut self, mut stack: Stack) -> Result<Outcome, CommandError> {
         crate::host_ip::adapt(self.ctx, &mut stack, &self.existing).await?;
         let steps = self.prepare(&stack).await?;
         self.validate(&stack, &steps).await?;
@@ -300,7 +302,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Works out the steps of the deployment without changing anything.
-    async fn prepare<'s>(&self, stack: &'s Stack) -> Result<DeploySteps<'s>, DeployError> {
+    async fn prepare<'s>(&self, stack: &'s Stack) -> Result<DeploySteps<'s>, CommandError> {
         let mut new_networks = Vec::new();
         for network in &stack.networks {
             if !self.has_network(network).await? {
@@ -336,7 +338,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Fails if the swarm would reject one of the steps.
-    async fn validate(&self, stack: &Stack, steps: &DeploySteps<'_>) -> Result<(), DeployError> {
+    async fn validate(&self, stack: &Stack, steps: &DeploySteps<'_>) -> Result<(), CommandError> {
         let is_unchanged =
             |spec: &ServiceSpec| self.existing.get(&spec.name).is_some_and(|s| is_equivalent(&s.spec, spec));
         let changed = steps.order.iter().map(|at| &steps.resolved[*at].spec).filter(|spec| !is_unchanged(spec));
@@ -362,7 +364,7 @@ impl<'a> Deployment<'a> {
         stack: &Stack,
         steps: DeploySteps<'_>,
         created: &mut Vec<(&'static str, String)>,
-    ) -> Result<(), DeployError> {
+    ) -> Result<(), CommandError> {
         let DeploySteps { new_networks, files, mut resolved, order, port_releases, deployed, .. } = steps;
         for network in new_networks {
             self.create_network(network).await?;
@@ -409,10 +411,10 @@ impl<'a> Deployment<'a> {
     }
 
     /// Removes the services that are no longer in the files.
-    async fn prune(&self) -> Result<(), DeployError> {
+    async fn prune(&self) -> Result<(), CommandError> {
         for service in self.services_to_remove() {
-            self.ctx.line(format!("Removing service {}", service.spec.name))?;
-            self.ctx.client.delete(&format!("/services/{}", service.id), &[]).await?;
+            self.ctx.step(&format!("Removing service {}", service.spec.name))?;
+            self.ctx.client().delete(&format!("/services/{}", service.id), &[]).await?;
         }
         Ok(())
     }
@@ -422,10 +424,10 @@ impl<'a> Deployment<'a> {
     }
 
     /// Returns whether the stack already has this network, and prints a note if it differs from the file.
-    async fn has_network(&self, network: &NetworkCreate) -> Result<bool, DeployError> {
+    async fn has_network(&self, network: &NetworkCreate) -> Result<bool, CommandError> {
         let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
         if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {
-            return Err(DeployError::text(format!(
+            return Err(CommandError::text(format!(
                 "network with name {0} already exists and does not belong to stack {1}: declare it as `external: true` to join it, or rename your network",
                 network.name, self.stack
             )));
@@ -440,7 +442,7 @@ impl<'a> Deployment<'a> {
             || !has_options
             || !has_subnets
         {
-            self.ctx.note(format_args!(
+            self.ctx.warn(&format!(
                     "Note: network {} differs from the Compose file and was not updated: remove the network first to apply the change",
                     network.name
                 ));
@@ -448,12 +450,12 @@ impl<'a> Deployment<'a> {
         Ok(true)
     }
 
-    async fn create_network(&self, network: &NetworkCreate) -> Result<(), DeployError> {
-        self.ctx.line(format!("Creating network {}", network.name))?;
-        let created = self.ctx.client.post("/networks/create", &[], network).await;
+    async fn create_network(&self, network: &NetworkCreate) -> Result<(), CommandError> {
+        self.ctx.step(&format!("Creating network {}", network.name))?;
+        let created = self.ctx.client().post("/networks/create", &[], network).await;
         created
             .map(drop)
-            .map_err(|error| DeployError::text(format!("failed to create network {}: {error}", network.name)))
+            .map_err(|error| CommandError::text(format!("failed to create network {}: {error}", network.name)))
     }
 
     /// Prints a note for each volume whose driver settings changed, because a node never re-creates an existing volume.
@@ -473,7 +475,7 @@ impl<'a> Deployment<'a> {
         let desired = stack.services.iter().flat_map(|service| volumes(&service.spec));
         let changed = desired.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
         for name in changed.collect::<BTreeSet<_>>() {
-            self.ctx.note(format_args!(
+            self.ctx.warn(&format!(
                 "Note: volume {name} differs from the Compose file and is not updated on nodes where it exists: \
                  rename it, or back up its data and remove it from those nodes. Once the change is deployed, this \
                  note is not repeated"
@@ -486,18 +488,20 @@ impl<'a> Deployment<'a> {
         kind: &str,
         desired: &SecretOrConfigSpec,
         existing: &SecretOrConfig,
-    ) -> Result<(), DeployError> {
+    ) -> Result<(), CommandError> {
         let version = [("version", existing.version.index.to_string())];
         let tried = plan::request(self.ctx, &format!("/{kind}s/{}/update", existing.id), &version, desired, &[]).await;
-        tried.map(drop).map_err(|error| DeployError::text(format!("failed to update {kind} {}: {error}", desired.name)))
+        tried
+            .map(drop)
+            .map_err(|error| CommandError::text(format!("failed to update {kind} {}: {error}", desired.name)))
     }
 
-    async fn create_secret_or_config(&self, kind: &str, desired: &SecretOrConfigSpec) -> Result<(), DeployError> {
-        self.ctx.line(format!("Creating {kind} {}", desired.name))?;
-        let created = self.ctx.client.post(&format!("/{kind}s/create"), &[], desired).await;
+    async fn create_secret_or_config(&self, kind: &str, desired: &SecretOrConfigSpec) -> Result<(), CommandError> {
+        self.ctx.step(&format!("Creating {kind} {}", desired.name))?;
+        let created = self.ctx.client().post(&format!("/{kind}s/create"), &[], desired).await;
         created
             .map(drop)
-            .map_err(|error| DeployError::text(format!("failed to create {kind} {}: {error}", desired.name)))
+            .map_err(|error| CommandError::text(format!("failed to create {kind} {}: {error}", desired.name)))
     }
 
     /// Updates secrets and configs, given as (kind, desired, existing). The swarm then rolls out the new data to each
@@ -505,33 +509,33 @@ impl<'a> Deployment<'a> {
     async fn update_secrets_and_configs(
         &self,
         files: Vec<(&str, &SecretOrConfigSpec, SecretOrConfig)>,
-    ) -> Result<(), DeployError> {
+    ) -> Result<(), CommandError> {
         for (kind, desired, mut existing) in files {
             let path = format!("/{kind}s/{}", existing.id);
             let mut conflicts = 0;
             loop {
                 let version = [("version", existing.version.index.to_string())];
-                let updated = self.ctx.client.post(&format!("{path}/update"), &version, desired).await;
-                match updated {
+                let updated = self.ctx.client().post(&format!("{path}/update"), &version, desired).await;
+                match updated.map_err(CommandError::Client) {
                     Ok(_) => break,
                     Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
                     Err(error) => {
-                        return Err(DeployError::text(format!("failed to update {kind} {}: {error}", desired.name)));
+                        return Err(CommandError::text(format!("failed to update {kind} {}: {error}", desired.name)));
                     }
                 }
-                existing = self.ctx.client.get(&path, &[]).await?;
+                existing = self.ctx.client().get(&path, &[]).await?;
             }
         }
         Ok(())
     }
 
-    async fn apply_service(&mut self, resolved: &ResolvedService) -> Result<(), DeployError> {
+    async fn apply_service(&mut self, resolved: &ResolvedService) -> Result<(), CommandError> {
         let ResolvedService { spec, auth, warning, .. } = resolved;
         let (id, is_changed) = match self.existing.get(&spec.name) {
             Some(existing) => (existing.id.clone(), self.update_service(&existing.id, spec, auth).await?),
             None => (self.create_service(spec, auth).await?, true),
         };
-        warning.iter().for_each(|warning| self.ctx.note(warning));
+        warning.iter().for_each(|warning| self.ctx.warn(warning));
         if is_changed {
             self.changed.insert(spec.name.clone());
         }
@@ -539,13 +543,17 @@ impl<'a> Deployment<'a> {
         Ok(())
     }
 
-    async fn create_service(&self, spec: &ServiceSpec, auth: &[(&'static str, String)]) -> Result<String, DeployError> {
-        self.ctx.line(format!("Creating service {}", spec.name))?;
-        let created = self.ctx.client.post_with("/services/create", &[], spec, auth).await;
+    async fn create_service(
+        &self,
+        spec: &ServiceSpec,
+        auth: &[(&'static str, String)],
+    ) -> Result<String, CommandError> {
+        self.ctx.step(&format!("Creating service {}", spec.name))?;
+        let created = self.ctx.client().post_with("/services/create", &[], spec, auth).await;
         let created =
-            created.map_err(|error| DeployError::text(format!("failed to create service {}: {error}", spec.name)))?;
+            created.map_err(|error| CommandError::text(format!("failed to create service {}: {error}", spec.name)))?;
         let created: ServiceCreateResponse = decode("POST /services/create", &created)?;
-        created.warnings.iter().flatten().for_each(|warning| self.ctx.note(warning));
+        created.warnings.iter().flatten().for_each(|warning| self.ctx.warn(warning));
         Ok(created.id)
     }
 
@@ -556,18 +564,18 @@ impl<'a> Deployment<'a> {
         id: &str,
         spec: &ServiceSpec,
         auth: &[(&'static str, String)],
-    ) -> Result<bool, DeployError> {
+    ) -> Result<bool, CommandError> {
         let mut conflicts = 0;
         loop {
             // Fetch the service again, because another client or the swarm may have changed it.
-            let existing = self.ctx.client.get::<Service>(&format!("/services/{id}"), &[]).await?;
+            let existing = self.ctx.client().get::<Service>(&format!("/services/{id}"), &[]).await?;
             let mut spec = spec.clone();
             spec.task_template.force_update =
                 spec.task_template.force_update.max(existing.spec.task_template.force_update);
             let is_changed = !is_equivalent(&existing.spec, &spec);
             let result = if is_changed {
                 if conflicts == 0 {
-                    self.ctx.line(format!("Updating service {} (id: {id})", spec.name))?;
+                    self.ctx.step(&format!("Updating service {} (id: {id})", spec.name))?;
                 }
                 let extra_query = &self.query(&existing, &spec, auth);
                 ServiceUpdate { service: &existing, spec: &spec, extra_query, auth }.send(self.ctx).await
@@ -578,7 +586,7 @@ impl<'a> Deployment<'a> {
                 Ok(()) => return Ok(is_changed),
                 Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
                 Err(error) => {
-                    return Err(DeployError::text(format!("failed to update service {}: {error}", spec.name)));
+                    return Err(CommandError::text(format!("failed to update service {}: {error}", spec.name)));
                 }
             }
         }
@@ -594,7 +602,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.
-    async fn resolve_service(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<ResolvedService, DeployError> {
+    async fn resolve_service(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<ResolvedService, CommandError> {
         let (mut spec, existing) = (spec.clone(), self.existing.get(&spec.name));
         let needs_new_objects = remove_references(&mut spec.task_template.clone(), new);
         if !needs_new_objects {

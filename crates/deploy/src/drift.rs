@@ -4,7 +4,7 @@
 use super::compare::is_equivalent;
 use super::record::{DeployedSpecs, DeploymentRecord};
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use docker_api::{GoTime, Network, Service, ServiceSpec};
 use model::familiar_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +17,13 @@ pub(super) struct LiveStack {
 }
 
 impl LiveStack {
-    pub(super) async fn read(ctx: &Context, services: &BTreeMap<String, Service>) -> Result<LiveStack, DeployError> {
+    pub(super) async fn read(
+        ctx: &dyn Context,
+        services: &BTreeMap<String, Service>,
+    ) -> Result<LiveStack, CommandError> {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
-            let networks: Vec<Network> = ctx.client.get("/networks", &[]).await?;
+            let networks: Vec<Network> = ctx.client().get("/networks", &[]).await?;
             live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect();
         }
         for (name, service) in services {
@@ -104,11 +107,11 @@ impl LiveStack {
     /// each other effect that the user may not expect.
     pub(super) fn check_rollback(
         &self,
-        ctx: &Context,
+        ctx: &dyn Context,
         stack: &str,
         record: &DeploymentRecord,
         is_forced: bool,
-    ) -> Result<(), DeployError> {
+    ) -> Result<(), CommandError> {
         let (now, before) = (record.now.by_name(), record.before.as_ref().unwrap_or(&record.now).by_name());
         let mut changed = self.changed(record);
         for (name, (_, created_at)) in &self.specs {
@@ -116,7 +119,7 @@ impl LiveStack {
             changed.extend((!is_recorded && *created_at > record.written_at).then_some(name.as_str()));
         }
         if !changed.is_empty() && !is_forced {
-            return Err(DeployError::text(format!(
+            return Err(CommandError::text(format!(
                 "cannot roll back stack {stack}: these services were changed after the last `swarmlite stack deploy`, \
                  for example by `docker stack deploy`, Portainer or `service update`: {}\nTo undo only that change, \
                  run `swarmlite service rollback SERVICE` or deploy the earlier Compose file. To also undo the last \
@@ -125,7 +128,7 @@ impl LiveStack {
             )));
         }
         if now.keys().chain(before.keys()).all(|name| self.matches(name, before.get(name).copied(), false)) {
-            ctx.note(format_args!("Note: the services of stack {stack} already match the previous deployment"));
+            ctx.warn(&format!("Note: the services of stack {stack} already match the previous deployment"));
         }
         let replicas = |spec: &ServiceSpec| spec.mode.replicated.as_ref().map(|mode| mode.replicas.unwrap_or(1));
         for (name, target) in before.iter().filter(|(_, target)| !target.is_autoscaled()) {
@@ -134,7 +137,7 @@ impl LiveStack {
                 && live != target
                 && now.get(name).and_then(|spec| replicas(spec)) != Some(live)
             {
-                ctx.note(format_args!(
+                ctx.warn(&format!(
                     "Note: service {name} was scaled to {live} after the last deployment, and returns to {target}"
                 ));
             }

@@ -3,7 +3,7 @@
 
 use super::validate::validate_on_daemon;
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, ValidateRequest};
 use stack::Stack;
 use std::collections::BTreeMap;
@@ -18,19 +18,19 @@ const ALL_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// release, this function removes the host IP `0.0.0.0` from `stack`. With any other host IP, the deployment fails
 /// before it changes anything. Docker ignores host IPs, so for a Docker daemon this only prints a note.
 pub(super) async fn adapt(
-    ctx: &Context,
+    ctx: &dyn Context,
     stack: &mut Stack,
     existing: &BTreeMap<String, Service>,
-) -> Result<(), DeployError> {
+) -> Result<(), CommandError> {
     let is_bound = |spec: &ServiceSpec| spec.labels.contains_key(HOST_IP_LABEL);
     let bound = stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| is_bound(spec));
     let mut bound: Vec<&mut ServiceSpec> = bound.collect();
     if bound.is_empty() {
         return Ok(());
     }
-    if !ctx.client.is_swarmlite().await? {
+    if !ctx.client().is_swarmlite().await? {
         for ServiceSpec { name, .. } in bound {
-            ctx.note(format_args!(
+            ctx.warn(&format!(
                 "Note: service {name}: the target swarm runs Docker Swarm, which ignores host IPs, so the ports are \
                  open at all addresses"
             ));
@@ -51,13 +51,13 @@ pub(super) async fn adapt(
         });
         let name = &spec.name;
         match spec.labels.get(HOST_IP_LABEL) {
-            None => ctx.note(format_args!(
+            None => ctx.warn(&format!(
                 "Note: service {name}: the host IP 0.0.0.0 is ignored because some nodes run an older release. \
                  Upgraded nodes publish the port on both IPv4 and IPv6. To limit it to IPv4, upgrade all nodes and \
                  deploy again"
             )),
             Some(ports) if errors.is_none() => {
-                return Err(DeployError::text(format!(
+                return Err(CommandError::text(format!(
                     "service {name}: cannot bind {ports}: the manager runs an older release that does not support \
                      host IPs; upgrade all nodes, or remove the host IP to publish the port on all \
                      addresses\nNothing was changed."

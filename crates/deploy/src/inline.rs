@@ -1,19 +1,17 @@
 //! Runs `stack deploy` inside the daemon, for Compose text that arrives through the API. The text has no access to the
 //! manager's files, environment or registry credentials.
 
-use crate::client::Transport;
-use crate::context::{Context, Progress, print_notes};
+use crate::context::{Context, print_notes};
 use crate::deployment::{Options, Outcome, deploy};
-use crate::error::DeployError;
+use crate::error::CommandError;
 use crate::report::format_plan;
 use crate::validate::stack_name;
+use docker_api::client::Transport;
 use docker_api::{StackDeployRequest, StackDeployResponse};
 use seams::Clock;
 use stack::{FileSource, LoadOptions, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::io;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The file name that diagnostics show for the Compose text.
@@ -25,20 +23,22 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 struct RequestVariables<'a>(&'a StackDeployRequest);
 
 /// Collects the output of a deployment in the response.
-#[derive(Default)]
-struct Captured(RefCell<StackDeployResponse>);
+struct Captured<'a> {
+    client: &'a dyn Transport,
+    clock: &'a dyn Clock,
+    response: RefCell<StackDeployResponse>,
+}
 
 /// Plans or deploys a stack. The response also describes a failure.
 pub async fn deploy_inline(
-    transport: Box<dyn Transport>,
-    clock: Arc<dyn Clock>,
+    client: &dyn Transport,
+    clock: &dyn Clock,
     name: &str,
     request: &StackDeployRequest,
 ) -> StackDeployResponse {
-    let captured = Rc::new(Captured::default());
-    let ctx = Context::new(transport, captured.clone(), clock);
+    let ctx = Captured { client, clock, response: RefCell::default() };
     let result = tokio::time::timeout(TIMEOUT, Box::pin(run(&ctx, name, request))).await;
-    let mut response = captured.0.take();
+    let mut response = ctx.response.take();
     match result {
         Ok(Ok(Outcome::Applied(_))) => {}
         Ok(Ok(Outcome::Planned(plan))) => {
@@ -54,23 +54,23 @@ pub async fn deploy_inline(
     response
 }
 
-async fn run(ctx: &Context, name: &str, request: &StackDeployRequest) -> Result<Outcome, DeployError> {
-    stack_name(name).map_err(DeployError::Text)?;
+async fn run(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Outcome, CommandError> {
+    stack_name(name).map_err(CommandError::Text)?;
     let options = Options { plan: request.plan, prune: request.prune, ..Options::default() };
     deploy(ctx, name, convert(ctx, name, request)?, options, None).await
 }
 
-fn convert(ctx: &Context, name: &str, request: &StackDeployRequest) -> Result<Stack, DeployError> {
+fn convert(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Stack, CommandError> {
     let sources = [Source { name: FILE_NAME.to_owned(), text: request.compose.0.clone().into_bytes() }];
     let (options, variables) = (LoadOptions { profiles: &[], stack_name: Some(name) }, RequestVariables(request));
     let loaded = stack::load_with(&sources, options, &variables)?;
-    print_notes(&*ctx.progress, &loaded.notes);
+    print_notes(ctx, &loaded.notes);
     let (stack, notes) = stack::convert(name, &loaded, &ProjectDirectory::NONE, &variables)?;
-    print_notes(&*ctx.progress, &notes);
+    print_notes(ctx, &notes);
     for service in &stack.services {
         let mut mounts = service.spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
         if let Some(mount) = mounts.find(|mount| mount.kind == "bind" && !mount.source.starts_with('/')) {
-            return Err(DeployError::text(format!(
+            return Err(CommandError::text(format!(
                 "service {} mounts the relative path {}, but pasted YAML has no directory: use an absolute path",
                 service.spec.name, mount.source
             )));
@@ -91,13 +91,21 @@ impl FileSource for RequestVariables<'_> {
     }
 }
 
-impl Progress for Captured {
-    fn step(&self, text: &str) -> Result<(), DeployError> {
-        self.0.borrow_mut().output.extend([text, "\n"]);
+impl Context for Captured<'_> {
+    fn client(&self) -> &dyn Transport {
+        self.client
+    }
+
+    fn unix_now(&self) -> Duration {
+        self.clock.unix_now()
+    }
+
+    fn step(&self, text: &str) -> Result<(), CommandError> {
+        self.response.borrow_mut().output.extend([text, "\n"]);
         Ok(())
     }
 
     fn warn(&self, text: &str) {
-        self.0.borrow_mut().notes.push(text.to_owned());
+        self.response.borrow_mut().notes.push(text.to_owned());
     }
 }

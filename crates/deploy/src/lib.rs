@@ -2,13 +2,12 @@
 //!
 //! **Owns** the comparison of a stack with the swarm, the order of the changes, the rollback history and dry runs. It
 //! also owns the steps that the `service` commands share with a deployment, such as pinning an image. A deployment is a
-//! sequence of API requests, which a [`Transport`] sends. Its output goes to a [`Progress`].
+//! sequence of API requests. A [`Context`] sends them and receives the output.
 //!
 //! **Must never** use a terminal, a file or a socket, or parse a command line.
 
 #![forbid(unsafe_code)]
 
-mod client;
 mod compare;
 mod context;
 mod deployment;
@@ -27,11 +26,10 @@ mod update;
 mod validate;
 mod volume_order;
 
-pub use client::Transport;
-pub use context::{Context, Progress, print_notes};
+pub use context::{Context, print_notes};
 pub use deployment::rollback::rollback;
 pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};
-pub use error::DeployError;
+pub use error::CommandError;
 pub use inline::deploy_inline;
 pub use update::ServiceUpdate;
 pub use validate::{stack_name, validate_offline};

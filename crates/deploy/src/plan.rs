@@ -1,10 +1,9 @@
 //! Requests for dry runs.
 
-use crate::client::{SERVER_PREFIX, decode};
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use docker_api::DryRunReport;
-use docker_api::client::Query;
+use docker_api::client::{Query, SERVER_PREFIX, decode};
 use serde::Serialize;
 
 /// Requests the plan for a `POST`.
@@ -12,25 +11,25 @@ use serde::Serialize;
 /// # Errors
 /// Fails if the daemon does not support dry runs, or rejects the change.
 pub async fn request(
-    ctx: &Context,
+    ctx: &dyn Context,
     path: &str,
     query: Query<'_>,
     body: &impl Serialize,
     headers: &[(&str, String)],
-) -> Result<DryRunReport, DeployError> {
+) -> Result<DryRunReport, CommandError> {
     ensure_plan_support(ctx).await?;
-    let response = ctx.client.post_with(path, &with_plan(query), body, headers).await?;
-    decode(&format!("POST {path}?plan=1"), &response)
+    let response = ctx.client().post_with(path, &with_plan(query), body, headers).await?;
+    Ok(decode(&format!("POST {path}?plan=1"), &response)?)
 }
 
 /// Requests the plan for a `DELETE`.
 ///
 /// # Errors
 /// Fails if the daemon does not support dry runs, or rejects the change.
-pub async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<DryRunReport, DeployError> {
+pub async fn request_delete(ctx: &dyn Context, path: &str, query: Query<'_>) -> Result<DryRunReport, CommandError> {
     ensure_plan_support(ctx).await?;
-    let response = ctx.client.delete(path, &with_plan(query)).await?;
-    decode(&format!("DELETE {path}?plan=1"), &response)
+    let response = ctx.client().delete_raw(path, &with_plan(query)).await?;
+    Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
 fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {
@@ -39,12 +38,12 @@ fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {
 
 /// Checks that the daemon is a Swarmlite daemon. Any other daemon would ignore the `plan` parameter and apply the
 /// change.
-async fn ensure_plan_support(ctx: &Context) -> Result<(), DeployError> {
-    let server = ctx.client.0.server_header().await?;
+async fn ensure_plan_support(ctx: &dyn Context) -> Result<(), CommandError> {
+    let server = ctx.client().server_name().await?;
     if server.starts_with(SERVER_PREFIX) {
         return Ok(());
     }
-    Err(DeployError::text(format!(
+    Err(CommandError::text(format!(
         "--plan requires a Swarmlite daemon: this one identifies as {server:?} and would apply the change. Nothing was changed"
     )))
 }

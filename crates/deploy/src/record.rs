@@ -4,7 +4,7 @@
 
 use super::lookup::find_secret_or_config;
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 use stack::{STACK_LABEL, Stack, StackService};
@@ -50,14 +50,14 @@ impl DeploymentRecord {
 
     /// Reads a stack's record. Returns `None` if there is no record, for example because the stack was deployed with
     /// the `docker` CLI.
-    pub(super) async fn read(ctx: &Context, stack: &str) -> Result<Option<DeploymentRecord>, DeployError> {
+    pub(super) async fn read(ctx: &dyn Context, stack: &str) -> Result<Option<DeploymentRecord>, CommandError> {
         let Some(config) = find_secret_or_config(ctx, "config", &DeploymentRecord::name(stack)).await? else {
             return Ok(None);
         };
         let read = serde_json::from_slice(&config.spec.data.0);
         read.map(|record| Some(DeploymentRecord { written_at: config.updated_at, ..record })).map_err(|error| {
             let name = DeploymentRecord::name(stack);
-            DeployError::text(format!(
+            CommandError::text(format!(
                 "cannot read the rollback history of stack {stack} from config {name}: {error}; \
                  discard the history with `swarmlite config rm {name}`, and deploy again"
             ))
@@ -71,14 +71,14 @@ impl DeploymentRecord {
 
     /// Replaces the record.
     pub(super) async fn write(
-        ctx: &Context,
+        ctx: &dyn Context,
         stack: &str,
         now: DeployedSpecs,
         before: Option<DeployedSpecs>,
-    ) -> Result<(), DeployError> {
+    ) -> Result<(), CommandError> {
         let name = DeploymentRecord::name(stack);
         let warn = |why: &str| {
-            ctx.note(format_args!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));
+            ctx.warn(&format!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));
         };
         if name.len() > MAX_NAME_LEN {
             let max = MAX_NAME_LEN - DeploymentRecord::name("").len();
@@ -100,17 +100,17 @@ impl DeploymentRecord {
             // The new record is too large to store. Delete the old one, because a rollback that used it would go back
             // by more than one deployment.
             if let Some(existing) = existing {
-                ctx.client.delete(&format!("/configs/{}", existing.id), &[]).await?;
+                ctx.client().delete(&format!("/configs/{}", existing.id), &[]).await?;
             }
             return Ok(());
         };
         let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
         let config = SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() };
         match existing {
-            None => ctx.client.post("/configs/create", &[], &config).await?,
+            None => ctx.client().post("/configs/create", &[], &config).await?,
             Some(existing) => {
                 let query = [("version", existing.version.index.to_string())];
-                ctx.client.post(&format!("/configs/{}/update", existing.id), &query, &config).await?
+                ctx.client().post(&format!("/configs/{}/update", existing.id), &query, &config).await?
             }
         };
         Ok(())

@@ -1,13 +1,13 @@
 //! Resolves the names of networks, secrets and configs to the IDs that the daemon requires.
 
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use docker_api::client::{escape, filters_query};
 use docker_api::{FileTarget, SecretOrConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Resolves all names in a spec from a Compose file to IDs.
-pub(crate) async fn resolve_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), DeployError> {
+pub(crate) async fn resolve_ids(ctx: &dyn Context, spec: &mut ServiceSpec) -> Result<(), CommandError> {
     for network in &mut spec.task_template.networks {
         network.target = network_id(ctx, &network.target).await;
     }
@@ -18,7 +18,7 @@ pub(crate) async fn resolve_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result
 ///
 /// # Errors
 /// Fails if a secret or config does not exist, or if two of them have the same target.
-pub async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), DeployError> {
+pub async fn resolve_secret_and_config_ids(ctx: &dyn Context, spec: &mut ServiceSpec) -> Result<(), CommandError> {
     let Some(c) = &mut spec.task_template.container_spec else { return Ok(()) };
     let secrets = c.secrets.iter_mut().map(|r| (r.secret_name.as_str(), r.file.as_ref(), &mut r.secret_id));
     find_ids(ctx, "secret", secrets.collect()).await?;
@@ -34,14 +34,14 @@ pub async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec
 
 /// Returns a network's ID. If the lookup fails, returns the name instead. The daemon then reports an unknown network
 /// when it receives the spec.
-pub async fn network_id(ctx: &Context, name: &str) -> String {
+pub async fn network_id(ctx: &dyn Context, name: &str) -> String {
     #[derive(serde::Deserialize)]
     struct Found {
         #[serde(rename = "Id", default)]
         id: String,
     }
     let path = format!("/networks/{}", escape(name));
-    let found = ctx.client.get::<Found>(&path, &[("scope", "swarm".to_owned())]).await;
+    let found = ctx.client().get::<Found>(&path, &[("scope", "swarm".to_owned())]).await;
     found.map(|f| f.id).ok().filter(|id| !id.is_empty()).unwrap_or_else(|| name.to_owned())
 }
 
@@ -49,21 +49,21 @@ pub async fn network_id(ctx: &Context, name: &str) -> String {
 type Reference<'a> = (&'a str, Option<&'a FileTarget>, &'a mut String);
 
 /// Fills in the missing IDs with a single request.
-async fn find_ids(ctx: &Context, kind: &str, mut references: Vec<Reference<'_>>) -> Result<(), DeployError> {
+async fn find_ids(ctx: &dyn Context, kind: &str, mut references: Vec<Reference<'_>>) -> Result<(), CommandError> {
     references.retain(|(_, _, id)| id.is_empty());
     let mut targets = BTreeSet::new();
     if let Some((name, ..)) = references.iter().find(|(_, file, _)| file.is_some_and(|f| !targets.insert(&f.name))) {
-        return Err(DeployError::text(format!("duplicate {kind} target for {name} not allowed")));
+        return Err(CommandError::text(format!("duplicate {kind} target for {name} not allowed")));
     }
     if references.is_empty() {
         return Ok(());
     }
     let names: Vec<(String, String)> =
         references.iter().map(|(name, ..)| ("name".to_owned(), (*name).to_owned())).collect();
-    let found: Vec<SecretOrConfig> = ctx.client.get(&format!("/{kind}s"), &filters_query(&names)).await?;
+    let found: Vec<SecretOrConfig> = ctx.client().get(&format!("/{kind}s"), &filters_query(&names)).await?;
     let ids: BTreeMap<String, String> = found.into_iter().map(|s| (s.spec.name, s.id)).collect();
     for (name, _, id) in references {
-        let known = ids.get(name).ok_or_else(|| DeployError::text(format!("{kind} not found: {name}")))?;
+        let known = ids.get(name).ok_or_else(|| CommandError::text(format!("{kind} not found: {name}")))?;
         id.clone_from(known);
     }
     Ok(())

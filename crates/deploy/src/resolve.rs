@@ -1,11 +1,13 @@
 //! Pins an image to its digest, so that all nodes run the same image even if its tag is moved.
 
 use crate::context::Context;
-use crate::error::DeployError;
+use docker_api::client::ClientError;
 use docker_api::{Platform, PushedImage, ServiceSpec};
 use logins::{is_login, registry_of};
 use model::familiar_name;
 use serde::Deserialize;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The timeout for the registry lookup. After a timeout, the service is created without a digest.
@@ -13,6 +15,9 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A command stops querying a registry after this many consecutive timeouts. Otherwise, a stack deployment would wait
 /// for a timeout on every service.
 const MAX_TIMEOUTS: u32 = 2;
+
+/// The consecutive timeouts of each registry during one command.
+pub type RegistryTimeouts = RefCell<BTreeMap<String, u32>>;
 
 /// The response of `GET /distribution/{image}/json`.
 #[derive(Debug, Deserialize)]
@@ -53,21 +58,26 @@ pub struct UnpinnedImage {
 ///
 /// # Errors
 /// Fails if the registry does not provide a digest.
-pub async fn pin_image(ctx: &Context, auth: &[(&str, String)], spec: &mut ServiceSpec) -> Result<(), UnpinnedImage> {
+pub async fn pin_image(
+    ctx: &dyn Context,
+    registry_timeouts: &RegistryTimeouts,
+    auth: &[(&str, String)],
+    spec: &mut ServiceSpec,
+) -> Result<(), UnpinnedImage> {
     let task = &mut spec.task_template;
     let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
         return Ok(());
     };
     let registry = registry_of(&container.image);
-    let timeouts = ctx.registry_timeouts.borrow().get(&registry).copied().unwrap_or(0);
+    let timeouts = registry_timeouts.borrow().get(&registry).copied().unwrap_or(0);
     let is_unreachable = timeouts >= MAX_TIMEOUTS;
     if is_unreachable && !is_pushed(ctx, &container.image).await {
         return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: false });
     }
     let path = format!("/distribution/{}/json", container.image);
-    let found = ctx.client.get_with_timeout::<Distribution>(&path, auth, REGISTRY_TIMEOUT).await;
-    let timed_out = matches!(found, Err(DeployError::Timeout(_)));
-    ctx.registry_timeouts.borrow_mut().insert(registry, if timed_out || is_unreachable { timeouts + 1 } else { 0 });
+    let found = ctx.client().get_with_timeout::<Distribution>(&path, auth, REGISTRY_TIMEOUT).await;
+    let timed_out = matches!(found, Err(ClientError::Timeout { .. }));
+    registry_timeouts.borrow_mut().insert(registry, if timed_out || is_unreachable { timeouts + 1 } else { 0 });
     match found {
         Ok(found) if found.descriptor.digest.contains(':') => {
             container.image = format!("{}@{}", container.image, found.descriptor.digest);
@@ -83,8 +93,8 @@ pub async fn pin_image(ctx: &Context, auth: &[(&str, String)], spec: &mut Servic
 }
 
 /// Returns whether the image was pushed to the swarm, so that resolving it needs no registry.
-async fn is_pushed(ctx: &Context, image: &str) -> bool {
-    let pushed: Vec<PushedImage> = ctx.client.get("/swarmlite/images", &[]).await.unwrap_or_default();
+async fn is_pushed(ctx: &dyn Context, image: &str) -> bool {
+    let pushed: Vec<PushedImage> = ctx.client().get("/swarmlite/images", &[]).await.unwrap_or_default();
     pushed.iter().any(|pushed| pushed.tags.contains(&familiar_name(image)))
 }
 
@@ -104,9 +114,9 @@ pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
 
 /// Returns whether the registry rejected the credentials. moby reports some authentication failures with status 500, so
 /// the message is also searched for known phrases.
-fn is_auth_error(error: &DeployError) -> bool {
+fn is_auth_error(error: &ClientError) -> bool {
     const PHRASES: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
-    let DeployError::Daemon { status, message } = error else { return false };
+    let ClientError::Daemon { status, message } = error else { return false };
     let is_rejection = |part: &str| PHRASES.iter().any(|word| part.trim().starts_with(*word));
     matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
@@ -170,7 +180,7 @@ mod tests {
             (404, "manifest unknown: manifest unknown", false),
             (503, "cannot reach the container engine", false),
         ] {
-            let error = DeployError::Daemon { status, message: message.into() };
+            let error = ClientError::Daemon { status, message: message.into() };
             assert_eq!(is_auth_error(&error), expected, "{message}");
         }
     }

@@ -1,9 +1,9 @@
 //! Sends or plans the update of one service.
 
-use crate::client::decode;
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use crate::plan;
+use docker_api::client::decode;
 use docker_api::{DryRunReport, Service, ServiceSpec, ServiceUpdateResponse};
 
 /// A service update that is ready to be sent or planned.
@@ -32,12 +32,12 @@ impl ServiceUpdate<'_> {
     ///
     /// # Errors
     /// Fails if the request fails.
-    pub async fn send(&self, ctx: &Context) -> Result<(), DeployError> {
+    pub async fn send(&self, ctx: &dyn Context) -> Result<(), CommandError> {
         let path = self.path();
-        let bytes = ctx.client.post_with(&path, &self.query(), self.spec, self.auth).await?;
+        let bytes = ctx.client().post_with(&path, &self.query(), self.spec, self.auth).await?;
         if !bytes.is_empty() {
             let response: ServiceUpdateResponse = decode(&path, &bytes)?;
-            response.warnings.unwrap_or_default().iter().for_each(|w| ctx.note(w));
+            response.warnings.unwrap_or_default().iter().for_each(|w| ctx.warn(w));
         }
         Ok(())
     }
@@ -46,7 +46,7 @@ impl ServiceUpdate<'_> {
     ///
     /// # Errors
     /// Fails if the daemon does not support dry runs, or rejects the update.
-    pub async fn plan(&self, ctx: &Context) -> Result<DryRunReport, DeployError> {
+    pub async fn plan(&self, ctx: &dyn Context) -> Result<DryRunReport, CommandError> {
         plan::request(ctx, &self.path(), &self.query(), self.spec, self.auth).await
     }
 }

@@ -1,10 +1,9 @@
 //! Checks a whole deployment with the API's own rules before anything is changed.
 
-use crate::client::decode;
 use crate::context::Context;
-use crate::error::DeployError;
+use crate::error::CommandError;
 use convert::validate::{fits_in_request, offline};
-use docker_api::client::without_rpc_prefix;
+use docker_api::client::{ClientError, decode, without_rpc_prefix};
 use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
 use stack::{Diagnostic, Stack};
 use std::collections::BTreeSet;
@@ -46,26 +45,26 @@ pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
 /// into one request, the offline checks run first. The daemon then checks the stack without its secret and config data,
 /// unless that request is still too large.
 pub(super) async fn against_swarm(
-    ctx: &Context,
+    ctx: &dyn Context,
     stack: &Stack,
     changes: ValidateRequest,
     exists: impl Fn(&str, &str) -> bool,
-) -> Result<(), DeployError> {
+) -> Result<(), CommandError> {
     // Skip validation when deploying to a Docker daemon. Docker accepts some settings that Swarmlite's checks reject,
     // such as other network drivers.
-    if changes == ValidateRequest::default() || !ctx.client.is_swarmlite().await? {
+    if changes == ValidateRequest::default() || !ctx.client().is_swarmlite().await? {
         return Ok(());
     }
     // Prefer the daemon's validation to the offline checks: the daemon may be newer than this client and accept more.
     let fits = fits_in_request(&changes);
     let daemon_errors = if fits { validate_on_daemon(ctx, &changes).await? } else { None };
-    let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.clock.unix_now()));
+    let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.unix_now()));
     if !fits && errors.is_empty() {
         let changes = without_data(changes, &exists);
         if fits_in_request(&changes) {
             errors = validate_on_daemon(ctx, &changes).await?.unwrap_or_default();
         } else {
-            ctx.note("Note: the stack is too large to be checked against the swarm's state in advance, so a deployment may fail partway");
+            ctx.warn("Note: the stack is too large to be checked against the swarm's state in advance, so a deployment may fail partway");
         }
     }
     if errors.is_empty() {
@@ -75,17 +74,17 @@ pub(super) async fn against_swarm(
         let action = if exists(&error.kind, &error.name) { "failed to update" } else { "failed to create" };
         format!("{}\n", to_diagnostic(stack, action, error))
     };
-    Err(DeployError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
+    Err(CommandError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
 }
 
 /// Returns the daemon's validation errors, or `None` if the daemon is too old to have the endpoint.
 pub(super) async fn validate_on_daemon(
-    ctx: &Context,
+    ctx: &dyn Context,
     changes: &ValidateRequest,
-) -> Result<Option<Vec<ValidationError>>, DeployError> {
-    match ctx.client.post(PATH, &[], changes).await {
+) -> Result<Option<Vec<ValidationError>>, ClientError> {
+    match ctx.client().post(PATH, &[], changes).await {
         Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
-        Err(DeployError::Daemon { status: 404, .. }) => Ok(None),
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }

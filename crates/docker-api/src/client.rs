@@ -1,6 +1,13 @@
-//! How Swarmlite's clients encode requests and read error responses.
+//! The client of the API, for the CLI and for deployments inside the daemon. A [`Transport`] supplies the connections.
 
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::request::Builder;
+use http::{Response, StatusCode, header};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 /// The API version that the client requests.
@@ -10,9 +17,229 @@ pub const API_VERSION: &str = "1.52";
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest response that a client buffers in memory.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
+/// The prefix of a Swarmlite daemon's `Server` header.
+pub const SERVER_PREFIX: &str = "Swarmlite/";
 
 /// The query part of a URL.
 pub type Query<'a> = &'a [(&'a str, String)];
+/// The headers of a request, in addition to the standard ones.
+pub type Headers<'a> = &'a [(&'a str, String)];
+
+/// The error of a failed request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    /// No daemon could be reached. Holds the address, followed by the cause or by advice.
+    #[error("Cannot connect to the Swarmlite daemon at {0}")]
+    NoDaemon(String),
+    /// The user has no permission to use the socket. Holds the address, followed by any advice.
+    #[error("permission denied while trying to connect to the Swarmlite daemon socket at {0}")]
+    Denied(String),
+    /// The daemon could not be reached over SSH, so the request was not sent. Holds the complete message.
+    #[error("{0}")]
+    Ssh(String),
+    /// The connection was accepted, but the TLS handshake failed.
+    #[error("cannot connect to the Swarmlite daemon at {host}: {reason}")]
+    Tls {
+        /// The daemon's address.
+        host: String,
+        /// The cause.
+        reason: String,
+    },
+    /// The daemon did not respond in time.
+    #[error(
+        "the Swarmlite daemon at {host} did not respond to {operation} within {after:?}{}",
+        timeout_note(.operation)
+    )]
+    Timeout {
+        /// The daemon's address.
+        host: String,
+        /// The request's method and path.
+        operation: String,
+        /// The timeout that expired.
+        after: Duration,
+    },
+    /// The daemon returned an error.
+    #[error("Error response from daemon: {message}")]
+    Daemon {
+        /// HTTP status.
+        status: u16,
+        /// The daemon's error message.
+        message: String,
+    },
+    /// The connection failed, or the response was not valid HTTP.
+    #[error("error during connect to {host}: {operation}: {reason}")]
+    Connection {
+        /// The daemon's address.
+        host: String,
+        /// The request's method and path.
+        operation: String,
+        /// The cause.
+        reason: String,
+    },
+    /// The response does not match the API.
+    #[error("invalid response from the daemon to {operation}: {reason}")]
+    InvalidResponse {
+        /// The request's method and path.
+        operation: String,
+        /// Why the response is invalid.
+        reason: String,
+    },
+}
+
+/// Sends requests to one daemon. The typed requests are methods of `dyn Transport`.
+#[async_trait]
+pub trait Transport: Send + Sync {
+    /// Sends a request and buffers the response. `operation` names the request in errors.
+    ///
+    /// # Errors
+    /// Returns [`ClientError::Daemon`] for an error response, and [`ClientError::Timeout`] if `timeout` expires.
+    async fn exchange(
+        &self,
+        operation: &str,
+        head: Builder,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, ClientError>;
+}
+
+impl ClientError {
+    /// Creates the error for an error response.
+    pub fn from_response(status: StatusCode, body: &[u8]) -> ClientError {
+        let message = error_message(body).unwrap_or_else(|| status.to_string());
+        ClientError::Daemon { status: status.as_u16(), message }
+    }
+
+    /// Creates the error for a failed connection.
+    pub fn connection(host: impl Display, operation: &str, reason: impl Display) -> ClientError {
+        ClientError::Connection { host: host.to_string(), operation: operation.to_owned(), reason: reason.to_string() }
+    }
+
+    /// Creates the error for a connection that failed while the daemon may have been handling the request.
+    pub fn interrupted(host: impl Display, operation: &str, reason: impl Display) -> ClientError {
+        ClientError::connection(host, operation, format!("{reason}{}", timeout_note(operation)))
+    }
+
+    /// Creates the error for a request that was not answered in time.
+    pub fn timeout(host: impl Display, operation: &str, after: Duration) -> ClientError {
+        ClientError::Timeout { host: host.to_string(), operation: operation.to_owned(), after }
+    }
+
+    /// Creates the error for a response that does not match the API.
+    pub fn invalid(operation: &str, reason: impl Display) -> ClientError {
+        ClientError::InvalidResponse { operation: operation.to_owned(), reason: reason.to_string() }
+    }
+}
+
+/// # Errors
+/// Each method fails if the daemon cannot be reached, returns an error, or sends an invalid response.
+impl dyn Transport + '_ {
+    /// Sends a `GET` request and decodes the JSON response.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str, query: Query<'_>) -> Result<T, ClientError> {
+        let response = self.get_raw(path, query).await?;
+        decode(&format!("GET {path}"), &response)
+    }
+
+    /// Sends a `GET` request and returns the raw response body.
+    pub async fn get_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
+        self.request("GET", path, query, &[], Bytes::new()).await
+    }
+
+    /// Like `get`, with extra headers and a custom timeout.
+    pub async fn get_with_timeout<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        headers: Headers<'_>,
+        timeout: Duration,
+    ) -> Result<T, ClientError> {
+        let (operation, head) = (format!("GET {path}"), request_head("GET", path, &[], headers));
+        decode(&operation, self.exchange(&operation, head, Bytes::new(), timeout).await?.body())
+    }
+
+    /// Sends a JSON `POST` request and returns the raw response body, which may be empty.
+    pub async fn post(&self, path: &str, query: Query<'_>, body: &impl Serialize) -> Result<Bytes, ClientError> {
+        self.post_with(path, query, body, &[]).await
+    }
+
+    /// Like `post`, with extra headers.
+    pub async fn post_with(
+        &self,
+        path: &str,
+        query: Query<'_>,
+        body: &impl Serialize,
+        headers: Headers<'_>,
+    ) -> Result<Bytes, ClientError> {
+        self.request("POST", path, query, headers, encode(path, body)?).await
+    }
+
+    /// Sends a `DELETE` request and returns the raw response body, which may be empty.
+    pub async fn delete_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
+        self.request("DELETE", path, query, &[], Bytes::new()).await
+    }
+
+    /// Sends a `DELETE` request.
+    pub async fn delete(&self, path: &str, query: Query<'_>) -> Result<(), ClientError> {
+        self.delete_raw(path, query).await.map(drop)
+    }
+
+    /// Returns a header of the daemon's response to a ping, or an empty string if there is none.
+    pub async fn ping_header(&self, name: &str) -> Result<String, ClientError> {
+        let head = request_head("GET", "/_ping", &[], &[]);
+        let response = self.exchange("GET /_ping", head, Bytes::new(), RESPONSE_TIMEOUT).await?;
+        Ok(response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned())
+    }
+
+    /// Returns the daemon's `Server` header, such as `Swarmlite/0.1.0 (linux)`, or an empty string if there is none.
+    pub async fn server_name(&self) -> Result<String, ClientError> {
+        self.ping_header("server").await
+    }
+
+    /// Returns whether the daemon is Swarmlite's rather than Docker's.
+    pub async fn is_swarmlite(&self) -> Result<bool, ClientError> {
+        Ok(self.server_name().await?.starts_with(SERVER_PREFIX))
+    }
+
+    async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        query: Query<'_>,
+        headers: Headers<'_>,
+        body: Bytes,
+    ) -> Result<Bytes, ClientError> {
+        let (operation, head) = (format!("{method} {path}"), request_head(method, path, query, headers));
+        Ok(self.exchange(&operation, head, body, RESPONSE_TIMEOUT).await?.into_body())
+    }
+}
+
+/// Returns a request without its body. An invalid path or header is reported when the body is added.
+pub fn request_head(method: &str, path: &str, query: Query<'_>, headers: Headers<'_>) -> Builder {
+    let mut head = Builder::new()
+        .method(method)
+        .uri(format!("/v{API_VERSION}{path}{}", query_string(query)))
+        .header(header::HOST, "swarmlite")
+        .header(header::USER_AGENT, concat!("swarmlite/", env!("CARGO_PKG_VERSION")));
+    if method == "POST" {
+        head = head.header(header::CONTENT_TYPE, "application/json");
+    }
+    headers.iter().fold(head, |head, (name, value)| head.header(*name, value))
+}
+
+/// Encodes the JSON body of a `POST` request to `path`.
+///
+/// # Errors
+/// Fails if `body` has no JSON form.
+pub fn encode(path: &str, body: &impl Serialize) -> Result<Bytes, ClientError> {
+    serde_json::to_vec(body).map(Bytes::from).map_err(|e| ClientError::invalid(&format!("POST {path}"), e))
+}
+
+/// Decodes a JSON response. `operation` names the request in errors.
+///
+/// # Errors
+/// Fails if the response is not the JSON form of a `T`.
+pub fn decode<T: DeserializeOwned>(operation: &str, bytes: &[u8]) -> Result<T, ClientError> {
+    serde_json::from_slice(bytes)
+        .map_err(|e| ClientError::invalid(operation, format!("cannot decode the JSON body: {e}")))
+}
 
 /// Encodes filters as a query parameter. The result is empty if there are none.
 pub fn filters_query(filters: &[(String, String)]) -> Vec<(&'static str, String)> {
@@ -25,12 +252,12 @@ pub fn filters_query(filters: &[(String, String)]) -> Vec<(&'static str, String)
 }
 
 /// Returns the end of the message for an unanswered request. Only a write has an unknown outcome.
-pub fn timeout_note(operation: &str) -> &'static str {
+fn timeout_note(operation: &str) -> &'static str {
     if operation.starts_with("GET ") { "" } else { "; the request may or may not have taken effect" }
 }
 
 /// Returns the message of an error response, in the form that is shown to the user.
-pub fn error_message(body: &[u8]) -> Option<String> {
+fn error_message(body: &[u8]) -> Option<String> {
     let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
     let text = match &json {
         Some(json) => json.get("message")?.as_str()?.to_owned(),
@@ -74,7 +301,7 @@ pub fn escape(part: &str) -> String {
 }
 
 /// Encodes a query, including its leading `?`. The result is empty if there are no parameters.
-pub fn query_string(query: Query<'_>) -> String {
+fn query_string(query: Query<'_>) -> String {
     let pairs: Vec<String> = query.iter().map(|(k, v)| format!("{k}={}", escape(v))).collect();
     if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
@@ -88,6 +315,22 @@ mod tests {
         assert_eq!(query_string(&[("filters", r#"{"a b":1}"#.to_owned())]), "?filters=%7B%22a%20b%22%3A1%7D");
         assert_eq!(escape("../web"), "..%2Fweb");
         assert_eq!(query_string(&[]), "");
+    }
+
+    #[test]
+    fn requests_have_version_and_headers() {
+        let head = request_head("POST", "/x", &[("a", "b".to_owned())], &[("X-Registry-Auth", "e30=".to_owned())]);
+        let request = head.body(()).unwrap();
+        assert_eq!(request.uri().to_string(), format!("/v{API_VERSION}/x?a=b"));
+        assert_eq!(request.headers()["content-type"], "application/json");
+        assert_eq!(request.headers()["x-registry-auth"], "e30=");
+    }
+
+    #[test]
+    fn only_an_interrupted_write_has_an_unknown_outcome() {
+        let shown = |operation: &str| ClientError::interrupted("h", operation, "closed").to_string();
+        assert_eq!(shown("GET /x"), "error during connect to h: GET /x: closed");
+        assert!(shown("POST /x").ends_with("closed; the request may or may not have taken effect"));
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The wire format of the Docker Engine API: JSON bodies, error messages, filters and log framing. Shared by the server
-//! and the CLI.
+//! and the CLI. The module [`client`] builds requests and decodes responses, over any transport.
 //!
 //! This crate defines the body types of the swarm endpoints, exactly as Docker serializes them. That includes whether
 //! an empty field is omitted, `null` or `{}`. The crate also defines the messages and status codes of Docker's errors,

@@ -10,12 +10,11 @@ use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use async_trait::async_trait;
 use bytes::Bytes;
-use deploy::{DeployError, Transport, deploy_inline};
-use docker_api::client::{
-    API_VERSION, MAX_RESPONSE_BYTES, Query, RESPONSE_TIMEOUT, error_message, query_string, timeout_note,
-};
+use deploy::deploy_inline;
+use docker_api::client::{ClientError, MAX_RESPONSE_BYTES, Transport};
 use docker_api::{Failure, StackDeployRequest};
-use http::{Response, header};
+use http::Response;
+use http::request::Builder;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use seams::Tasks;
@@ -31,8 +30,8 @@ const INPUT_BYTES_MAX: usize = 512 << 10;
 const FIELDS: [&str; 4] = ["Compose", "Env", "Prune", "Plan"];
 /// The buffer size of an in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
-/// The address that errors show for an in-memory connection.
-const ADDRESS: &str = "tcp://127.0.0.1:0";
+/// How errors name the other end of an in-memory connection.
+const HOST: &str = "this manager";
 
 /// Allows one stack deployment at a time. Dry runs have a separate semaphore. A deployment sends dry-run requests while
 /// it holds its permit, so a shared semaphore could deadlock.
@@ -70,12 +69,12 @@ pub(crate) async fn deploy(api: &Api, mut request: Request, name: &str) -> Resul
     if permit.available_permits() == 0 {
         return Err(Failure::new(409, "this manager is planning or deploying another stack: retry when it is done"));
     }
-    let (clock, tasks, name) = (api.deps().env.clock.clone(), Tasks::new(), name.to_owned());
-    let transport = Box::new(InMemory { api: api.clone(), caller: request.caller.clone(), tasks: tasks.clone() });
+    let (clock, name) = (api.deps().env.clock.clone(), name.to_owned());
+    let transport = InMemory { api: api.clone(), caller: request.caller.clone(), tasks: Tasks::new() };
     // Use the blocking pool, because parsing and validating a large file takes long.
     let work = move || {
-        let response = tokio::runtime::Handle::current().block_on(deploy_inline(transport, clock, &name, &sent));
-        tasks.stop();
+        let response = tokio::runtime::Handle::current().block_on(deploy_inline(&transport, &*clock, &name, &sent));
+        transport.tasks.stop();
         response
     };
     Ok(json(&run_bounded(permit, work).await?))
@@ -90,50 +89,7 @@ impl Default for DeploymentLimit {
 // === impl InMemory ===
 
 impl InMemory {
-    /// Sends a request, and returns the response if it is successful.
-    async fn send(
-        &self,
-        method: &str,
-        path: &str,
-        query: Query<'_>,
-        body: Bytes,
-        headers: &[(&str, String)],
-        timeout: Duration,
-    ) -> Result<Response<Bytes>, DeployError> {
-        let operation = format!("{method} {path}");
-        let note = timeout_note(&operation);
-        let broken =
-            |reason: String| DeployError::Text(format!("error during connect to {ADDRESS}: {operation}: {reason}"));
-        let mut request = http::Request::builder()
-            .method(method)
-            .uri(format!("/v{API_VERSION}{path}{}", query_string(query)))
-            .header(header::HOST, "swarmlite")
-            .header(header::USER_AGENT, concat!("swarmlite/", env!("CARGO_PKG_VERSION")));
-        if method == "POST" {
-            request = request.header(header::CONTENT_TYPE, "application/json");
-        }
-        for (name, value) in headers {
-            request = request.header(*name, value);
-        }
-        let request = request.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
-        let Ok(response) = tokio::time::timeout(timeout, self.exchange(request)).await else {
-            return Err(DeployError::Timeout(format!(
-                "the Swarmlite daemon at {ADDRESS} did not respond to {operation} within {timeout:?}{note}"
-            )));
-        };
-        let response = response.map_err(|e| broken(format!("{e}{note}")))?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response);
-        }
-        let message = error_message(response.body()).unwrap_or_else(|| status.to_string());
-        Err(DeployError::Daemon { status: status.as_u16(), message })
-    }
-
-    async fn exchange(
-        &self,
-        request: http::Request<Full<Bytes>>,
-    ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+    async fn send(&self, request: http::Request<Full<Bytes>>) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
         let (client, server) = tokio::io::duplex(PIPE_BYTES);
         let (api, caller) = (self.api.clone(), self.caller.clone());
         let serve = async move { api.serve_as(Box::new(server), caller).await };
@@ -148,22 +104,21 @@ impl InMemory {
     }
 }
 
-#[async_trait(?Send)]
+#[async_trait]
 impl Transport for InMemory {
-    async fn request(
+    async fn exchange(
         &self,
-        method: &str,
-        path: &str,
-        query: Query<'_>,
+        operation: &str,
+        head: Builder,
         body: Bytes,
-        headers: &[(&str, String)],
         timeout: Duration,
-    ) -> Result<Bytes, DeployError> {
-        Ok(self.send(method, path, query, body, headers, timeout).await?.into_body())
-    }
-
-    async fn server_header(&self) -> Result<String, DeployError> {
-        let response = self.send("GET", "/_ping", &[], Bytes::new(), &[], RESPONSE_TIMEOUT).await?;
-        Ok(response.headers().get(header::SERVER).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned())
+    ) -> Result<Response<Bytes>, ClientError> {
+        let request = head.body(Full::new(body)).map_err(|e| ClientError::connection(HOST, operation, e))?;
+        match tokio::time::timeout(timeout, self.send(request)).await {
+            Ok(Ok(response)) if response.status().is_success() => Ok(response),
+            Ok(Ok(response)) => Err(ClientError::from_response(response.status(), response.body())),
+            Ok(Err(error)) => Err(ClientError::interrupted(HOST, operation, error)),
+            Err(_) => Err(ClientError::timeout(HOST, operation, timeout)),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Hijacked connections: HTTP connections upgraded to a raw, bidirectional byte stream for stdin and output.
 
-use super::{API_VERSION, Client, ClientError, RESPONSE_TIMEOUT, error_message};
+use super::{Client, ClientError, RESPONSE_TIMEOUT, encode, request_head};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::upgrade::Upgraded;
@@ -14,27 +14,16 @@ impl Client {
     /// Sends a JSON `POST` request that upgrades the connection to a byte stream (Docker's `Upgrade: tcp`).
     pub(crate) async fn hijack(&self, path: &str, body: &impl Serialize) -> Result<Hijacked, ClientError> {
         let operation = format!("POST {path}");
-        let invalid = |reason: String| ClientError::InvalidResponse { operation: operation.clone(), reason };
-        let body = serde_json::to_vec(body).map_err(|e| invalid(e.to_string()))?;
-        let request = http::Request::builder()
-            .method("POST")
-            .uri(format!("/v{API_VERSION}{path}"))
-            .header(http::header::HOST, "swarmlite")
-            .header(http::header::USER_AGENT, concat!("swarmlite/", env!("CARGO_PKG_VERSION")))
-            .header(http::header::CONTENT_TYPE, "application/json")
+        let request = request_head("POST", path, &[], &[])
             .header(http::header::CONNECTION, "Upgrade")
             .header(http::header::UPGRADE, "tcp")
-            .body(Full::new(Bytes::from(body)))
-            .map_err(|e| invalid(e.to_string()))?;
+            .body(Full::new(encode(path, body)?))
+            .map_err(|e| ClientError::invalid(&operation, e))?;
         self.with_timeout(RESPONSE_TIMEOUT, &operation, self.upgrade(request, &operation)).await
     }
 
     async fn upgrade(&self, request: http::Request<Full<Bytes>>, operation: &str) -> Result<Hijacked, ClientError> {
-        let broken = |e: hyper::Error| ClientError::Connection {
-            host: self.host(),
-            operation: operation.to_owned(),
-            reason: format!("{e}{}", super::timeout_note(operation)),
-        };
+        let broken = |e: hyper::Error| ClientError::interrupted(self.host(), operation, e);
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.map_err(broken)?;
         self.tasks.spawn("http connection", async move {
@@ -51,9 +40,8 @@ impl Client {
             let reason = format!(
                 "expected HTTP 101 to open an interactive stream, got HTTP {status}; the request may have taken effect"
             );
-            return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
+            return Err(ClientError::invalid(operation, reason));
         }
-        let message = error_message(&body).unwrap_or_else(|| status.to_string());
-        Err(ClientError::Daemon { status: status.as_u16(), message })
+        Err(ClientError::from_response(status, &body))
     }
 }

@@ -299,8 +299,7 @@ async fn modify_node(
     } else {
         if !was_drained && node.spec.availability == "drain" || node.spec.labels != labels {
             // The update can evict tasks, so show what they leave behind. The update itself reports any error.
-            let report =
-                deploy::plan::request(&ctx.for_deploy(), &path, &version, &node.spec, &[]).await.unwrap_or_default();
+            let report = deploy::plan::request(ctx, &path, &version, &node.spec, &[]).await.unwrap_or_default();
             report.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
         }
         ctx.client.post(&path, &version, &node.spec).await?;

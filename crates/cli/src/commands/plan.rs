@@ -29,12 +29,12 @@ pub(crate) async fn post(
     body: &impl Serialize,
     headers: &[(&str, String)],
 ) -> Result<(), CliError> {
-    show(ctx, &request(&ctx.for_deploy(), path, query, body, headers).await?)
+    show(ctx, &request(ctx, path, query, body, headers).await?)
 }
 
 /// Requests and prints the plan for a `DELETE`.
 pub(crate) async fn delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<(), CliError> {
-    show(ctx, &request_delete(&ctx.for_deploy(), path, query).await?)
+    show(ctx, &request_delete(ctx, path, query).await?)
 }
 
 /// Prints a plan, and returns [`EXIT_CHANGES`] as an error if it contains changes.

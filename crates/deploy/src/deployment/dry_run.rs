@@ -1,7 +1,7 @@
 //! `stack deploy --plan`, which merges the dry runs of a deployment's steps into one plan.
 
 use super::{DeploySteps, Deployment, ResolvedService, is_equivalent, names, new_objects, ports, remove_references};
-use crate::error::DeployError;
+use crate::error::CommandError;
 use crate::report::merge;
 use crate::update::ServiceUpdate;
 use crate::{plan, references};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 impl Deployment<'_> {
     /// Returns the plan for a deployment.
-    pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<DryRunReport, DeployError> {
+    pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<DryRunReport, CommandError> {
         let mut merged = DryRunReport::default();
         let new = new_objects(&steps.new_networks, &steps.files);
         merged.objects.extend(steps.new_networks.iter().map(|network| format!("network {}: new", network.name)));
@@ -48,7 +48,7 @@ impl Deployment<'_> {
             if let Some(first) = service.depends_on.keys().find(|name| changed.contains(*name)) {
                 merged.notes.push(format!("service {} waits for its dependency {first}", spec.name));
             }
-            warning.iter().for_each(|warning| self.ctx.note(warning));
+            warning.iter().for_each(|warning| self.ctx.warn(warning));
             let conflicting = holders.in_conflict_with(&spec);
             ports::unpin_released_ports(&mut spec, conflicting.into_iter());
             let dry_run = match self.existing.get(&spec.name) {

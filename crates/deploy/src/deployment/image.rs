@@ -1,9 +1,9 @@
 //! Images in `stack deploy`: pins tags to digests, renews registry credentials, and detects local rebuilds.
 
 use super::{Deployment, ResolveImage};
-use crate::error::DeployError;
+use crate::error::CommandError;
 use crate::{plan, resolve};
-use docker_api::client::filters_query;
+use docker_api::client::{ClientError, filters_query};
 use docker_api::{Service, ServiceSpec};
 use serde_json::Value;
 use stack::IMAGE_LABEL;
@@ -36,7 +36,7 @@ impl Deployment<'_> {
             return None;
         }
         let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
-        let pinned = resolve::pin_image(self.ctx, auth, spec).await;
+        let pinned = resolve::pin_image(self.ctx, &self.registry_timeouts, auth, spec).await;
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
@@ -59,7 +59,7 @@ impl Deployment<'_> {
         &self,
         service: &Service,
         auth: &[(&'static str, String)],
-    ) -> Result<Vec<String>, DeployError> {
+    ) -> Result<Vec<String>, CommandError> {
         if auth.is_empty() {
             return Ok(Vec::new());
         }
@@ -69,22 +69,24 @@ impl Deployment<'_> {
         let result = if is_plan {
             plan::request(self.ctx, &path, &version, &body, auth).await.map(|report| report.objects)
         } else {
-            let sent = self.ctx.client.post_with(&path, &version, &body, auth).await;
-            sent.map(|_| Vec::new())
+            let sent = self.ctx.client().post_with(&path, &version, &body, auth).await;
+            sent.map(|_| Vec::new()).map_err(CommandError::Client)
         };
         let reason = match result {
-            Err(DeployError::Daemon { status: 404, .. }) => "the manager runs an earlier release".to_owned(),
-            Err(DeployError::Daemon { status: 409, message, .. }) => message,
+            Err(CommandError::Client(ClientError::Daemon { status: 404, .. })) => {
+                "the manager runs an earlier release".to_owned()
+            }
+            Err(CommandError::Client(ClientError::Daemon { status: 409, message, .. })) => message,
             // Release 0.2.0 renews credentials, but has no dry run for it.
-            Err(DeployError::Daemon { status: 400, .. }) if is_plan => {
-                self.ctx.note(format_args!(
+            Err(CommandError::Client(ClientError::Daemon { status: 400, .. })) if is_plan => {
+                self.ctx.warn(&format!(
                     "Note: the plan omits whether the registry credentials of service {name} would be renewed"
                 ));
                 return Ok(Vec::new());
             }
             result => return result,
         };
-        self.ctx.note(format_args!(
+        self.ctx.warn(&format!(
             "service {name} keeps its old registry credentials: {reason}; to replace them anyway, run `swarmlite \
              service update --with-registry-auth {name}`"
         ));
@@ -106,9 +108,9 @@ impl Deployment<'_> {
             return Some(false);
         }
         let current: Value =
-            self.ctx.client.get(&format!("/images/{image}/json"), &[("manifests", "1".into())]).await.ok()?;
+            self.ctx.client().get(&format!("/images/{image}/json"), &[("manifests", "1".into())]).await.ok()?;
         let filter = filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);
-        let running: Vec<Value> = self.ctx.client.get("/containers/json", &filter).await.ok()?;
+        let running: Vec<Value> = self.ctx.client().get("/containers/json", &filter).await.ok()?;
         let Some(older) = running.iter().find(|container| container["ImageID"] != current["Id"]) else {
             return Some(false);
         };

@@ -2,8 +2,8 @@
 //! another client publishes one of its ports first.
 
 use super::{Deployment, DeploymentRecord};
-use crate::error::DeployError;
-use docker_api::client::escape;
+use crate::error::CommandError;
+use docker_api::client::{ClientError, escape};
 
 impl Deployment<'_> {
     /// If this was the stack's first deployment, removes the objects that it created. Returns `error`, extended with a
@@ -13,41 +13,41 @@ impl Deployment<'_> {
     /// the operator.
     pub(super) async fn after_failure(
         &self,
-        error: DeployError,
+        error: CommandError,
         is_first: bool,
         created: Vec<(&str, String)>,
-    ) -> DeployError {
+    ) -> CommandError {
         let stack = self.stack;
-        if matches!(error, DeployError::Silent(_)) || (created.is_empty() && !self.is_rollback) {
+        if matches!(error, CommandError::Silent(_)) || (created.is_empty() && !self.is_rollback) {
             return error;
         }
         if self.is_rollback {
-            return DeployError::text(format!(
+            return CommandError::text(format!(
                 "{error}\nStack {stack} may be partly rolled back: run the same command again to finish."
             ));
         }
         // Until this deployment is recorded, a rollback would undo the previous one.
         if !is_first && !created.contains(&("config", DeploymentRecord::name(stack))) {
-            return DeployError::text(format!("{error}\nThe services of stack {stack} were not changed."));
+            return CommandError::text(format!("{error}\nThe services of stack {stack} were not changed."));
         }
         if !is_first {
-            return DeployError::text(format!(
+            return CommandError::text(format!(
                 "{error}\nStack {stack} may be partly updated: deploy it again, or run \
                  `swarmlite stack rollback {stack}` if `swarmlite stack deploy` recorded the previous deployment."
             ));
         }
         let services = self.ids.iter().map(|(name, id)| ("service", name, id));
         for (kind, name, id_or_name) in services.chain(created.iter().rev().map(|(kind, name)| (*kind, name, name))) {
-            match self.ctx.client.delete(&format!("/{kind}s/{}", escape(id_or_name)), &[]).await {
-                Ok(_) | Err(DeployError::Daemon { status: 404, .. }) => {}
+            match self.ctx.client().delete(&format!("/{kind}s/{}", escape(id_or_name)), &[]).await {
+                Ok(()) | Err(ClientError::Daemon { status: 404, .. }) => {}
                 Err(cleanup) => {
-                    return DeployError::text(format!(
+                    return CommandError::text(format!(
                         "{error}\nfailed to remove {kind} {name} of the incomplete stack: {cleanup}\n\
                          Once this error is resolved, run `swarmlite stack rm {stack}` to finish the cleanup."
                     ));
                 }
             }
         }
-        DeployError::text(format!("{error}\nThe objects that this deployment created were removed."))
+        CommandError::text(format!("{error}\nThe objects that this deployment created were removed."))
     }
 }

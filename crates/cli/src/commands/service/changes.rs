@@ -9,8 +9,6 @@ use crate::opts::{self, PortSelector, Ports, key, to_map};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
 use std::collections::{BTreeMap, BTreeSet};
 
-const ALLOW_FROM_LABEL: &str = "swarmlite.publish.allow-from";
-
 /// Adds each new entry to the list, replacing an existing entry with the same key.
 fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     for new in add {
@@ -26,9 +24,10 @@ pub(super) fn labels(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     removals.remove_each(flags, "label-rm", |named| spec.labels.remove(key(named)).is_some());
     let pairs = flags.many::<(String, String)>("label");
     // The last value of a key wins, which for this label would leave the ports of the other values open.
-    if pairs.iter().filter(|(name, _)| name == ALLOW_FROM_LABEL).count() > 1 {
+    let label = model::PortConfig::ALLOW_FROM_LABEL;
+    if pairs.iter().filter(|(name, _)| name == label).count() > 1 {
         return Err(CliError::text(format!(
-            "label {ALLOW_FROM_LABEL} is given more than once: list all entries in one value, separated by commas"
+            "label {label} is given more than once: list all entries in one value, separated by commas"
         )));
     }
     spec.labels.extend(pairs);

@@ -32,6 +32,7 @@ use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::{Args, Subcommand};
 use deploy::ServiceUpdate;
+use deploy::resolve::{RegistryTimeouts, pin_image};
 use docker_api::{Service, ServiceCreateResponse, ServiceSpec};
 use std::collections::BTreeMap;
 
@@ -183,14 +184,9 @@ async fn pin(
     if flags.switch("no-resolve-image") {
         return None;
     }
-    let unpinned = deploy::resolve::pin_image(&ctx.for_deploy(), auth, spec).await.err()?;
+    let unpinned = pin_image(ctx, &RegistryTimeouts::default(), auth, spec).await.err()?;
     let kept = existing.and_then(|existing| unpinned.keep_digest(auth, spec, existing));
     Some(kept.unwrap_or_else(|| unpinned.to_string()))
-}
-
-/// Prints the plan for an update.
-async fn plan_update(ctx: &Context, update: &ServiceUpdate<'_>) -> Result<(), CliError> {
-    plan::show(ctx, &update.plan(&ctx.for_deploy()).await?)
 }
 
 /// Fails if `spec` newly binds a published port to a host IP and the daemon is not Swarmlite. The host IP is stored in
@@ -250,9 +246,9 @@ async fn run_update(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError>
     let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &query, auth: &auth };
     if flags.switch("plan") {
         warning.iter().for_each(|w| ctx.note(w));
-        return plan_update(ctx, &update).await;
+        return plan::show(ctx, &update.plan(ctx).await?);
     }
-    update.send(&ctx.for_deploy()).await?;
+    update.send(ctx).await?;
     warning.iter().for_each(|w| ctx.note(w));
     ctx.line(&name)?;
     let quiet = flags.switch("quiet");
@@ -268,9 +264,9 @@ async fn rollback(ctx: &Context, args: &RolloutArgs) -> Result<(), CliError> {
     let update =
         ServiceUpdate { service: &service, spec: &service.spec, extra_query: &[("rollback", "previous")], auth: &[] };
     if args.plan.plan {
-        return plan_update(ctx, &update).await;
+        return plan::show(ctx, &update.plan(ctx).await?);
     }
-    update.send(&ctx.for_deploy()).await?;
+    update.send(ctx).await?;
     ctx.line(&args.service)?;
     if args.detach { Ok(()) } else { progress::wait(ctx, &service.id, args.quiet).await }
 }
@@ -316,9 +312,9 @@ async fn scale_one(ctx: &Context, name: &str, replicas: &str, plan: PlanFlag) ->
     spec::set_replicas(&mut spec, number)?;
     let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };
     if plan.plan {
-        plan_update(ctx, &update).await?;
+        plan::show(ctx, &update.plan(ctx).await?)?;
     } else {
-        update.send(&ctx.for_deploy()).await?;
+        update.send(ctx).await?;
         ctx.line(format!("{name} scaled to {number}"))?;
     }
     Ok((name.to_owned(), service.id))

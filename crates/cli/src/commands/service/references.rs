@@ -59,7 +59,6 @@ pub(crate) async fn resolve(
     removals: &mut Removals,
     spec: &mut ServiceSpec,
 ) -> Result<(), CliError> {
-    let ctx = &ctx.for_deploy();
     let added = flags.many::<NetworkAttachmentConfig>("network").into_iter().map(|n| n.target);
     let removed = flags.many::<String>("network-rm").into_iter().map(|named| named_network(&named));
     let mut ids = BTreeMap::new();
@@ -68,7 +67,7 @@ pub(crate) async fn resolve(
         ids.insert(name, id);
     }
     networks(flags, removals, &mut spec.task_template.networks, &ids)?;
-    Ok(resolve_secret_and_config_ids(ctx, spec).await?)
+    resolve_secret_and_config_ids(ctx, spec).await
 }
 
 /// Returns network names by ID, for display. The map is empty if the request fails.

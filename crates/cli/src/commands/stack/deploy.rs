@@ -12,8 +12,9 @@ use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::opts;
 use async_trait::async_trait;
-use clap::{Args, ValueEnum};
-use deploy::{AppliedStack, DeployError, LocalImages, Options, Outcome};
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use deploy::{AppliedStack, LocalImages, Options, Outcome, ResolveImage};
 use docker_api::GoDuration;
 use stack::{BuildMode, Stack, StackService};
 use std::cell::RefCell;
@@ -36,7 +37,7 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     prune: bool,
     /// Query the registry to resolve image digest and supported platforms
-    #[arg(long, value_enum, default_value = "always", value_name = "string")]
+    #[arg(long, value_parser = resolve_image_parser(), default_value = "always", value_name = "string")]
     resolve_image: ResolveImage,
     /// Send registry authentication details to Swarm agents
     #[arg(long)]
@@ -79,17 +80,6 @@ pub(crate) struct RollbackArgs {
     stack: String,
 }
 
-/// When to query the registry for an image's digest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum ResolveImage {
-    /// On every deployment
-    Always,
-    /// Only if the image in the file has changed
-    Changed,
-    /// Never query the registry
-    Never,
-}
-
 /// The user's Docker Engine and registry credentials.
 struct UserImages<'a> {
     ctx: &'a Context,
@@ -105,22 +95,30 @@ struct Waiter<'a> {
     stack: AppliedStack,
 }
 
+fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
+    let names = PossibleValuesParser::new([
+        PossibleValue::new("always").help("On every deployment"),
+        PossibleValue::new("changed").help("Only if the image in the file has changed"),
+        PossibleValue::new("never").help("Never query the registry"),
+    ]);
+    names.map(|name: String| match name.as_str() {
+        "changed" => ResolveImage::Changed,
+        "never" => ResolveImage::Never,
+        _ => ResolveImage::Always,
+    })
+}
+
 pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
     let builds = if args.build { BuildMode::Always } else { BuildMode::Never };
     let stack = files::read(ctx, &args.stack, &args.files, builds).await?;
-    let resolve_image = match args.resolve_image {
-        ResolveImage::Always => deploy::ResolveImage::Always,
-        ResolveImage::Changed => deploy::ResolveImage::Changed,
-        ResolveImage::Never => deploy::ResolveImage::Never,
-    };
-    let options = Options { plan: args.flags.plan.plan, prune: args.prune, resolve_image };
+    let options = Options { plan: args.flags.plan.plan, prune: args.prune, resolve_image: args.resolve_image };
     let images: &dyn LocalImages = &UserImages { ctx, args, built: RefCell::default() };
-    let outcome = deploy::deploy(&ctx.for_deploy(), &args.stack, stack, options, Some(images)).await?;
+    let outcome = deploy::deploy(ctx, &args.stack, stack, options, Some(images)).await?;
     finish(ctx, &args.stack, &args.flags, outcome).await
 }
 
 pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
-    let outcome = deploy::rollback(&ctx.for_deploy(), &args.stack, args.flags.plan.plan, args.force).await?;
+    let outcome = deploy::rollback(ctx, &args.stack, args.flags.plan.plan, args.force).await?;
     finish(ctx, &args.stack, &args.flags, outcome).await
 }
 
@@ -142,20 +140,20 @@ async fn finish(ctx: &Context, name: &str, flags: &DeployFlags, outcome: Outcome
 
 #[async_trait(?Send)]
 impl LocalImages for UserImages<'_> {
-    async fn build(&self, stack: &mut Stack) -> Result<(), DeployError> {
+    async fn build(&self, stack: &mut Stack) -> Result<(), CliError> {
         let built = super::build::build_images(self.ctx, stack, self.args.flags.quiet).await?;
         *self.built.borrow_mut() = built;
         Ok(())
     }
 
-    async fn push(&self) -> Result<(), DeployError> {
+    async fn push(&self) -> Result<(), CliError> {
         for image in self.built.take() {
             push(self.ctx, &image, self.args.flags.quiet).await?;
         }
         Ok(())
     }
 
-    async fn registry_auth(&self, image: &str) -> Result<Option<String>, DeployError> {
+    async fn registry_auth(&self, image: &str) -> Result<Option<String>, CliError> {
         Ok(if self.args.with_registry_auth { Some(auth::header(self.ctx, image).await?) } else { None })
     }
 }
@@ -190,7 +188,7 @@ impl Waiter<'_> {
         }
         let wait = async {
             progress::wait_for_all(ctx, id, self.flags.quiet).await?;
-            self.stack.check_not_rolled_back(&ctx.for_deploy(), name, id).await?;
+            self.stack.check_not_rolled_back(ctx, name, id).await?;
             super::route_check::wait(ctx, name, id).await
         };
         let error = match tokio::time::timeout(limit, wait).await {

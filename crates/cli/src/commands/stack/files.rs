@@ -3,7 +3,7 @@
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
 use clap::Args;
-use deploy::{DeployError, print_notes};
+use deploy::print_notes;
 use stack::{BuildMode, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     if errors.is_empty() {
         return Ok(());
     }
-    ctx.note(format_args!("this Compose configuration cannot be deployed:\n{}", DeployError::from(errors)));
+    ctx.note(format_args!("this Compose configuration cannot be deployed:\n{}", CliError::from(errors)));
     Err(CliError::Silent(1))
 }
 
@@ -58,8 +58,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
 pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags, builds: BuildMode) -> Result<Stack, CliError> {
     let files = DiskFiles::default();
     let loaded = load(ctx, flags, Some(name), &files).await?;
-    let (stack, notes) =
-        stack::convert_with(name, &loaded, &directory(&loaded)?, &files, builds).map_err(DeployError::from)?;
+    let (stack, notes) = stack::convert_with(name, &loaded, &directory(&loaded)?, &files, builds)?;
     print_notes(ctx, &notes);
     Ok(stack)
 }
@@ -73,7 +72,7 @@ async fn load(
 ) -> Result<LoadedProject, CliError> {
     let sources = sources(ctx, flags).await?;
     let options = LoadOptions { profiles: &flags.profile, stack_name };
-    let loaded = stack::load_with(&sources, options, files).map_err(DeployError::from)?;
+    let loaded = stack::load_with(&sources, options, files)?;
     print_notes(ctx, &loaded.notes);
     Ok(loaded)
 }
