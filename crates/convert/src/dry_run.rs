@@ -1,6 +1,6 @@
 //! Conversion of dry-run results to JSON.
 
-use diagnostics::dry_run::{DryRun, DryRunStep, NodePlacement, ServiceImpact, UnschedulableTask};
+use diagnostics::dry_run::{DryRun, DryRunOutcome, DryRunStep, NodePlacement, ServiceImpact, UnschedulableTask};
 use docker_api::{DryRunNode, DryRunPendingTask, DryRunReportStep, DryRunService, VolumeMovePlan};
 use std::time::Duration;
 
@@ -14,6 +14,12 @@ pub fn dry_run_report(report: DryRun, volume_moves: Vec<VolumeMovePlan>) -> dock
         unplaced: report.unplaced.into_iter().map(unschedulable_task).collect(),
         landing: report.placement.into_iter().map(node_placement).collect(),
         ends: report.outcome.to_string(),
+        limit: match report.outcome {
+            DryRunOutcome::Settled | DryRunOutcome::Waiting => None,
+            DryRunOutcome::TimedOut(time) => Some(format!("{time:?} of simulated time")),
+            DryRunOutcome::TooLarge(changes) => Some(format!("{changes} task changes")),
+            DryRunOutcome::TooMuchWork(visits) => Some(format!("{visits} task evaluations")),
+        },
         notes: report.notes,
         warnings: report.warnings,
         volume_moves,

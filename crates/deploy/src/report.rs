@@ -34,6 +34,7 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
     merged.unplaced.extend(other.unplaced);
     if ["", "settled"].contains(&merged.ends.as_str()) {
         merged.ends = other.ends;
+        merged.limit = other.limit;
     }
 }
 
@@ -173,15 +174,11 @@ fn format_outcome(dry_run: &DryRunReport) -> String {
         "waiting" => "The swarm would not converge: an update would be paused or waiting (such as for a canary \
              promotion), or some tasks are already unschedulable. This is a plan; nothing was changed.\n"
             .to_owned(),
-        other => match other.strip_prefix("failed to settle within ") {
-            Some(limit) => {
-                let unit =
-                    if limit.parse::<GoDuration>().is_ok_and(|limit| limit.0 >= 0) { " of simulated time" } else { "" };
-                format!(
-                    "The simulation stopped at its limit of {limit}{unit}, before the swarm converged. This is a plan; \
-                     nothing was changed.\n"
-                )
-            }
+        other => match &dry_run.limit {
+            Some(limit) => format!(
+                "The simulation stopped at its limit of {limit}, before the swarm converged. This is a plan; \
+                 nothing was changed.\n"
+            ),
             None => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
         },
     }
@@ -257,6 +254,16 @@ Note: health checks are taken to pass
         assert_eq!((services, merged.steps.len(), merged.changes), (vec![("web", 5), ("db", 0)], 2, true));
         assert_eq!(merged.notes, ["all", "a", "b"]);
         assert_eq!(merged.ends, "settled");
+    }
+
+    #[test]
+    fn limit_is_read_from_its_field_or_from_the_text_of_an_earlier_release() {
+        for plan in [
+            json!({"Changes": true, "Ends": "reworded", "Limit": "100 task changes"}),
+            json!({"Changes": true, "Ends": "failed to settle within 100 task changes"}),
+        ] {
+            assert!(render(plan).contains("stopped at its limit of 100 task changes, before"));
+        }
     }
 
     #[test]

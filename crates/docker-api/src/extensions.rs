@@ -2,8 +2,8 @@
 //! extension endpoints are under `/swarmlite/`. In addition, `?plan=1` turns a request that changes state into a dry
 //! run.
 
-use crate::VolumeMovePlan;
 use crate::go::omit;
+use crate::{GoDuration, VolumeMovePlan};
 use std::collections::BTreeMap;
 
 bodies! {
@@ -153,7 +153,7 @@ bodies! {
 
     /// The predicted effect of a change that was not applied. This is the response to any change with `?plan=1`, and to
     /// `POST /swarmlite/simulate`.
-    pub struct DryRunReport {
+    pub struct DryRunReport => with_limit {
         /// Whether the change would have any effect.
         "Changes" changes: bool;
         /// Changes to the objects themselves, such as `node n1: availability active -> drain`.
@@ -168,6 +168,8 @@ bodies! {
         "Landing" landing: Vec<DryRunNode>;
         /// `settled`, `waiting`, or a message that the swarm did not converge within the simulated time.
         "Ends" ends: String;
+        /// The limit at which the simulation stopped before the swarm converged, such as `100 task changes`.
+        "Limit" limit: Option<String>, "omit";
         /// The assumptions and limits of the prediction, one sentence each.
         "Notes" notes: Vec<String>;
         /// Risks to data, one sentence each.
@@ -245,5 +247,18 @@ bodies! {
     pub struct RebalanceRequest {
         /// The services, by name or ID. Empty selects all.
         "Services" services: Vec<String>, "omit";
+    }
+}
+
+impl DryRunReport {
+    /// Releases up to 0.2.0 report the limit only in `Ends`, with this text.
+    fn with_limit(mut self) -> DryRunReport {
+        if self.limit.is_none()
+            && let Some(limit) = self.ends.strip_prefix("failed to settle within ")
+        {
+            let is_time = limit.parse::<GoDuration>().is_ok_and(|limit| limit.0 >= 0);
+            self.limit = Some(if is_time { format!("{limit} of simulated time") } else { limit.to_owned() });
+        }
+        self
     }
 }
