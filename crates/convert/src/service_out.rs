@@ -25,6 +25,15 @@ pub fn service(s: &model::Service) -> Service {
     // Predefined networks such as `host` are omitted, because a service has no virtual IP on them. Docker lists them
     // with an empty address, which breaks Prometheus's service discovery for all services.
     let virtual_ips = s.endpoint.addresses.iter().map(virtual_ip).collect();
+    let update_status = s.current_update().map(|u| docker_api::UpdateStatus {
+        state: u.state.as_str().to_owned(),
+        started_at: Some(time(u.started_at)),
+        completed_at: u.completed_at.map(time),
+        message: u.message.clone(),
+        canary_phase: u.details.canary_phase.map(|phase| phase.as_str().to_owned()),
+        canary_failure: u.details.canary_failure.clone(),
+        old_tasks_kept: u.details.old_tasks_kept.then_some(true),
+    });
     Service {
         id: s.id.to_string(),
         version: version(s.meta.version),
@@ -32,15 +41,7 @@ pub fn service(s: &model::Service) -> Service {
         updated_at: time(s.meta.updated_at),
         endpoint: Endpoint { spec: endpoint_spec, ports: published(s), virtual_ips },
         previous_spec: s.previous_spec.as_ref().map(service_spec_out),
-        update_status: s.current_update().map(|u| docker_api::UpdateStatus {
-            state: u.state.as_str().to_owned(),
-            started_at: Some(time(u.started_at)),
-            completed_at: u.completed_at.map(time),
-            message: u.message.clone(),
-            canary_phase: u.details.canary_phase.map(|phase| phase.as_str().to_owned()),
-            canary_failure: u.details.canary_failure.clone(),
-            old_tasks_kept: u.details.old_tasks_kept,
-        }),
+        update_status: update_status.map(docker_api::UpdateStatus::unambiguous),
         service_status: None,
         job_status: s.progress.job.map(|job| {
             // A scheduled job does not run when it is created.

@@ -110,7 +110,7 @@ bodies! {
         /// A Swarmlite extension: why the canaries failed, if that caused this rollback.
         "CanaryFailure" canary_failure: Option<String>, "omit";
         /// A Swarmlite extension: whether the update completed with old tasks whose replacements failed.
-        "OldTasksKept" old_tasks_kept: bool, "omit";
+        "OldTasksKept" old_tasks_kept: Option<bool>, "omit";
     }
 
     /// The task counts of a service.

@@ -2,19 +2,23 @@
 //! texts are those of these releases, and must not change.
 
 use crate::{Diagnosis, Exclusions, UpdateStatus};
+use text::ReleasedUpdate;
 
 impl UpdateStatus {
     pub(crate) fn with_details(mut self) -> UpdateStatus {
-        if self.canary_phase.is_none() && self.canary_failure.is_none() && !self.old_tasks_kept {
-            let phase = match self.message.as_str() {
-                "canary: starting new tasks alongside the old ones" => Some("starting"),
-                "canary: waiting for promotion" => Some("waiting"),
-                "canary: comparing the new tasks with the old ones" => Some("analyzing"),
-                message => message.starts_with("canary failed: ").then_some("paused"),
-            };
-            self.canary_phase = phase.map(str::to_owned);
-            self.canary_failure = self.message.split_once("; canary failed: ").map(|(_, reason)| reason.to_owned());
-            self.old_tasks_kept = self.message.contains(", but for ");
+        if self.canary_phase.is_none() && self.canary_failure.is_none() && self.old_tasks_kept.is_none() {
+            let released = ReleasedUpdate::classify(&self.message);
+            self.canary_phase = released.canary_phase.map(str::to_owned);
+            self.canary_failure = released.canary_failure.map(str::to_owned);
+            self.old_tasks_kept = released.old_tasks_kept.then_some(true);
+        }
+        self
+    }
+
+    /// Sets `OldTasksKept` to false if a client would otherwise derive details from the message.
+    pub fn unambiguous(mut self) -> UpdateStatus {
+        if self.clone().with_details() != self {
+            self.old_tasks_kept = Some(false);
         }
         self
     }
@@ -49,7 +53,7 @@ mod tests {
         assert_eq!(status("canary failed: exited").canary_phase.as_deref(), Some("paused"));
         assert_eq!(status("canary failed: exited").canary_failure, None);
         assert_eq!(status("rollback completed; canary failed: slow").canary_failure.as_deref(), Some("slow"));
-        assert!(status("update completed, but for 1 old task that goes on").old_tasks_kept);
+        assert_eq!(status("update completed, but for 1 old task that goes on").old_tasks_kept, Some(true));
         let why: Diagnosis = from_value(json!({"Lines": ["3 of 3", "canary analysis: no errors"]})).unwrap();
         assert_eq!(why.canary_analysis.as_deref(), Some("no errors"));
     }
@@ -58,6 +62,15 @@ mod tests {
     fn fields_take_precedence_over_the_message() {
         let status: UpdateStatus =
             from_value(json!({"Message": "canary failed: a, but for b", "CanaryPhase": "waiting"})).unwrap();
-        assert_eq!((status.canary_phase.as_deref(), status.old_tasks_kept), (Some("waiting"), false));
+        assert_eq!((status.canary_phase.as_deref(), status.old_tasks_kept), (Some("waiting"), None));
+    }
+
+    #[test]
+    fn message_of_this_release_is_never_classified() {
+        for (message, marker) in [("update completed", None), ("canary failed: a, but for b", Some(false))] {
+            let sent = UpdateStatus { message: message.into(), ..UpdateStatus::default() }.unambiguous();
+            assert_eq!(sent.old_tasks_kept, marker);
+            assert_eq!(from_value::<UpdateStatus>(serde_json::to_value(&sent).unwrap()).unwrap(), sent);
+        }
     }
 }

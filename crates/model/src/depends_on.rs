@@ -29,7 +29,7 @@ pub struct ServiceRevision {
     /// [`Service::previous_spec`]
     pub previous_spec: Option<ServiceSpec>,
     /// [`Service::update_status`]
-    #[serde(default, deserialize_with = "crate::update_details::decode_status")]
+    #[serde(default)]
     pub update_status: Option<UpdateStatus>,
 }
 

@@ -30,7 +30,7 @@ pub struct Service {
     /// The status of the last update. `None` if the service was never updated, or if its last change, such as scaling,
     /// did not need an update. A spec change must reset this field. A status that refers to another `spec_version` is
     /// treated as `None`.
-    #[serde(default, deserialize_with = "crate::update_details::decode_status")]
+    #[serde(default)]
     pub update_status: Option<UpdateStatus>,
     /// Other orchestration state.
     pub progress: ServiceProgress,
@@ -42,6 +42,7 @@ pub struct Service {
 /// The progress of an update or rollback, written by the updater. A manual rollback starts with
 /// [`UpdateState::RollbackStarted`] and the message `manually requested rollback`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "crate::update_details::StoredStatus")]
 pub struct UpdateStatus {
     /// The current state.
     pub state: UpdateState,
@@ -53,8 +54,8 @@ pub struct UpdateStatus {
     pub message: String,
     /// The `spec_version` that the update rolls out.
     pub spec_version: u64,
-    /// The facts that the message describes.
-    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    /// The facts that the message describes. They are stored even if empty, because their absence identifies a status
+    /// of an earlier release.
     pub details: UpdateDetails,
 }
 

@@ -1,7 +1,8 @@
 //! The facts that the message of an update status describes, and their recovery from a status of an earlier release.
 
-use crate::{CanaryPhase, UpdateStatus};
-use serde::{Deserialize, Deserializer, Serialize};
+use crate::{CanaryPhase, Timestamp, UpdateState, UpdateStatus};
+use ::text::ReleasedUpdate;
+use serde::{Deserialize, Serialize};
 
 /// What an [`UpdateStatus`] reports beyond its state. Decisions read these fields, never the message.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -20,32 +21,57 @@ pub struct UpdateDetails {
 }
 
 impl UpdateDetails {
-    /// Classifies a message of release 0.2.0 or earlier. The texts are those of these releases, and must not change.
     fn of_earlier_release(message: &str) -> UpdateDetails {
-        let canary_phase = match message {
-            "canary: starting new tasks alongside the old ones" => Some(CanaryPhase::Starting),
-            "canary: waiting for promotion" => Some(CanaryPhase::Waiting),
-            "canary: comparing the new tasks with the old ones" => Some(CanaryPhase::Analyzing),
-            _ => message.starts_with("canary failed: ").then_some(CanaryPhase::Paused),
-        };
-        let canary_failure = message.split_once("; canary failed: ").map(|(_, reason)| reason.to_owned());
-        UpdateDetails { canary_phase, canary_failure, old_tasks_kept: message.contains(", but for ") }
+        let ReleasedUpdate { canary_phase, canary_failure, old_tasks_kept } = ReleasedUpdate::classify(message);
+        let phases = [CanaryPhase::Starting, CanaryPhase::Waiting, CanaryPhase::Analyzing, CanaryPhase::Paused];
+        let canary_phase = phases.into_iter().find(|phase| Some(phase.as_str()) == canary_phase);
+        UpdateDetails { canary_phase, canary_failure: canary_failure.map(str::to_owned), old_tasks_kept }
     }
 }
 
-/// Decodes a stored status. A manager of an earlier release writes no details, and drops them when it rewrites a
-/// service.
-pub(crate) fn decode_status<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<UpdateStatus>, D::Error> {
-    let mut status = Option::<UpdateStatus>::deserialize(deserializer)?;
-    if let Some(status) = status.as_mut().filter(|status| status.details == UpdateDetails::default()) {
-        status.details = UpdateDetails::of_earlier_release(&status.message);
+/// An [`UpdateStatus`] as any release stores it. A manager of an earlier release writes no details, and drops them when
+/// it rewrites a service.
+#[derive(Deserialize)]
+pub(crate) struct StoredStatus {
+    state: UpdateState,
+    started_at: Timestamp,
+    completed_at: Option<Timestamp>,
+    message: String,
+    spec_version: u64,
+    #[serde(default)]
+    details: Option<UpdateDetails>,
+}
+
+impl From<StoredStatus> for UpdateStatus {
+    fn from(stored: StoredStatus) -> UpdateStatus {
+        let StoredStatus { state, started_at, completed_at, message, spec_version, details } = stored;
+        let details = details.unwrap_or_else(|| UpdateDetails::of_earlier_release(&message));
+        UpdateStatus { state, started_at, completed_at, message, spec_version, details }
     }
-    Ok(status)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn message_is_classified_only_if_the_details_are_absent() {
+        let status = UpdateStatus {
+            state: UpdateState::Updating,
+            started_at: Timestamp(1),
+            completed_at: None,
+            message: "canary: waiting for promotion".into(),
+            spec_version: 2,
+            details: UpdateDetails::default(),
+        };
+        let mut bytes = rmp_serde::to_vec_named(&status).unwrap();
+        assert_eq!(rmp_serde::from_slice::<UpdateStatus>(&bytes).unwrap(), status);
+        // Renaming the key makes the field absent.
+        let key = bytes.windows(7).position(|window| window == b"details").unwrap();
+        bytes[key] = b'x';
+        let earlier: UpdateStatus = rmp_serde::from_slice(&bytes).unwrap();
+        assert_eq!(earlier.details.canary_phase, Some(CanaryPhase::Waiting));
+    }
 
     #[test]
     fn messages_of_earlier_releases_are_classified() {

@@ -362,7 +362,8 @@ impl ProgressLines {
 fn permanent_failure_message(service: &Service, task: &Task) -> String {
     let (name, id, state) = (&service.spec.name, short_id(&task.id), &task.status.state);
     let error = if task.status.err.is_empty() { &task.status.message } else { &task.status.err };
-    let partial_update = service.update_status.as_ref().filter(|u| u.old_tasks_kept).map(|u| u.message.as_str());
+    let partial_update =
+        service.update_status.as_ref().filter(|u| u.old_tasks_kept == Some(true)).map(|u| u.message.as_str());
     let then = partial_update
         .map_or(", and the restart policy does not allow a replacement".to_owned(), |message| format!("; {message}"));
     format!("service {name} cannot converge: task {id} ended ({state}: {error}){then}")
