@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// Messages buffered in each direction before a slow reader blocks the sender.
 const MESSAGE_BUFFER: usize = 8;
@@ -43,6 +43,9 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the first message of a stream.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The details of the status that a manager returns when its relay is full. The status code is not enough, because the
+/// transport also returns `ResourceExhausted`.
+const RELAY_FULL: &[u8] = b"relay-full";
 
 /// The message types and limits of a relayed service in `proto/`.
 pub trait RelayProtocol: Clone + Send + Sync + 'static {
@@ -172,22 +175,28 @@ struct InFlightGuard<P: RelayProtocol> {
 
 // === impl RelayError ===
 
-/// Managers recognize a full relay by the text of release 0.2.0. That text is part of the protocol and must not change.
-/// Users never see it, because the manager that receives it reports [`RelayProtocol::TOO_MANY`].
+/// Release 0.2.0 knows no `RELAY_FULL`, and recognizes a full relay by these texts, so they must not change. Users
+/// never see them, because the manager that receives one reports [`RelayProtocol::TOO_MANY`].
 impl From<RelayError> for Status {
     fn from(error: RelayError) -> Status {
-        match error {
-            RelayError::NodeUnavailable(_) => Status::not_found(error.to_string()),
-            RelayError::TooManyReaders => Status::resource_exhausted(
-                "the manager that the node is connected to is already serving 1000 log streams; try again later",
-            ),
-            RelayError::TooManyCalls => Status::resource_exhausted(
+        let text = match error {
+            RelayError::NodeUnavailable(_) => return Status::not_found(error.to_string()),
+            RelayError::Incomplete { .. } => return Status::resource_exhausted(error.to_string()),
+            RelayError::TooManyReaders => {
+                "the manager that the node is connected to is already serving 1000 log streams; try again later"
+            }
+            RelayError::TooManyCalls => {
                 "the manager that the node is connected to is already relaying 256 commands, such as exec; try again \
-                 later",
-            ),
-            RelayError::Incomplete { .. } => Status::resource_exhausted(error.to_string()),
-        }
+                 later"
+            }
+        };
+        Status::with_details(Code::ResourceExhausted, text, RELAY_FULL.into())
     }
+}
+
+/// Returns whether another manager rejected a request because its relay is full.
+fn is_full<P: RelayProtocol>(status: &Status) -> bool {
+    status.details() == RELAY_FULL || status.message() == Status::from(P::TOO_MANY).message()
 }
 
 // === impl RelayState ===
@@ -318,8 +327,7 @@ impl<P: RelayProtocol> Relay<P> {
         while let Some(response) = queries.next().await {
             let (relayed_request, first) = match response {
                 Some(Ok(accepted)) => accepted,
-                // The status code is not enough, because the transport also returns `ResourceExhausted`.
-                Some(Err(status)) if status.message() == Status::from(P::TOO_MANY).message() => {
+                Some(Err(status)) if is_full::<P>(&status) => {
                     error = P::TOO_MANY;
                     continue;
                 }
@@ -408,4 +416,21 @@ async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     first
         .map_err(|_| Status::deadline_exceeded("the manager timed out waiting for the stream's first message"))??
         .ok_or_else(|| Status::invalid_argument("the stream ended before the manager got a message"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_relay_is_recognized_by_its_details_or_its_released_text() {
+        let released = |rest: &str| {
+            Status::resource_exhausted(format!("the manager that the node is connected to is already {rest}"))
+        };
+        assert!(is_full::<TaskLogs>(&released("serving 1000 log streams; try again later")));
+        assert!(is_full::<ExecCalls>(&released("relaying 256 commands, such as exec; try again later")));
+        let details = Status::from(RelayError::TooManyCalls).details().to_vec();
+        assert!(is_full::<ExecCalls>(&Status::with_details(Code::ResourceExhausted, "any text", details.into())));
+        assert!(!is_full::<ExecCalls>(&Status::resource_exhausted("any text")));
+    }
 }
