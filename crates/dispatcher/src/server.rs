@@ -537,11 +537,9 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     description.hostname.retain(|c| !c.is_control());
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
     // A manager of an earlier release would drop these fields, and its state would then differ.
-    let has_new_fields = description.start_failures.is_some() || description.is_proxy_port_published;
-    if has_new_fields && snapshot.manager_without(Feature::StartFailures).is_some() {
-        description.start_failures = None;
-        description.is_proxy_port_published = false;
-    }
+    let can_store = |feature: Feature| snapshot.manager_without(feature).is_none();
+    description.start_failures.take_if(|_| !can_store(Feature::StartFailures));
+    description.is_proxy_port_published = description.is_proxy_port_published && can_store(Feature::ProxyPortConflicts);
     Ok(description)
 }
 

@@ -56,6 +56,7 @@ features! {
     MoveReturns: 4, "returning a moved volume to its source";
     NewerAlerts: 4, "heartbeats and the newer kinds of alerts";
     ProtectedFields: 4, "the stored fields that protect data and ports";
+    ProxyPortConflicts: 4, "tracking services that publish a port of the proxy";
     SettingCopiesAside: 4, "setting a stale copy of a volume aside";
     StartFailures: 4, "tracking nodes that cannot start tasks";
     TaskChecks: 4, "checking whether tasks can start before a move";
@@ -64,11 +65,12 @@ features! {
 
 /// The error for a request that needs a feature that a node lacks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{role} {node} runs an earlier release that does not support {}; upgrade it first", .feature.name())]
+#[error("{role} {node} runs an earlier release that does not support {}; {advice} first", .feature.name())]
 pub struct UpgradeRequired {
     role: &'static str,
     node: String,
     feature: Feature,
+    advice: &'static str,
 }
 
 impl Feature {
@@ -76,7 +78,10 @@ impl Feature {
     pub fn missing_on(self, node: &Node) -> UpgradeRequired {
         let hostname = node.description.as_ref().map(|d| d.hostname.as_str()).filter(|name| !name.is_empty());
         let role = if node.is_or_becomes_manager() { "manager" } else { "node" };
-        UpgradeRequired { role, node: hostname.unwrap_or(node.id.as_str()).to_owned(), feature: self }
+        // Any node, even an idle one, blocks these features. Others may need the node, or the data on it.
+        let is_of_ports = matches!(self, Feature::HostIps | Feature::AllowFrom);
+        let advice = if is_of_ports { "upgrade or remove that node" } else { "upgrade it" };
+        UpgradeRequired { role, node: hostname.unwrap_or(node.id.as_str()).to_owned(), feature: self, advice }
     }
 }
 
@@ -101,5 +106,8 @@ mod tests {
         assert_eq!(Feature::Canaries.missing_on(&node).to_string(), format!("node h1 {rest}"));
         (node.spec.role, node.description) = (Role::Manager, None);
         assert_eq!(Feature::Canaries.missing_on(&node).to_string(), format!("manager {} {rest}", node.id));
+        for feature in [Feature::HostIps, Feature::AllowFrom] {
+            assert!(feature.missing_on(&node).to_string().ends_with("; upgrade or remove that node first"));
+        }
     }
 }
