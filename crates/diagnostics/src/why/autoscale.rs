@@ -9,6 +9,7 @@ use store::Snapshot;
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(policy) = AutoscalePolicy::of(&service.spec) else { return Vec::new() };
     let (min, max, delay) = (policy.min, policy.max, format_duration(policy.down_after));
+    // The dashboard starts its autoscaling section at this prefix.
     let mut lines = vec![format!("autoscaling: {min} to {max} tasks")];
     if max > min.max(1) {
         lines[0] += &format!("; it scales down after {delay} of lower load");

@@ -117,8 +117,9 @@ pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -
     let tasks: Vec<TaskExplanation> = of_runs.into_iter().flat_map(|slot| explainer.explain_slot(slot)).collect();
     let update = update::describe_wait(&explainer, &slots);
     let route_faults = RouteHealth::new(snapshot, now).faults(service);
-    let lines = explainer.lines(&slots, &tasks, &update, &route_faults);
-    let exclusions = explainer.excluded_nodes().filter(|_| update.is_empty() && explainer.runs_nowhere(&slots));
+    let excluded = explainer.excluded_nodes();
+    let lines = explainer.lines(&slots, &tasks, &update, &route_faults, excluded.as_ref());
+    let exclusions = excluded.filter(|_| update.is_empty() && explainer.runs_nowhere(&slots));
     ServiceExplanation {
         service: service.id.clone(),
         name: service.spec.name.to_string(),
@@ -225,6 +226,7 @@ impl<'a> Explainer<'a> {
         tasks: &[TaskExplanation],
         update: &str,
         route_faults: &[RouteFault],
+        excluded: Option<&Exclusions>,
     ) -> Vec<String> {
         let summary = self.summary(slots);
         // The first line mentions one task. Choose a stopped task on a lost node only as a last resort. Such a task
@@ -252,7 +254,7 @@ impl<'a> Explainer<'a> {
                 .map(|port| format!("port {} is not published yet: another service uses it", port.published_port)),
         );
         lines.extend(restricted_ports(self.service));
-        lines.extend(self.excluded_nodes().map(|excluded| excluded.message));
+        lines.extend(excluded.map(|excluded| excluded.message.clone()));
         lines.extend(volumes::lines(self.snapshot, self.service, slots, self.now));
         lines.extend(control::volumes::anonymous_volumes::explain(self.snapshot, self.service));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
