@@ -46,7 +46,7 @@ pub use root::{RootDescription, describe_root};
 pub use rotation::{
     RejectedRoot, cross_sign, cross_sign_request, parse_cross_sign_response, validate_root, validate_root_certificate,
 };
-pub use times::{format_utc, time_error, validity_error};
+pub use times::{expiry_error, format_utc, time_error, validity_error};
 pub use tls::{
     ExpectedServer, TlsError, anonymous_client_config, client_config, manager_client_config, manager_server_name,
     server_config, still_trusts, unverified_client_config, unverified_web_config,

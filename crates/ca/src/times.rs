@@ -26,7 +26,7 @@ pub fn format_utc(unix: Duration) -> String {
 pub fn validity_error(owner: &str, validity: (Duration, Duration), now: Duration) -> Option<String> {
     let (from, until) = validity;
     if now > until {
-        Some(expired(owner, until, now))
+        Some(expiry_error(owner, until, "this node", now))
     } else if now < from {
         Some(not_yet_valid(owner, from, now))
     } else {
@@ -40,7 +40,7 @@ pub fn time_error(error: &rustls::Error, owner: &str) -> Option<String> {
     let at = |t: rustls_pki_types::UnixTime| Duration::from_secs(t.as_secs());
     match error {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => {
-            Some(expired(owner, at(*not_after), at(*time)))
+            Some(expiry_error(owner, at(*not_after), "this node", at(*time)))
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => {
             Some(not_yet_valid(owner, at(*not_before), at(*time)))
@@ -63,9 +63,10 @@ fn rejected_as_expired(owner: &str) -> String {
     )
 }
 
-fn expired(owner: &str, until: Duration, now: Duration) -> String {
+/// Describes an expired certificate. `checker` names the node whose clock shows `now`.
+pub fn expiry_error(owner: &str, until: Duration, checker: &str, now: Duration) -> String {
     format!(
-        "the certificate of {owner} has expired at {}; this node's clock shows {} (check that it is correct)",
+        "the certificate of {owner} has expired at {}; {checker}'s clock shows {} (check that it is correct)",
         format_utc(until),
         format_utc(now)
     )

@@ -7,9 +7,11 @@ use clap::Args;
 use std::io::IsTerminal as _;
 use std::path::Path;
 
+/// The daemon's default data directory.
+pub(crate) const DEFAULT_DATA_DIR: &str = "/var/lib/swarmlite";
 /// This machine has a daemon if any of these paths exists. Checking only the socket could miss a stopped daemon, which
 /// may have removed its socket.
-const DAEMON_PATHS: [&str; 3] = ["/run/swarmlite.sock", "/var/lib/swarmlite", "/etc/swarmlite/daemon.toml"];
+const DAEMON_PATHS: [&str; 3] = ["/run/swarmlite.sock", DEFAULT_DATA_DIR, "/etc/swarmlite/daemon.toml"];
 
 /// The global flags that select a daemon.
 #[derive(Args, Debug, Default, Clone, PartialEq, Eq)]

@@ -134,11 +134,7 @@ impl FastHeartbeat {
             .map(|(node, _)| node.clone())
             .collect();
         drop(last_seen);
-        self.unresponsive.send_if_modified(|old| {
-            let changed = *old != unresponsive;
-            *old = unresponsive;
-            changed
-        });
+        seams::send_if_changed(&self.unresponsive, unresponsive);
     }
 }
 

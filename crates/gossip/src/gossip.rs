@@ -10,7 +10,7 @@ use crate::probe::Probes;
 use crate::transport::EncryptedTransport;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
 use model::NodeId;
-use seams::{Env, RetryLog, Tasks};
+use seams::{Env, RetryLog, Tasks, send_if_changed};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -204,11 +204,7 @@ impl Gossip {
 
     /// Replaces the seed addresses.
     pub fn set_seeds(&self, seeds: BTreeSet<SocketAddr>) {
-        self.shared.seeds.send_if_modified(|old| {
-            let changed = *old != seeds;
-            *old = seeds;
-            changed
-        });
+        send_if_changed(&self.shared.seeds, seeds);
     }
 
     /// Returns the traffic counters.
@@ -389,9 +385,9 @@ impl Runner {
             metadata.insert(node.clone(), entries.map(|(k, v)| (k.to_owned(), v.to_owned())).collect());
             nodes.insert(node);
         }
-        self.shared.live.send_if_modified(|old| replace(old, nodes));
+        send_if_changed(&self.shared.live, nodes);
         self.shared.fast_heartbeat.listeners.send_replace(listeners);
-        self.shared.metadata.send_if_modified(|old| **old != metadata && replace(old, Arc::new(metadata)));
+        send_if_changed(&self.shared.metadata, Arc::new(metadata));
         self.update_suspects();
     }
 
@@ -405,7 +401,7 @@ impl Runner {
             true => BTreeSet::new(),
             false => self.config.members.borrow().difference(&self.shared.live.borrow()).cloned().collect(),
         };
-        self.shared.suspects.send_if_modified(|old| replace(old, suspects));
+        send_if_changed(&self.shared.suspects, suspects);
     }
 
     /// Contacts one seed that is not live, in round-robin order.
@@ -459,10 +455,4 @@ async fn sync_metadata(handle: &ChitchatHandle, before: &BTreeMap<String, String
             }
         })
         .await;
-}
-
-fn replace<T: PartialEq>(old: &mut T, new: T) -> bool {
-    let changed = *old != new;
-    *old = new;
-    changed
 }

@@ -122,13 +122,9 @@ impl Connection {
         {
             let now = self.clock.unix_now();
             if now > client_cert.expires_at {
-                return Err(AccessDenied::Expired(format!(
-                    "the certificate of node {} has expired at {}; the manager's clock shows {} (check that it is \
-                     correct)",
-                    client_cert.peer.node_id,
-                    ca::format_utc(client_cert.expires_at),
-                    ca::format_utc(now)
-                )));
+                let owner = format!("node {}", client_cert.peer.node_id);
+                let message = ca::expiry_error(&owner, client_cert.expires_at, "the manager", now);
+                return Err(AccessDenied::Expired(message));
             }
             let identity = self.identity.borrow();
             if identity.as_ref().is_some_and(|identity| !client_cert.is_trusted(identity, now)) {

@@ -159,12 +159,7 @@ impl Channels {
     /// Sets the key that verifies the attestation in server certificates. It applies to new connections
     /// (docs/internals/adr/0009).
     pub fn set_attestation_key(&self, attestation_key: Option<AttestationKey>) {
-        let changed = self.shared.attestation_key.send_if_modified(|known| {
-            let changed = *known != attestation_key;
-            *known = attestation_key;
-            changed
-        });
-        if changed {
+        if seams::send_if_changed(&self.shared.attestation_key, attestation_key) {
             self.shared.cache.lock().clear();
         }
     }

@@ -3,7 +3,7 @@
 
 use crate::Api;
 use crate::extensions::tokens::{change_cluster, issue, ttl};
-use crate::transport::reply::{Reply, json, json_with};
+use crate::transport::reply::{Reply, json, json_bytes, json_with};
 use crate::transport::request::Request;
 use control::change::login::{self, NewLogin};
 use convert::lookup;
@@ -57,7 +57,7 @@ pub(crate) async fn revoke(api: &Api, named: &str) -> Result<Reply, Failure> {
         Ok(login::revoke(cluster, id, now))
     })
     .await?;
-    Ok(json_with(StatusCode::NO_CONTENT, &()).map(|_| crate::transport::reply::full("")))
+    Ok(json_bytes(StatusCode::NO_CONTENT, ""))
 }
 
 fn parse_request(sent: LoginCreateRequest) -> Result<NewLogin, Failure> {

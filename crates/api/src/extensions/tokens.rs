@@ -2,7 +2,7 @@
 //! is returned once, at creation.
 
 use crate::Api;
-use crate::transport::reply::{Reply, json, json_with};
+use crate::transport::reply::{Reply, json, json_bytes, json_with};
 use crate::transport::request::Request;
 use control::change::Rejection;
 use control::change::token::{self, NewToken, root_digest};
@@ -60,7 +60,7 @@ pub(crate) async fn revoke(api: &Api, id: &str) -> Result<Reply, Failure> {
         Ok(token::revoke(cluster, lookup::unique("token", id, found)?, now))
     })
     .await?;
-    Ok(json_with(StatusCode::NO_CONTENT, &()).map(|_| crate::transport::reply::full("")))
+    Ok(json_bytes(StatusCode::NO_CONTENT, ""))
 }
 
 fn parse_request(sent: TokenCreateRequest) -> Result<NewToken, Failure> {

@@ -3,6 +3,7 @@
 use super::backup::{KeyArgs, absolute, describe, read};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::target::DEFAULT_DATA_DIR;
 use backup_file::Backup;
 use clap::Args;
 use node::backup::RestoreError;
@@ -15,7 +16,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Data directory for the new manager; must be empty or not exist
-    #[arg(long, env = "SWARMLITE_DATA_DIR", value_name = "DIR", default_value = "/var/lib/swarmlite")]
+    #[arg(long, env = "SWARMLITE_DATA_DIR", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
     data_dir: PathBuf,
     /// Listen address for connections from other nodes, as <ip|interface>[:port]
     #[arg(long, env = "SWARMLITE_LISTEN_ADDR", value_name = "ADDR", default_value = "0.0.0.0:2377")]
@@ -53,7 +54,7 @@ pub(crate) async fn run(ctx: &Context, args: RestoreArgs) -> Result<(), CliError
     // Decrypt the file again to list the former managers. The restored state lists only the new manager.
     let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
     ctx.line(describe(&backup))?;
-    let start = if data_dir == Path::new("/var/lib/swarmlite") {
+    let start = if data_dir == Path::new(DEFAULT_DATA_DIR) {
         format!("systemctl start swarmlite     # or swarmlite daemon --data-dir {}", data_dir.display())
     } else {
         format!("swarmlite daemon --data-dir {}", data_dir.display())

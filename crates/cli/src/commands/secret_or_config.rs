@@ -93,7 +93,9 @@ async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
     match bytes.len() as u64 {
         0 => Err(CliError::text(format!("error reading from {source}: data is empty"))),
         n if n > MAX_CONTENT_BYTES => Err(CliError::text(format!(
-            "error reading from {source}: data is too large: a secret must be under 500 KiB, a config under 1000 KiB"
+            "error reading from {source}: data is too large: a secret must be under {} KiB, a config under {} KiB",
+            model::limits::SECRET_BYTES_LIMIT / 1024,
+            model::limits::CONFIG_BYTES_LIMIT / 1024
         ))),
         _ => Ok(bytes),
     }

@@ -219,7 +219,7 @@ impl EventHistory {
             }
             ring.next
         };
-        self.0.next_sequence.send_if_modified(|seen| std::mem::replace(seen, next) != next);
+        seams::send_if_changed(&self.0.next_sequence, next);
     }
 }
 
