@@ -12,9 +12,7 @@ use crate::settings::{RouteSettings, SharedSettings};
 use crate::tls::NamedTlsOptions;
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::users_file::UsersFiles;
-use crate::{
-    EntryPoints, ErrorBackend, MiddlewareChain, MiddlewareStep, Protocol, Redirect, Route, RouteTls, traefik, traefik1,
-};
+use crate::{ErrorBackend, MiddlewareChain, MiddlewareStep, Redirect, Route, traefik, traefik1};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The swarm label that lists the default middlewares. Errors in that list name it.
@@ -205,20 +203,8 @@ fn apply_default_middlewares(router: &str, chain: &mut MiddlewareChain, swarm: &
 
 /// Converts a native route. It accepts requests on both ports and redirects HTTP to HTTPS.
 fn native_route(route: &NativeRoute) -> Route {
-    Route {
-        name: format!("{}{}", route.host, route.path),
-        is_native: true,
-        rule: route.rule(),
-        rule_text: format!("{}{}", route.host, route.path),
-        tls: RouteTls::default(),
-        is_open: true,
-        is_active: true,
-        is_noop: false,
-        priority: route.priority(),
-        entry_points: EntryPoints::ALL,
-        traefik_service: None,
-        port: route.port,
-        protocol: Protocol::Http,
-        middlewares: MiddlewareChain { to_https: Some(Redirect::Permanent), ..MiddlewareChain::default() },
-    }
+    let name = format!("{}{}", route.host, route.path);
+    let chain = MiddlewareChain { to_https: Some(Redirect::Permanent), ..MiddlewareChain::default() };
+    let defaults = Route::new(&name, route.rule(), &name, chain);
+    Route { is_native: true, priority: route.priority(), port: route.port, ..defaults }
 }

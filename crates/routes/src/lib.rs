@@ -201,6 +201,26 @@ impl MiddlewareChain {
 }
 
 impl Route {
+    /// Creates an open route with Traefik's defaults.
+    pub(crate) fn new(name: &str, rule: Rule, rule_text: &str, middlewares: MiddlewareChain) -> Route {
+        Route {
+            name: name.to_owned(),
+            is_native: false,
+            rule,
+            rule_text: rule_text.to_owned(),
+            is_open: true,
+            is_active: true,
+            is_noop: false,
+            priority: rule_text.len() as i64,
+            entry_points: EntryPoints::ALL,
+            traefik_service: None,
+            port: None,
+            protocol: Protocol::Http,
+            middlewares,
+            tls: RouteTls::default(),
+        }
+    }
+
     /// Returns true if the route rejects all requests, because of a label or because it is inactive.
     pub fn is_blocked(&self) -> bool {
         !self.is_open || !self.is_active

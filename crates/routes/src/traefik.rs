@@ -8,8 +8,8 @@ use crate::parsed::{Labels, ParsedLabels};
 use crate::problem::{LabelProblem, Problem};
 use crate::settings::SharedSettings;
 use crate::tls::TlsLabels;
-use crate::values::{parse_bool, parse_entry_points, parse_port, parse_protocol};
-use crate::{Cookie, EntryPoints, ErrorBackend, MiddlewareChain, Protocol, Redirect, Route, RouteTls, Rule};
+use crate::values::{INVALID_PRIORITY, parse_bool, parse_entry_points, parse_port, parse_protocol};
+use crate::{Cookie, EntryPoints, ErrorBackend, MiddlewareChain, Protocol, Redirect, Route, Rule};
 use std::collections::BTreeMap;
 
 /// The router options of Traefik 2 and 3.
@@ -119,7 +119,7 @@ pub(crate) fn read(
 /// all of the service's routers, because the router with the invalid option may be the one that restricts access.
 fn invalid_for_traefik(option: &str, value: &str) -> Option<Problem> {
     if option == "priority" && value.parse::<i64>().is_err() {
-        return Some(Problem::about(value, "`{}` is not a valid priority: use an integer"));
+        return Some(Problem::about(value, INVALID_PRIORITY));
     }
     let first = option.split(['.', '[']).next().unwrap_or(option);
     (!ROUTER_OPTIONS.contains(&first))
@@ -193,20 +193,13 @@ impl HttpLabels<'_> {
         chain.cookie = traefik_service.cookie().zip(service_name).map(|(cookie, name)| cookie.with_default_name(name));
         chain.replaces_host = traefik_service.replaces_host;
         let mut route = Route {
-            name: name.to_owned(),
-            is_native: false,
-            rule,
-            rule_text: rule_text.to_owned(),
-            tls: RouteTls::default(),
-            is_open: true,
-            is_active: true,
             is_noop: router.service == Some(NOOP),
             priority: router.priority.filter(|priority| *priority != 0).unwrap_or(rule_text.len() as i64),
             entry_points,
             traefik_service: service_name.cloned(),
             port: traefik_service.port,
             protocol: traefik_service.protocol,
-            middlewares: chain,
+            ..Route::new(name, rule, rule_text, chain)
         };
         let sides = if rule_text.contains("||") { " to each side of `||`" } else { "" };
         if errors.iter().all(|(label, _)| label != rule_label)

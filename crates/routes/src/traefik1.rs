@@ -10,8 +10,8 @@ use crate::parsed::{Labels, ParsedLabels};
 use crate::problem::{LabelProblem, Problem};
 use crate::settings::SharedSettings;
 use crate::users_file::parse_users;
-use crate::values::{parse_bool, parse_entry_points, parse_port, parse_protocol, split_list};
-use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, Redirect, Route, RouteTls, Rule};
+use crate::values::{parse_bool, parse_entry_points, parse_port, parse_protocol, set_priority, split_list};
+use crate::{MiddlewareChain, MiddlewareStep, PathChange, Redirect, Route, Rule};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -89,22 +89,7 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
     };
     let has_errors = !errors.is_empty();
     errors.extend(apply_header_and_redirect_labels(segment, rule_label, &mut chain));
-    let mut route = Route {
-        name: name.to_owned(),
-        is_native: false,
-        rule,
-        rule_text: (*rule_text).to_owned(),
-        tls: RouteTls::default(),
-        is_open: true,
-        is_active: true,
-        is_noop: false,
-        priority: rule_text.len() as i64,
-        entry_points: EntryPoints::ALL,
-        traefik_service: None,
-        port: None,
-        protocol: Protocol::Http,
-        middlewares: chain,
-    };
+    let mut route = Route::new(name, rule, rule_text, chain);
     for (key, (label, value)) in segment {
         if let Err(text) = set(&mut route, key, value) {
             errors.push(((*label).to_owned(), text));
@@ -185,15 +170,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), Problem> {
         "frontend.rule" => {}
         "frontend.entryPoints" if value.trim().is_empty() => {}
         "frontend.entryPoints" => route.entry_points = parse_entry_points(value)?,
-        "frontend.priority" => match value.parse() {
-            Ok(0) => {}
-            Ok(priority) => route.priority = priority,
-            Err(_) => {
-                // Treat an invalid priority as the highest, so that requests cannot fall through to another route.
-                route.priority = i64::MAX;
-                return Err(Problem::about(value, "`{}` is not a valid priority: use an integer"));
-            }
-        },
+        "frontend.priority" => set_priority(&mut route.priority, value)?,
         "frontend.redirect.entryPoint" => {
             // The route stays on both ports, and only clients without TLS are redirected.
             if !parse_entry_points(value)?.https {

@@ -9,7 +9,7 @@ use crate::parsed::{Labels, ParsedLabels};
 use crate::problem::{LabelErrorCause, LabelProblem, Problem};
 use crate::settings::SharedSettings;
 use crate::tls::TlsLabels;
-use crate::values::{parse_bool, parse_entry_points, parse_port, split_list};
+use crate::values::{parse_bool, parse_entry_points, parse_port, set_priority, split_list};
 use crate::{RouteTls, Rule, TcpRoute};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -167,14 +167,7 @@ fn route(
         match (option.as_str(), parse_bool(value)) {
             ("rule" | "rulesyntax" | "entrypoints" | "service" | "middlewares" | "tls", _) => {}
             ("tls.passthrough", Some(is_on)) => route.is_passthrough = is_on,
-            ("priority", _) => match value.parse() {
-                Ok(0) => {}
-                Ok(priority) => route.priority = priority,
-                Err(_) => {
-                    route.priority = i64::MAX;
-                    errors.push((key(option), Problem::about(value, "`{}` is not a valid priority: use an integer")));
-                }
-            },
+            ("priority", _) => errors.extend(set_priority(&mut route.priority, value).err().map(|e| (key(option), e))),
             _ if tls.set(option, label, value) => {}
             ("tls.passthrough", None) => errors.push(problem(option, "the value must be true or false")),
             _ => errors.push(problem(option, "unknown TCP router option: correct or remove the label")),

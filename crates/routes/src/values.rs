@@ -3,6 +3,8 @@
 use crate::problem::Problem;
 use crate::{EntryPoints, Protocol};
 
+pub(crate) const INVALID_PRIORITY: &str = "`{}` is not a valid priority: use an integer";
+
 /// Explains why an option was rejected, naming the accepted values if there are any.
 pub(crate) fn unsupported_option(kind: &str, option: &str, value: &str) -> Problem {
     let accepted = match (kind, option) {
@@ -29,6 +31,16 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
         _ => None,
     }
+}
+
+/// Sets a priority; 0 keeps the default. An invalid priority counts as the highest, so that clients cannot fall through
+/// to another route.
+pub(crate) fn set_priority(priority: &mut i64, value: &str) -> Result<(), Problem> {
+    let parsed = value.parse::<i64>().ok();
+    if parsed != Some(0) {
+        *priority = parsed.unwrap_or(i64::MAX);
+    }
+    parsed.map(drop).ok_or_else(|| Problem::about(value, INVALID_PRIORITY))
 }
 
 /// Splits a comma-separated list, skipping empty items.
