@@ -98,7 +98,8 @@ pub struct TaskDetails {
 impl UsersFile {
     /// Returns the newest version of each htpasswd secret, keyed by secret ID.
     pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
-        let input = routes::wire::decode(services.iter().map(|service| &service.labels));
+        // The first service carries the users files of the whole swarm.
+        let input = routes::wire::decode(services.first().map(|service| &service.labels));
         let ids: BTreeSet<String> = input.users_files.into_values().flatten().collect();
         let mut newest = BTreeMap::new();
         for (id, data) in payloads {

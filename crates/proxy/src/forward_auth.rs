@@ -63,10 +63,8 @@ impl Forwarder {
         // Remove the client's own values for these headers. Otherwise the backend would trust them as if they came from
         // the auth service.
         remove_with_aliases(request.headers_mut(), &auth.response_headers);
-        for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {
-            // The route's list can contain a name twice. Copy its values only once.
-            request.headers_mut().remove(&name);
-            for value in head.headers.get_all(&name) {
+        for (name, value) in &head.headers {
+            if auth.response_headers.iter().any(|listed| listed.eq_ignore_ascii_case(name.as_str())) {
                 request.headers_mut().append(name.clone(), value.clone());
             }
         }

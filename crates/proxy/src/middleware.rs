@@ -42,9 +42,8 @@ pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String,
 /// Like [`change_headers`], but a rule for `X-Role` also removes `X_Role`, which many applications read as the same
 /// header. A rule for `X_Role` affects only that spelling, so that a route can remove it and keep `X-Role`.
 pub(crate) fn change_request_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
-    for name in desired.keys().filter(|name| !name.contains('_')) {
-        remove_with_aliases(headers, &[name]);
-    }
+    let names: Vec<&String> = desired.keys().filter(|name| !name.contains('_')).collect();
+    remove_with_aliases(headers, &names);
     change_headers(headers, desired);
 }
 
