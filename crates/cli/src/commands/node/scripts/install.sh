@@ -22,6 +22,8 @@ else
     chmod 755 "$upload"
     new=$("$upload" --version) || fail "the binary does not run on this machine: pass a suitable one with --package"
     [ "${new% *}" = swarmlite ] || fail "the file is not a binary of Swarmlite"
+    "$upload" daemon --help >/dev/null 2>&1 ||
+        fail "the binary is only a client, so it cannot run a node: pass a full build or a .deb file with --package"
     if old=$(swarmlite --version 2>/dev/null) && dpkg --compare-versions "${new#* }" lt "${old#* }"; then
         fail "$old is installed, and cannot be downgraded to $new"
     fi
