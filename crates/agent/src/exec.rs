@@ -66,7 +66,7 @@ pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Task
         Some(What::Volume(_)) => &node.context.volume_calls.limiter,
         _ => &node.context.exec_limiter,
     };
-    RequestLimiter::serve_mixed(limiter_for, calls, group, "agent exec", serve).await
+    RequestLimiter::serve(limiter_for, calls, group, "agent exec", serve).await
 }
 
 /// Serves one call to completion.

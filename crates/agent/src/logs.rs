@@ -50,7 +50,8 @@ pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Task
         })))
     });
     let publish = |subscription, over_limit| publish(node.clone(), subscription, over_limit);
-    RequestLimiter::new(MAX_SUBSCRIPTIONS, MAX_REJECTIONS).serve(messages, group, "agent log", publish).await
+    let limiter = &RequestLimiter::new(MAX_SUBSCRIPTIONS, MAX_REJECTIONS);
+    RequestLimiter::serve(|_| limiter, messages, group, "agent log", publish).await
 }
 
 /// Publishes the logs for one subscription until they end.

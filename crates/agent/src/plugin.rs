@@ -10,7 +10,7 @@ use crate::AgentContext;
 use crate::call_log::CallLog;
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, PluginClaim};
-use crate::runner::TaskDirective;
+use crate::runner::{TaskDirective, park_if_orphaned};
 use crate::step::{ErrorOutcome, FailureCounts, RETRY};
 use engine::{EngineError, PluginSource, PluginState};
 use model::{PluginSpec, Task, TaskCause, TaskStatus, Timestamp};
@@ -140,7 +140,7 @@ impl PluginRunner {
         let is_terminal = self.status.state.is_terminal();
         tokio::select! {
             biased;
-            changed = self.directives.changed() => park_if(changed.is_err()).await,
+            changed = self.directives.changed() => park_if_orphaned(changed.is_err()).await,
             () = self.wakeup.notified() => {}
             () = tokio::time::sleep(POLL_INTERVAL), if !is_terminal => {}
         }
@@ -167,7 +167,7 @@ impl PluginRunner {
     async fn pause(&mut self, time: Duration) {
         tokio::select! {
             biased;
-            changed = self.directives.changed() => park_if(changed.is_err()).await,
+            changed = self.directives.changed() => park_if_orphaned(changed.is_err()).await,
             () = self.wakeup.notified() => {}
             () = tokio::time::sleep(time) => {}
         }
@@ -335,13 +335,5 @@ pub(crate) async fn remove(engine: &dyn engine::Engine, name: &str, owned: &Owne
             engine.plugin_remove(name).await
         }
         _ => Ok(()),
-    }
-}
-
-/// Waits forever if `orphaned` is set, which means that the agent's worker loop has exited. The runner is then dropped
-/// with the agent.
-async fn park_if(orphaned: bool) {
-    if orphaned {
-        std::future::pending::<()>().await;
     }
 }

@@ -40,22 +40,8 @@ impl RequestLimiter {
 
     /// Serves requests for as long as the manager sends them. The stream item `(id, Some(request))` starts a request,
     /// and `(id, None)` cancels it. The second argument of `handler` is `true` if the request is over the limit and
-    /// must be rejected.
-    pub(crate) async fn serve<R, A>(
-        &self,
-        incoming: impl Stream<Item = Result<(String, Option<R>), Status>>,
-        group: &Tasks,
-        name: &'static str,
-        handler: impl Fn(R, bool) -> A,
-    ) -> Result<(), Status>
-    where
-        A: Future<Output = ()> + Send + 'static,
-    {
-        RequestLimiter::serve_mixed(|_| self, incoming, group, name, handler).await
-    }
-
-    /// Like [`RequestLimiter::serve`], for a stream with several kinds of requests that have separate limits.
-    pub(crate) async fn serve_mixed<'a, R, A>(
+    /// must be rejected. `limiter_for` selects the limit that applies to a request.
+    pub(crate) async fn serve<'a, R, A>(
         limiter_for: impl Fn(&R) -> &'a RequestLimiter,
         incoming: impl Stream<Item = Result<(String, Option<R>), Status>>,
         group: &Tasks,

@@ -77,6 +77,13 @@ pub(crate) struct Runner {
     pub(crate) attempts: StartAttempts,
 }
 
+/// Waits forever if the worker is gone. The runner is then dropped with the agent.
+pub(crate) async fn park_if_orphaned(orphaned: bool) {
+    if orphaned {
+        std::future::pending::<()>().await;
+    }
+}
+
 // === impl Runner ===
 
 impl Runner {
@@ -196,15 +203,8 @@ impl Runner {
     async fn wait(&mut self) {
         tokio::select! {
             biased;
-            changed = self.directives.changed() => self.park_if_orphaned(changed.is_err()).await,
+            changed = self.directives.changed() => park_if_orphaned(changed.is_err()).await,
             () = self.wakeup.notified() => self.observed = ObservedContainer::Unknown,
-        }
-    }
-
-    /// Waits forever if the worker is gone. The runner is then dropped with the agent.
-    async fn park_if_orphaned(&self, orphaned: bool) {
-        if orphaned {
-            std::future::pending::<()>().await;
         }
     }
 
@@ -430,7 +430,7 @@ impl Runner {
                 let jitter = Duration::from_millis(self.context.env.rand.below(100));
                 tokio::select! {
                     biased;
-                    changed = self.directives.changed() => self.park_if_orphaned(changed.is_err()).await,
+                    changed = self.directives.changed() => park_if_orphaned(changed.is_err()).await,
                     // A wakeup ends the backoff early, for example when the engine is reachable again.
                     () = self.wakeup.notified() => {}
                     () = tokio::time::sleep(after + jitter) => {}

@@ -305,7 +305,24 @@ fn stop(input: StepInput<'_>, unhealthy: bool) -> NextStep {
     NextStep::Do(Action::Stop { grace, unhealthy })
 }
 
+/// Returns the status that follows `previous`, without a container.
+pub(crate) fn next_status(previous: &TaskStatus, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
+    let running_at = previous.running_at.or((state == TaskState::Running).then_some(now));
+    TaskStatus { state, at: now, message: message.to_owned(), running_at, ..TaskStatus::default() }
+}
+
+/// Like [`next_status`], for a task that has failed.
+pub(crate) fn failed_status(previous: &TaskStatus, err: String, now: Timestamp) -> TaskStatus {
+    let state = if previous.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
+    let status = next_status(previous, state, &previous.message, now);
+    TaskStatus { err: truncate_status_text(err), cause: Some(TaskCause::Other), ..status }
+}
+
 fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
+    with_container(input, next_status(input.status, state, message, now))
+}
+
+fn with_container(input: StepInput<'_>, status: TaskStatus) -> TaskStatus {
     let (container, ports) = match input.observed {
         ObservedContainer::Present(c) => {
             // A user can mount a volume by a name that looks anonymous. Such a volume must never be deleted.
@@ -326,8 +343,7 @@ fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timest
         // Keep the container's last status after it is gone, for later inspection of the task.
         _ => (input.status.container.clone().map(|c| ContainerStatus { pid: 0, ..c }), Vec::new()),
     };
-    let running_at = input.status.running_at.or((state == TaskState::Running).then_some(now));
-    TaskStatus { state, at: now, message: message.to_owned(), running_at, container, ports, ..TaskStatus::default() }
+    TaskStatus { container, ports, ..status }
 }
 
 /// Returns the container's host-mode ports. If the task also has ingress ports, the network driver publishes the
@@ -346,13 +362,7 @@ fn ports(task: &Task, container: &ContainerState) -> Vec<PortStatus> {
 }
 
 fn failure_status(input: StepInput<'_>, err: String, now: Timestamp) -> TaskStatus {
-    let state = if input.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
-    TaskStatus {
-        err: truncate_status_text(err),
-        cause: Some(TaskCause::Other),
-        message: input.status.message.clone(),
-        ..new_status(input, state, "", now)
-    }
+    with_container(input, failed_status(input.status, err, now))
 }
 
 /// Decides how to handle an [`Action`] that has failed `attempts` times with this kind of error (see

@@ -1,9 +1,11 @@
 //! The state machine of a plugin task: a pure function, like [`crate::step`] for containers. The status texts match
 //! Docker Swarm's (moby daemon/cluster/controllers/plugin).
 
-use crate::step::{ErrorOutcome, MAX_PREPARE_ATTEMPTS, RETRY, TaskGoal, truncate_status_text};
+use crate::step::{
+    ErrorOutcome, MAX_PREPARE_ATTEMPTS, RETRY, TaskGoal, failed_status, next_status, truncate_status_text,
+};
 use engine::EngineError;
-use model::{TaskCause, TaskState, TaskStatus, Timestamp};
+use model::{TaskState, TaskStatus, Timestamp};
 
 /// The observed state of a task's plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +74,7 @@ pub(crate) fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
 fn step_stopping(input: StepInput<'_>, now: Timestamp) -> NextStep {
     match (input.observed, input.status.state.is_terminal()) {
         (ObservedPlugin::Present { enabled: true }, _) => NextStep::Do(Action::Stop),
-        (_, false) => NextStep::SetStatus(new_status(input, TaskState::Shutdown, "shutdown", now)),
+        (_, false) => NextStep::SetStatus(next_status(input.status, TaskState::Shutdown, "shutdown", now)),
         // The task does not remove the plugin, because other tasks of its service may need it.
         (_, true) if input.goal == TaskGoal::Deleted => NextStep::Do(Action::Finish),
         (_, true) => NextStep::Do(Action::Wait),
@@ -84,43 +86,27 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
     match (input.status.state, input.observed) {
         (state, ObservedPlugin::Present { enabled: true }) if state.is_terminal() => NextStep::Do(Action::Stop),
         (state, _) if state.is_terminal() => NextStep::Do(Action::Wait),
-        (state, _) if state <= Assigned => NextStep::SetStatus(new_status(input, Accepted, "accepted", now)),
-        (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
+        (state, _) if state <= Assigned => NextStep::SetStatus(next_status(input.status, Accepted, "accepted", now)),
+        (Accepted, _) => NextStep::SetStatus(next_status(input.status, Preparing, "preparing", now)),
         (_, ObservedPlugin::Superseded) => NextStep::Do(Action::Wait),
         (Preparing, ObservedPlugin::Present { .. }) if input.prepared => {
-            NextStep::SetStatus(new_status(input, Ready, "prepared", now))
+            NextStep::SetStatus(next_status(input.status, Ready, "prepared", now))
         }
         (Preparing, _) => NextStep::Do(Action::Prepare),
         // A user removed the plugin before it was enabled, so it is safe to install it again.
         (Ready, ObservedPlugin::Absent | ObservedPlugin::Foreign) => NextStep::Do(Action::Prepare),
         (Ready, _) if input.goal == TaskGoal::Ready => NextStep::Do(Action::Wait),
-        (Ready, _) => NextStep::SetStatus(new_status(input, Starting, "starting", now)),
+        (Ready, _) => NextStep::SetStatus(next_status(input.status, Starting, "starting", now)),
         (state, ObservedPlugin::Present { enabled }) => match (enabled != input.disabled, state) {
             (true, Running) => NextStep::Do(Action::Wait),
-            (true, _) => NextStep::SetStatus(new_status(input, Running, "started", now)),
+            (true, _) => NextStep::SetStatus(next_status(input.status, Running, "started", now)),
             (false, Starting) => NextStep::Do(Action::Start),
-            (false, _) => NextStep::SetStatus(failure_status(
-                input,
-                if enabled { "plugin enabled" } else { "plugin disabled" },
-                now,
-            )),
+            (false, _) => {
+                let err = if enabled { "plugin enabled" } else { "plugin disabled" };
+                NextStep::SetStatus(failed_status(input.status, err.to_owned(), now))
+            }
         },
-        (_, _) => NextStep::SetStatus(failure_status(input, "plugin removed", now)),
-    }
-}
-
-fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
-    let running_at = input.status.running_at.or((state == TaskState::Running).then_some(now));
-    TaskStatus { state, at: now, message: message.to_owned(), running_at, ..TaskStatus::default() }
-}
-
-fn failure_status(input: StepInput<'_>, err: &str, now: Timestamp) -> TaskStatus {
-    let state = if input.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
-    TaskStatus {
-        err: truncate_status_text(err.to_owned()),
-        cause: Some(TaskCause::Other),
-        message: input.status.message.clone(),
-        ..new_status(input, state, "", now)
+        (_, _) => NextStep::SetStatus(failed_status(input.status, "plugin removed".to_owned(), now)),
     }
 }
 
@@ -142,7 +128,7 @@ pub(crate) fn on_error(
     }
     match action {
         Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < MAX_PREPARE_ATTEMPTS => retry(),
-        Action::Prepare | Action::Start => ErrorOutcome::SetStatus(failure_status(input, &error.to_string(), now)),
+        Action::Prepare | Action::Start => ErrorOutcome::SetStatus(failed_status(input.status, error.to_string(), now)),
         _ => retry(),
     }
 }

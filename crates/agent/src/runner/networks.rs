@@ -1,6 +1,6 @@
 //! Prepares the networks of a runner's task.
 
-use super::{Runner, TaskDirective};
+use super::{Runner, TaskDirective, park_if_orphaned};
 use crate::attach;
 use crate::names::TaskEndpoint;
 use engine::EngineError;
@@ -68,7 +68,7 @@ impl Runner {
             tokio::select! {
                 biased;
                 changed = self.directives.changed() => {
-                    self.park_if_orphaned(changed.is_err()).await;
+                    park_if_orphaned(changed.is_err()).await;
                     return None;
                 }
                 // The context owns the sender, so this cannot fail.
