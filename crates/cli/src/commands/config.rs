@@ -1,14 +1,13 @@
 //! The `swarmlite config` command.
 
 use super::LsArgs;
-use super::inspect::InspectFlags;
 use super::plan::PlanFlag;
-use super::secret_or_config::{self as both, CreateOptions, ObjectType, UpdateOptions};
+use super::secret_or_config::{self as both, CreateOptions, InspectArgs, ObjectType, RmArgs, UpdateArgs};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::view::TableView;
 use crate::opts;
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 
 /// Subcommands of `config`.
 #[derive(Subcommand, Debug)]
@@ -17,14 +16,17 @@ pub(crate) enum ConfigCommand {
     /// Create a config from a file or STDIN
     Create(CreateArgs),
     /// Display detailed information on one or more configs
+    #[command(mut_args(describe))]
     Inspect(InspectArgs),
     /// List configs
     #[command(visible_alias = "list")]
     Ls(LsArgs),
     /// Remove one or more configs
     #[command(visible_alias = "remove")]
+    #[command(mut_args(describe))]
     Rm(RmArgs),
     /// Update a config's labels, or its content from a file or STDIN
+    #[command(mut_args(describe))]
     Update(UpdateArgs),
 }
 
@@ -47,45 +49,6 @@ pub(crate) struct CreateArgs {
     file: String,
 }
 
-/// Arguments of `config inspect`.
-#[derive(Args, Debug)]
-pub(crate) struct InspectArgs {
-    #[command(flatten)]
-    flags: InspectFlags,
-    /// Config names or IDs
-    #[arg(required = true, value_name = "CONFIG")]
-    configs: Vec<String>,
-}
-
-/// Arguments of `config rm`.
-#[derive(Args, Debug)]
-pub(crate) struct RmArgs {
-    #[command(flatten)]
-    plan: PlanFlag,
-    /// Config names or IDs
-    #[arg(required = true, value_name = "CONFIG")]
-    configs: Vec<String>,
-}
-
-/// Arguments of `config update`.
-#[derive(Args, Debug)]
-pub(crate) struct UpdateArgs {
-    /// Add or update a label ("key=value")
-    #[arg(long, value_parser = opts::label, value_name = "list")]
-    label_add: Vec<(String, String)>,
-    /// Remove a label if it exists
-    #[arg(long, value_name = "list")]
-    label_rm: Vec<String>,
-    #[command(flatten)]
-    plan: PlanFlag,
-    /// Config name or ID
-    #[arg(value_name = "CONFIG")]
-    config: String,
-    /// File with the new content, or `-` to read from STDIN
-    #[arg(value_name = "file|-")]
-    file: Option<String>,
-}
-
 const CONFIG: ObjectType = ObjectType {
     name: "config",
     path: "/configs",
@@ -103,6 +66,10 @@ const CONFIG: ObjectType = ObjectType {
     pretty: both::pretty_config,
 };
 
+fn describe(arg: Arg) -> Arg {
+    both::describe(arg, "Config", "CONFIG")
+}
+
 /// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: ConfigCommand) -> Result<(), CliError> {
     match command {
@@ -111,11 +78,9 @@ pub(crate) async fn run(ctx: &Context, command: ConfigCommand) -> Result<(), Cli
                 CreateOptions { name: config, labels: label, plan, file: Some(file), template_driver, driver: None };
             both::create(ctx, &CONFIG, create).await
         }
-        ConfigCommand::Inspect(args) => both::inspect(ctx, &CONFIG, &args.configs, &args.flags).await,
+        ConfigCommand::Inspect(args) => both::inspect(ctx, &CONFIG, &args).await,
         ConfigCommand::Ls(args) => both::ls(ctx, &CONFIG, &args).await,
-        ConfigCommand::Rm(args) => both::rm(ctx, &CONFIG, &args.configs, args.plan).await,
-        ConfigCommand::Update(UpdateArgs { label_add, label_rm, plan, config, file }) => {
-            both::update(ctx, &CONFIG, UpdateOptions { name: config, label_add, label_rm, plan, file }).await
-        }
+        ConfigCommand::Rm(args) => both::rm(ctx, &CONFIG, &args).await,
+        ConfigCommand::Update(args) => both::update(ctx, &CONFIG, args).await,
     }
 }

@@ -124,12 +124,8 @@ async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) ->
     check_role(role)?;
     if rotate {
         let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
-        let query = [
-            ("version", swarm.version.index.to_string()),
-            ("rotateWorkerToken", (role == "worker").to_string()),
-            ("rotateManagerToken", (role == "manager").to_string()),
-            ("rotateManagerUnlockKey", "false".to_owned()),
-        ];
+        let rotated = if role == "worker" { "rotateWorkerToken" } else { "rotateManagerToken" };
+        let query = swarm::update_query(&swarm, Some(rotated));
         ctx.client.post("/swarm/update", &query, &swarm.spec).await?;
         if !quiet {
             ctx.line(format!("Successfully rotated {role} join token.\n"))?;

@@ -1,14 +1,13 @@
 //! The `swarmlite secret` command.
 
 use super::LsArgs;
-use super::inspect::InspectFlags;
 use super::plan::PlanFlag;
-use super::secret_or_config::{self as both, CreateOptions, ObjectType, UpdateOptions};
+use super::secret_or_config::{self as both, CreateOptions, InspectArgs, ObjectType, RmArgs, UpdateArgs};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::view::TableView;
 use crate::opts;
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 
 /// Subcommands of `secret`.
 #[derive(Subcommand, Debug)]
@@ -17,14 +16,17 @@ pub(crate) enum SecretCommand {
     /// Create a secret from a file or STDIN as content
     Create(CreateArgs),
     /// Display detailed information on one or more secrets
+    #[command(mut_args(describe))]
     Inspect(InspectArgs),
     /// List secrets
     #[command(visible_alias = "list")]
     Ls(LsArgs),
     /// Remove one or more secrets
     #[command(visible_alias = "remove")]
+    #[command(mut_args(describe))]
     Rm(RmArgs),
     /// Update a secret's labels, or its content from a file or STDIN
+    #[command(mut_args(describe))]
     Update(UpdateArgs),
 }
 
@@ -50,45 +52,6 @@ pub(crate) struct CreateArgs {
     file: Option<String>,
 }
 
-/// Arguments of `secret inspect`.
-#[derive(Args, Debug)]
-pub(crate) struct InspectArgs {
-    #[command(flatten)]
-    flags: InspectFlags,
-    /// Secret names or IDs
-    #[arg(required = true, value_name = "SECRET")]
-    secrets: Vec<String>,
-}
-
-/// Arguments of `secret rm`.
-#[derive(Args, Debug)]
-pub(crate) struct RmArgs {
-    #[command(flatten)]
-    plan: PlanFlag,
-    /// Secret names or IDs
-    #[arg(required = true, value_name = "SECRET")]
-    secrets: Vec<String>,
-}
-
-/// Arguments of `secret update`.
-#[derive(Args, Debug)]
-pub(crate) struct UpdateArgs {
-    /// Add or update a label ("key=value")
-    #[arg(long, value_parser = opts::label, value_name = "list")]
-    label_add: Vec<(String, String)>,
-    /// Remove a label if it exists
-    #[arg(long, value_name = "list")]
-    label_rm: Vec<String>,
-    #[command(flatten)]
-    plan: PlanFlag,
-    /// Secret name or ID
-    #[arg(value_name = "SECRET")]
-    secret: String,
-    /// File with the new content, or `-` to read from STDIN
-    #[arg(value_name = "file|-")]
-    file: Option<String>,
-}
-
 const SECRET: ObjectType = ObjectType {
     name: "secret",
     path: "/secrets",
@@ -107,6 +70,10 @@ const SECRET: ObjectType = ObjectType {
     pretty: both::pretty_secret,
 };
 
+fn describe(arg: Arg) -> Arg {
+    both::describe(arg, "Secret", "SECRET")
+}
+
 /// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: SecretCommand) -> Result<(), CliError> {
     match command {
@@ -118,11 +85,9 @@ pub(crate) async fn run(ctx: &Context, command: SecretCommand) -> Result<(), Cli
             )
             .await
         }
-        SecretCommand::Inspect(args) => both::inspect(ctx, &SECRET, &args.secrets, &args.flags).await,
+        SecretCommand::Inspect(args) => both::inspect(ctx, &SECRET, &args).await,
         SecretCommand::Ls(args) => both::ls(ctx, &SECRET, &args).await,
-        SecretCommand::Rm(args) => both::rm(ctx, &SECRET, &args.secrets, args.plan).await,
-        SecretCommand::Update(UpdateArgs { label_add, label_rm, plan, secret, file }) => {
-            both::update(ctx, &SECRET, UpdateOptions { name: secret, label_add, label_rm, plan, file }).await
-        }
+        SecretCommand::Rm(args) => both::rm(ctx, &SECRET, &args).await,
+        SecretCommand::Update(args) => both::update(ctx, &SECRET, args).await,
     }
 }

@@ -11,6 +11,7 @@ use crate::format::duration::{ago, pretty as pretty_time};
 use crate::format::natural_cmp;
 use crate::format::view::{Row, TableView, row};
 use crate::opts;
+use clap::{Arg, Args};
 use docker_api::{Data, Driver, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 use serde_json::json;
 use std::fmt::{self, Write as _};
@@ -43,13 +44,49 @@ pub(crate) struct CreateOptions {
     pub(crate) driver: Option<String>,
 }
 
-/// The options of `update`.
-pub(crate) struct UpdateOptions {
-    pub(crate) name: String,
-    pub(crate) label_add: Vec<(String, String)>,
-    pub(crate) label_rm: Vec<String>,
-    pub(crate) plan: PlanFlag,
-    pub(crate) file: Option<String>,
+/// Arguments of `inspect`.
+#[derive(Args, Debug)]
+pub(crate) struct InspectArgs {
+    #[command(flatten)]
+    flags: InspectFlags,
+    #[arg(required = true)]
+    names: Vec<String>,
+}
+
+/// Arguments of `rm`.
+#[derive(Args, Debug)]
+pub(crate) struct RmArgs {
+    #[command(flatten)]
+    plan: PlanFlag,
+    #[arg(required = true)]
+    names: Vec<String>,
+}
+
+/// Arguments of `update`.
+#[derive(Args, Debug)]
+pub(crate) struct UpdateArgs {
+    /// Add or update a label ("key=value")
+    #[arg(long, value_parser = opts::label, value_name = "list")]
+    label_add: Vec<(String, String)>,
+    /// Remove a label if it exists
+    #[arg(long, value_name = "list")]
+    label_rm: Vec<String>,
+    #[command(flatten)]
+    plan: PlanFlag,
+    name: String,
+    /// File with the new content, or `-` to read from STDIN
+    #[arg(value_name = "file|-")]
+    file: Option<String>,
+}
+
+/// Adds the help of the arguments `name` and `names`, which differs between secrets and configs.
+pub(crate) fn describe(arg: Arg, noun: &str, value_name: &'static str) -> Arg {
+    let help = match arg.get_id().as_str() {
+        "name" => format!("{noun} name or ID"),
+        "names" => format!("{noun} names or IDs"),
+        _ => return arg,
+    };
+    arg.help(help).value_name(value_name)
 }
 
 /// Runs `create`.
@@ -102,7 +139,7 @@ async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
 }
 
 /// Updates the labels and, if a file is given, the content.
-pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions) -> Result<(), CliError> {
+pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateArgs) -> Result<(), CliError> {
     let data = match &args.file {
         Some(file) => read_content(ctx, file).await?,
         None if args.label_add.is_empty() && args.label_rm.is_empty() => {
@@ -133,7 +170,8 @@ pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions
 }
 
 /// Runs `rm`.
-pub(crate) async fn rm(ctx: &Context, kind: &ObjectType, names: &[String], plan: PlanFlag) -> Result<(), CliError> {
+pub(crate) async fn rm(ctx: &Context, kind: &ObjectType, args: &RmArgs) -> Result<(), CliError> {
+    let RmArgs { plan, names } = args;
     each!(ctx, names, async |name: &String| {
         let path = format!("{}/{}", kind.path, escape(name));
         if plan.plan {
@@ -145,14 +183,9 @@ pub(crate) async fn rm(ctx: &Context, kind: &ObjectType, names: &[String], plan:
 }
 
 /// Runs `inspect`.
-pub(crate) async fn inspect(
-    ctx: &Context,
-    kind: &ObjectType,
-    names: &[String],
-    flags: &InspectFlags,
-) -> Result<(), CliError> {
-    let paths: Vec<_> = names.iter().map(|n| (n.clone(), format!("{}/{}", kind.path, escape(n)))).collect();
-    inspect::run(ctx, kind.name, &paths, flags, kind.pretty).await
+pub(crate) async fn inspect(ctx: &Context, kind: &ObjectType, args: &InspectArgs) -> Result<(), CliError> {
+    let paths: Vec<_> = args.names.iter().map(|n| (n.clone(), format!("{}/{}", kind.path, escape(n)))).collect();
+    inspect::run(ctx, kind.name, &paths, &args.flags, kind.pretty).await
 }
 
 /// Runs `ls`.

@@ -313,6 +313,13 @@ pub(crate) async fn print_join_command(ctx: &Context, node_id: &str, role: &str)
     Ok(())
 }
 
+/// Returns the query of `POST /swarm/update`. `rotated` is the parameter of the token or key to rotate.
+pub(super) fn update_query(swarm: &Swarm, rotated: Option<&str>) -> [(&'static str, String); 4] {
+    let flag = |name: &'static str| (name, (rotated == Some(name)).to_string());
+    let version = ("version", swarm.version.index.to_string());
+    [version, flag("rotateWorkerToken"), flag("rotateManagerToken"), flag("rotateManagerUnlockKey")]
+}
+
 async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
     let flags = &args.spec;
     if flags.is_empty() && args.policy.is_empty() {
@@ -324,12 +331,7 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
     let mut spec = swarm.spec.clone();
     flags.apply(ctx, &mut spec, &swarm.tls_info.trust_root).await?;
     args.policy.apply(ctx, &mut spec.labels).await?;
-    let query = [
-        ("version", swarm.version.index.to_string()),
-        ("rotateWorkerToken", "false".to_owned()),
-        ("rotateManagerToken", "false".to_owned()),
-        ("rotateManagerUnlockKey", "false".to_owned()),
-    ];
+    let query = update_query(&swarm, None);
     if args.plan.plan {
         return plan::post(ctx, "/swarm/update", &query, &spec, &[]).await;
     }

@@ -1,5 +1,6 @@
 //! The `swarmlite swarm ca` command, which prints or rotates the root CA certificate.
 
+use crate::commands::swarm::update_query;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts::{self, ExternalCaFlag};
@@ -68,12 +69,7 @@ pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
         spec.ca_config.external_cas = opts::external_cas(ctx, &args.external_ca, cert).await?;
     }
     request_rotation(&mut spec, args.cert_expiry, given);
-    let query = [
-        ("version", swarm.version.index.to_string()),
-        ("rotateWorkerToken", "false".to_owned()),
-        ("rotateManagerToken", "false".to_owned()),
-        ("rotateManagerUnlockKey", "false".to_owned()),
-    ];
+    let query = update_query(&swarm, None);
     ctx.client.post("/swarm/update", &query, &spec).await?;
     if args.detach { Ok(()) } else { wait(ctx, args.quiet).await }
 }

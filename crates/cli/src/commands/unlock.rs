@@ -1,6 +1,6 @@
 //! The `swarm unlock` and `swarm unlock-key` commands.
 
-use crate::commands::swarm::Info;
+use crate::commands::swarm::{Info, update_query};
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
@@ -57,12 +57,7 @@ pub(crate) async fn unlock_key(ctx: &Context, args: &UnlockKeyArgs) -> Result<()
         if !swarm.spec.encryption_config.auto_lock_managers {
             return Err(CliError::text("cannot rotate because autolock is not turned on"));
         }
-        let query = [
-            ("version", swarm.version.index.to_string()),
-            ("rotateWorkerToken", "false".to_owned()),
-            ("rotateManagerToken", "false".to_owned()),
-            ("rotateManagerUnlockKey", "true".to_owned()),
-        ];
+        let query = update_query(&swarm, Some("rotateManagerUnlockKey"));
         ctx.client.post("/swarm/update", &query, &swarm.spec).await?;
         if !args.quiet {
             ctx.line("Successfully rotated manager unlock key.\n")?;
