@@ -13,7 +13,8 @@ pub(crate) const FUZZER: &str = "swarmlite-fuzz";
 /// The number of seeds per simulation layer. Layer 2 simulates Raft, the store and the control loops, and layer 3
 /// simulates complete nodes. To run other seeds, use `cargo xtask sim --seeds A..B`.
 const LAYER_2_SEEDS: u64 = 200;
-const LAYER_3_SEEDS: u64 = 12;
+/// With fewer than 13 seeds, the simulator does not require that a move goes back.
+const LAYER_3_SEEDS: u64 = 13;
 /// How many inputs each fuzz target gets. The limit is a count rather than a duration, so that every host tests the
 /// same inputs.
 const FUZZ_ITERATIONS: &str = "10000";

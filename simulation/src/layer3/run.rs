@@ -17,7 +17,7 @@ use super::secret_user::SecretUser;
 use super::user::{Phase, RunState, User, bootstrap};
 use super::volume_checker::VolumeChecker;
 use super::volume_user::VolumeUser;
-use super::workload_coverage::{WorkloadCoverage, WorkloadEvent};
+use super::workload_coverage::{RETURN_SEEDS, WorkloadCoverage, WorkloadEvent};
 use crate::event;
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
@@ -168,6 +168,7 @@ struct Scenario {
     workers: usize,
     users: usize,
     fault_duration: Duration,
+    forces_return: bool,
     stay_down: BTreeSet<usize>,
     plan: OperatorPlan,
 }
@@ -312,7 +313,8 @@ impl Scenario {
             rotates_root: rand.chance(350),
             rotates_gossip: rand.chance(350),
         };
-        Scenario { managers, workers, users, fault_duration: duration, stay_down, plan }
+        let forces_return = seed % RETURN_SEEDS == RETURN_SEEDS - 1;
+        Scenario { managers, workers, users, fault_duration: duration, forces_return, stay_down, plan }
     }
 
     /// Returns the number of hosts, including the extra worker that the operator removes in some runs.
@@ -361,6 +363,8 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     let mut run = SimRun::new(seed, options, &mut sim);
     let outcome = run.drive(&mut sim);
     let mut coverage = run.volumes.coverage().clone();
+    let returns = coverage.occurrences(WorkloadEvent::Return);
+    coverage.count(WorkloadEvent::UnforcedReturn, returns > u64::from(run.scenario.forces_return));
     (0..run.images.checked_pushes()).for_each(|_| coverage.count(WorkloadEvent::ImagePush, true));
     run.checker.events.iter().chain(&run.releases.events).for_each(|event| coverage.count(*event, true));
     let summary = Summary {
@@ -410,6 +414,7 @@ impl SimRun {
             hosts: hosts.clone(),
             managers: ips[..scenario.managers].to_vec(),
             backups: backups.clone(),
+            forces_return: scenario.forces_return,
             run_state: run_state.clone(),
         });
         sim.client("dba", volume_user.clone().run());

@@ -37,16 +37,18 @@ pub(super) struct VolumeUser {
     pub hosts: Vec<Arc<SimHost>>,
     pub managers: Vec<IpAddr>,
     pub backups: BackupStorage,
+    /// Whether the setup includes a move that has to go back.
+    pub forces_return: bool,
     pub run_state: Arc<Mutex<RunState>>,
 }
 
 // === impl VolumeUser ===
 
 impl VolumeUser {
-    /// Configures backups, starts the database and takes its first backup.
+    /// Configures backups, starts the database and takes its first backup. Some runs then force a return.
     ///
     /// # Errors
-    /// Fails if a request is rejected or the backup fails.
+    /// Fails if a request is rejected, or if the backup or the return fails.
     pub(super) async fn set_up(&self) -> Result<(), String> {
         let get = async |path: &str| request_with_retry(self.managers[0], Method::GET, path, None).await;
         let post = async |path: &str, body: Option<Value>| {
@@ -70,17 +72,58 @@ impl VolumeUser {
         if self.rand.chance(300) {
             post("/v1.44/services/create", Some(self.spec(SERVICES[1], &VOLUMES[..1], &labels))).await?;
         }
-        let is_running = |task: &Value| task["Status"]["State"] == "running";
-        while !get("/v1.44/tasks").await?.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_running)) {
-            sleep(Duration::from_millis(100)).await;
-        }
+        self.wait_for_tasks().await?;
 
-        let mut backup = post(&format!("{VOLUME_PATH}/backup"), None).await?;
-        while backup["Phase"] != "finished" {
-            sleep(Duration::from_millis(100)).await;
-            backup = get(&format!("/swarmlite/volume-operations/{}", text(&backup["ID"]))).await?;
+        let backup = post(&format!("{VOLUME_PATH}/backup"), None).await?;
+        let backup = self.wait_for_operation(backup).await?;
+        if backup["Outcome"] != "succeeded" {
+            return Err(format!("the first backup failed: {backup}"));
         }
-        if backup["Outcome"] == "succeeded" { Ok(()) } else { Err(format!("the first backup failed: {backup}")) }
+        if self.forces_return { self.force_return().await } else { Ok(()) }
+    }
+
+    /// Moves the volumes to a node that cannot start containers, and waits until the database runs again.
+    async fn force_return(&self) -> Result<(), String> {
+        // A move goes back only for services that were running on the source.
+        self.wait_for_tasks().await?;
+        let volume = request_with_retry(self.managers[0], Method::GET, VOLUME_PATH, None).await?;
+        let source = text(&volume["Copies"][0]["Node"]["Hostname"]);
+        let target = self.hosts.iter().find(|host| host.name != source).expect("a cluster has several hosts");
+        target.engine.faults().fail_next(EngineCall::Start, 100, EngineError::Rejected("no such device".into()));
+        let (path, body) = (format!("{VOLUME_PATH}/move"), json!({ "Node": target.name }));
+        let started = request_with_retry(self.managers[0], Method::POST, &path, Some(&body)).await?;
+        let moved = self.wait_for_operation(started).await?;
+        if !moved["ReturnID"].is_string() {
+            return Err(format!("the move to a broken node did not go back: {moved}"));
+        }
+        let back = self.wait_for_operation(json!({ "ID": moved["ReturnID"] })).await?;
+        if back["Outcome"] != "succeeded" {
+            return Err(format!("the return from a broken node failed: {back}"));
+        }
+        target.engine.faults().clear();
+        self.wait_for_tasks().await
+    }
+
+    /// Waits until all tasks run, except those that were shut down.
+    async fn wait_for_tasks(&self) -> Result<(), String> {
+        let is_settled = |task: &Value| task["Status"]["State"] == "running" || task["DesiredState"] == "shutdown";
+        loop {
+            let tasks = request_with_retry(self.managers[0], Method::GET, "/v1.44/tasks", None).await?;
+            if tasks.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_settled)) {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Waits until an operation has finished, and returns its final state.
+    async fn wait_for_operation(&self, mut operation: Value) -> Result<Value, String> {
+        let path = format!("/swarmlite/volume-operations/{}", text(&operation["ID"]));
+        while operation["Phase"] != "finished" {
+            sleep(Duration::from_millis(100)).await;
+            operation = request_with_retry(self.managers[0], Method::GET, &path, None).await?;
+        }
+        Ok(operation)
     }
 
     fn spec(&self, name: &str, volumes: &[&str], labels: &Value) -> Value {

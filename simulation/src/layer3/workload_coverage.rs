@@ -19,6 +19,8 @@ pub enum WorkloadEvent {
     AbortedMoveAfterStop,
     /// The volumes went back to their previous node, because the tasks did not run on the new one.
     Return,
+    /// A return happened in addition to the one that some runs force before the faults.
+    UnforcedReturn,
     /// Another manager became the leader during a move.
     LeaderChangeDuringMove,
     /// A volume was restored from a backup on the node that already had the volume.
@@ -65,6 +67,8 @@ pub enum WorkloadEvent {
     RestorePhase(OperationPhase),
 }
 
+/// One of every `RETURN_SEEDS` runs forces a return before the faults, because random operations rarely cause one.
+pub(super) const RETURN_SEEDS: u64 = 13;
 /// Pairs of an event and a batch size. The event must occur in every batch with at least that many seeds. The sizes are
 /// large enough that a batch does not miss an event by chance.
 const REQUIRED: &[(WorkloadEvent, u64)] = &[
@@ -77,7 +81,8 @@ const REQUIRED: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::RestoreInPlace, 50),
     (WorkloadEvent::RestoreElsewhere, 50),
     (WorkloadEvent::Removal, 50),
-    (WorkloadEvent::Return, 200),
+    (WorkloadEvent::Return, RETURN_SEEDS),
+    (WorkloadEvent::UnforcedReturn, 200),
     (WorkloadEvent::WriteOnLostNode, 200),
     (WorkloadEvent::ScaleUp, 12),
     (WorkloadEvent::ScaleDown, 50),
@@ -120,6 +125,10 @@ impl WorkloadCoverage {
         }
     }
 
+    pub(super) fn occurrences(&self, event: WorkloadEvent) -> u64 {
+        self.0.get(&event).copied().unwrap_or(0)
+    }
+
     /// Adds the counts that another process printed as a line of `output`.
     pub fn add_printed(&mut self, output: &str) {
         let counts = output.lines().filter_map(|line| line.strip_prefix(PREFIX)).flat_map(str::split_whitespace);
@@ -158,6 +167,7 @@ mod tests {
         assert_eq!(total.to_string(), "workload events: Move=2");
         assert_eq!(total.missing(11), []);
         assert_eq!(total.missing(12)[..2], [WorkloadEvent::ImagePush, WorkloadEvent::AbortedMove]);
+        assert!(total.missing(RETURN_SEEDS).contains(&WorkloadEvent::Return));
     }
 
     #[test]
