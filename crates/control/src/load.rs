@@ -338,7 +338,9 @@ impl Load {
 
     /// Returns the current requests for a service.
     pub fn demand(&self, id: &ServiceId, now: Timestamp) -> Demand {
-        let mut demand = Demand { last_request: self.service(id).and_then(|s| s.last_request), ..Demand::default() };
+        // A request from the future means that the clock was set back, so its time is unknown.
+        let last_request = self.service(id).and_then(|s| s.last_request).filter(|at| *at <= now);
+        let mut demand = Demand { last_request, ..Demand::default() };
         for proxy in self.proxies(id, now) {
             demand.in_flight += proxy.in_flight;
             demand.waiting = demand.waiting.saturating_add(proxy.waiting);

@@ -183,9 +183,7 @@ impl LoadHistory {
             || demand.waiting > 0
             || !observation.sees_all_requests(service)
             || observation.is_starting(service);
-        // A request from the future means that the clock was set back, which has already restarted the idle time.
-        let last_request = demand.last_request.filter(|at| *at <= now);
-        let last_request = if is_active { now } else { last_request.unwrap_or_default() };
+        let last_request = if is_active { now } else { demand.last_request.unwrap_or_default() };
         self.active_at = self.active_at.max(last_request);
         let should_sleep = policy.min == 0
             && now.since(self.active_at) >= policy.idle

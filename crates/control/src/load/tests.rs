@@ -72,6 +72,7 @@ fn demand_is_the_sum_of_the_latest_report_of_each_proxy() {
     load.record(&state, &node("h2").id, &idle, at(4));
     assert_eq!(load.demand(&web, at(4)), Demand { in_flight: 1.0, waiting: 0, last_request: Some(at(2)) });
     assert_eq!(load.demand(&web, at(40)).in_flight, 0.0);
+    assert_eq!(load.demand(&web, at(1)).last_request, None, "the clock was set back");
     assert_eq!(load.task(&task().id).unwrap().requests.requests, 60);
 }
 
