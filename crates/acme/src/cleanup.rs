@@ -1,7 +1,7 @@
 //! Removes the DNS-01 challenge records of finished ACME orders, including records that an earlier leader created.
 
+use crate::certificates::unused_records;
 use crate::order::OrderDriver;
-use control::certificates::unused_records;
 use model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

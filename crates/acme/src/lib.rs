@@ -3,29 +3,32 @@
 //! **Owns** the exchange with the ACME server and the DNS provider, and the persistence of its progress. Each step is
 //! stored before the next one starts, so a new leader resumes its predecessor's certificate orders.
 //!
-//! **Must never** decide which hosts need a certificate, and must never respond to HTTP or TLS challenges.
-//! `control::certificates` selects the hosts, and the nodes that serve the routes respond to the challenges.
+//! **Must never** respond to HTTP or TLS challenges. The pure functions in `certificates` select the hosts, and the
+//! nodes that serve the routes respond to the challenges.
 
 #![forbid(unsafe_code)]
 
+mod certificates;
 mod cleanup;
 mod dns;
 mod http_client;
 mod order;
+mod renewal;
 mod renewal_info;
 mod retry_after;
 
 pub use dns::message::DnsResponse;
 pub use retry_after::parse as parse_retry_after;
 
+use certificates::{Certificate, DueWork, due, prune, retry_failed};
 use cleanup::RecordCleanup;
 use control::acme_settings::AcmeSettings;
-use control::certificates::{Certificate, DueWork, due, ordered_from, prune, retry_failed};
-use control::renewal::RenewalInfo;
+use control::certificate_use::ordered_from;
 use futures::StreamExt as _;
 use instant_acme::CertificateIdentifier;
 use model::{DependencyId, DependencySpec, PayloadId, Timestamp};
 use order::OrderDriver;
+use renewal::RenewalInfo;
 use seams::Env;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! The steps of an ACME order, from the account to the stored certificate.
 
+use crate::certificates::{
+    Certificate, expiry_of, record_failure, record_postponement, replaced_id, store_certificate, with_order,
+};
 use crate::dns::DnsSolver;
 use crate::http_client::AcmeHttpClient;
 use crate::retry_after::RetryAfter;
 use control::acme_settings::AcmeSettings;
-use control::certificates::{
-    Certificate, expiry_of, record_failure, record_postponement, replaced_id, store_certificate, with_order,
-};
 use instant_acme::{
     Account, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeHandle, ChallengeStatus,
     ChallengeType, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem,

@@ -1,8 +1,8 @@
 //! ACME Renewal Information (ARI, RFC 9773): the server's suggested renewal windows.
 
 use crate::order::{OrderDriver, parse_identifier};
+use crate::renewal::{RenewalInfo, RenewalSuggestion};
 use crate::retry_after::RetryAfter;
-use control::renewal::{RenewalInfo, RenewalSuggestion};
 use futures::future::join_all;
 use instant_acme::{Account, Error};
 use model::Timestamp;

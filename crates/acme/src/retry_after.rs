@@ -1,7 +1,7 @@
 //! Records the `Retry-After` headers of an ACME server (RFC 8555, 6.6), because the errors of `instant-acme` do not
 //! include them.
 
-use control::certificates::MAX_RETRY_AFTER;
+use crate::certificates::MAX_RETRY_AFTER;
 use http::header::{DATE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use jiff::fmt::rfc2822::DateTimeParser;

@@ -4,19 +4,19 @@
 //! restart supervisor, the task reaper, the scheduler, the constraint enforcer and the rollout of new secret and config
 //! data. Together they form one pure function of a snapshot, [`reconcile`]. It is level-triggered: it acts on the
 //! current state, not on events, and reads all progress (updates, schedules, restart delays, failure counts) from the
-//! store. A single commit both creates a service's tasks and assigns them to nodes. The `driver` module runs the
-//! function on the leader. Other pure functions turn user requests into transactions (`change`), decide which nodes are
-//! managers (`autopilot`, `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
+//! store. A single commit both creates a service's tasks and assigns them to nodes. The `control-drivers` crate
+//! runs the function on the leader. Other pure functions turn user requests into transactions (`change`), decide which
+//! nodes are managers (`autopilot`, `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
 //!
-//! This crate must never do I/O outside the driver, read a clock, use randomness that the caller did not supply, or
-//! keep progress in memory.
+//! This crate must never do I/O, read a clock, use randomness that the caller did not supply, or keep progress in
+//! memory.
 //!
 //! A *plan* is the transaction that [`reconcile`] returns. It can enter the Raft log only during the term of the leader
-//! that computed it (see `driver::run`). Each leader therefore sees the effects of all earlier leaders' plans. However,
-//! a proposal with an unknown outcome may be applied late, and other writers can commit at any time. Every plan must be
-//! safe even if it is lost or proposed twice. To ensure this, the plan checks the version of the service, of each node
-//! that it assigns a task to, and of each task that it changes. A new task's ID is derived from the task that it
-//! replaces ([`next_task_id`]), so the same replacement is never created twice.
+//! that computed it (see `control-drivers`). Each leader therefore sees the effects of all earlier leaders' plans.
+//! However, a proposal with an unknown outcome may be applied late, and other writers can commit at any time. Every
+//! plan must be safe even if it is lost or proposed twice. To ensure this, the plan checks the version of the service,
+//! of each node that it assigns a task to, and of each task that it changes. A new task's ID is derived from the task
+//! that it replaces ([`next_task_id`]), so the same replacement is never created twice.
 
 #![forbid(unsafe_code)]
 
@@ -26,7 +26,6 @@ pub mod backup_health;
 pub mod backup_settings;
 pub mod canary;
 pub mod change;
-pub mod driver;
 mod http_routes;
 mod keys;
 pub mod load;
@@ -72,10 +71,8 @@ pub use planning::plan::{Batch, Budget, Plan};
 pub use planning::task_id::{TaskIdSeed, next_task_id};
 pub use tls::acme_credentials;
 pub use tls::acme_settings;
-pub use tls::certificate_health;
 pub use tls::certificate_use;
-pub use tls::certificates;
-pub use tls::renewal;
+pub use tls::wildcard;
 pub use volumes::anonymous_volumes;
 
 use model::{ServiceId, Timestamp};

@@ -1,6 +1,7 @@
 //! Tests of the driver, the async task that runs the control loops on the leader and proposes their transactions to the
 //! store. The tests cover batching, throttling, concurrent writers, failed proposals and loss of leadership.
 use async_trait::async_trait;
+use control_drivers::reconcile::{self, DriverSettings};
 use model::*;
 use seams::{Clock, Tasks};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -111,7 +112,7 @@ impl Cluster {
         let (client, clock, tasks) = (self.client.clone(), self.clock.clone(), self.tasks.clone());
         self.tasks.spawn_graceful("driver", async move {
             let stopped = async move { tasks.stopped().await };
-            swarmlite_control::driver::run(client, clock, stopped).await;
+            reconcile::run(client, clock, DriverSettings::default(), stopped).await;
         });
     }
 
@@ -275,7 +276,7 @@ async fn driver_stops_when_node_is_demoted() {
     cluster.fail_next(&ProposeError::NotManager, 1);
     let client = cluster.client.clone();
     cluster.create("web", 1).await;
-    let end = swarmlite_control::driver::run(client, cluster.clock.clone(), std::future::pending());
+    let end = reconcile::run(client, cluster.clock.clone(), DriverSettings::default(), std::future::pending());
     cluster.tasks.stop();
     cluster.fail_next(&ProposeError::NotManager, 1);
     assert!(timeout(Duration::from_secs(5), end).await.is_ok());
@@ -287,7 +288,12 @@ async fn driver_stops_when_its_term_ends() {
     let cluster = Cluster::start(1).await;
     cluster.tasks.stop();
     for unknown_first in [false, true] {
-        let end = swarmlite_control::driver::run(cluster.client.clone(), cluster.clock.clone(), std::future::pending());
+        let end = reconcile::run(
+            cluster.client.clone(),
+            cluster.clock.clone(),
+            DriverSettings::default(),
+            std::future::pending(),
+        );
         let before = cluster.client.local().index();
         cluster.fail_next(&ProposeError::Deposed { term: 3 }, 1);
         if unknown_first {

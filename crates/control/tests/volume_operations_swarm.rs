@@ -4,6 +4,8 @@
 #![allow(unreachable_pub)]
 
 use async_trait::async_trait;
+use control_drivers::reconcile::{self, DriverSettings};
+use control_drivers::volume_operations::{self, ChannelLease, VolumeExecutor};
 use model::*;
 use seams::{Clock, Rand, Tasks};
 use std::collections::BTreeMap;
@@ -11,7 +13,8 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use store::{LocalStore, Snapshot, StoreClient, Transaction};
-use swarmlite_control::volume_operations::{ChannelLease, OperationError, Started, VolumeExecutor, driver};
+use swarmlite_control::InjectedBugs;
+use swarmlite_control::volume_operations::{OperationError, Started};
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -116,9 +119,10 @@ impl Swarm {
         self.leader.stop();
         self.leader = self.tasks.child();
         let (store, hosts) = (self.store.clone(), self.hosts.clone());
-        let forever = std::future::pending::<()>;
-        self.leader.spawn("control", swarmlite_control::driver::run(store.clone(), hosts.clone(), forever()));
-        self.leader.spawn("volumes", driver::run(store, hosts.clone(), hosts.clone(), hosts, forever()));
+        let loops = reconcile::run(store.clone(), hosts.clone(), DriverSettings::default(), std::future::pending());
+        self.leader.spawn("control", loops);
+        let operations = volume_operations::run(store, hosts.clone(), hosts.clone(), hosts, InjectedBugs::default());
+        self.leader.spawn("volumes", operations);
     }
 
     pub fn snapshot(&self) -> Snapshot {

@@ -5,7 +5,7 @@ use ca::WebCertificate;
 use ring::digest;
 use serde_json::Value;
 
-pub use control::certificates::IMPORTED;
+pub use control::certificate_use::IMPORTED;
 
 /// The maximum length of the host name within a secret's name. It keeps the whole name within the 64-character limit.
 const HOST_CHARS_MAX: usize = 38;

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod alerts;
+pub mod certificate_health;
 pub mod doctor;
 pub mod dry_run;
 pub mod why;

@@ -9,7 +9,7 @@ use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
 use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
-use control::volume_operations::{self, VolumeExecutor};
+use control_drivers::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
 use model::{ManagerStatus, NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
@@ -47,6 +47,8 @@ pub(crate) struct LeaderParts {
     pub(crate) control: DedicatedRuntime,
     /// The measured load of the swarm.
     pub(crate) load: control::load::SharedLoad,
+    /// Wakes the autoscaler.
+    pub(crate) wakes: watch::Sender<()>,
     /// Performs the I/O of volume operations.
     pub(crate) volumes: Arc<dyn VolumeExecutor>,
     /// Injected bugs, for the simulation only.
@@ -80,7 +82,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
         tokio::time::sleep(STEP_RETRY_DELAY).await;
     }
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));
-    let settings = control::driver::DriverSettings { bugs: leader.injected_bug, ..Default::default() };
+    let settings = control_drivers::reconcile::DriverSettings { bugs: leader.injected_bug, ..Default::default() };
     let context = task_runner::LeaderContext {
         load: leader.load.clone(),
         store: &*store,
@@ -88,19 +90,20 @@ async fn lead(leader: &LeaderParts, term: u64) {
         gossip: leader.gossip.clone(),
         managers: &|| managers(&leader.raft.view(), leader.raft.config().unreachable_after),
     };
-    let loops = control::driver::run_with(store.clone(), leader.env.clock.clone(), settings, std::future::pending());
+    let loops =
+        control_drivers::reconcile::run(store.clone(), leader.env.clock.clone(), settings, std::future::pending());
     let (clock, rand) = (leader.env.clock.clone(), leader.env.rand.clone());
     let (executor, bugs) = (leader.volumes.clone(), leader.injected_bug);
-    let operations =
-        volume_operations::driver::run_with(store.clone(), clock, rand, executor, bugs, std::future::pending());
+    let operations = volume_operations::run(store.clone(), clock, rand, executor, bugs);
     tokio::join!(
         leader.control.run(loops),
         leader.control.run(operations),
         leader.control.run(send_alerts(store.clone(), leader.raft.clone(), leader.load.clone(), leader.env.clone())),
-        leader.control.run(control::autoscale::driver::run(
+        leader.control.run(control_drivers::autoscale::run(
             store.clone(),
             leader.env.clock.clone(),
             leader.load.clone(),
+            leader.wakes.subscribe(),
             bugs
         )),
         leader.reports.lead(store.clone(), leader.suspects.clone(), leader.unresponsive.clone()),

@@ -70,6 +70,8 @@ pub(crate) struct Manager {
     pub(crate) backups: BackupSource,
     pub(crate) images: Arc<Repository>,
     pub(crate) load: SharedLoad,
+    /// Wakes the autoscaler when a node reports that an HTTP request is waiting for a task.
+    pub(crate) wakes: watch::Sender<()>,
     pub(crate) env: Env,
     /// The number of leader elections that this manager has observed.
     pub(crate) elections: Arc<AtomicU64>,
@@ -228,6 +230,7 @@ impl Manager {
             backups,
             images,
             load: SharedLoad::default(),
+            wakes: watch::Sender::default(),
             elections,
             env: parts.env.clone(),
             signers: CertificateSigner::new(parts.env.clone(), parts.identity.clone()),
@@ -235,6 +238,7 @@ impl Manager {
         });
         let usage = UsageParts {
             load: manager.load.clone(),
+            wakes: manager.wakes.clone(),
             store: manager.client.clone(),
             clock: manager.env.clock.clone(),
             views: manager.views.clone(),
@@ -276,6 +280,7 @@ impl Manager {
             gossip: parts.gossip_metadata,
             control: parts.threads.control,
             load: manager.load.clone(),
+            wakes: manager.wakes.clone(),
             volumes,
             injected_bug: parts.control_bug,
         };

@@ -29,7 +29,7 @@ async fn every_manager_receives_usage_and_only_the_traffic_of_route_nodes() {
     };
     for manager in &hosts[..2] {
         let (shared, snapshot) = (manager.node().load().unwrap(), state(manager).await);
-        let wakes = shared.wakes();
+        let wakes = manager.node().watch_wakes().unwrap();
         until("samples of all tasks, and a waiting request", async || {
             report_waiting(2, 100);
             report_waiting(1, 1);

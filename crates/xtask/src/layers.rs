@@ -15,6 +15,7 @@ const LAYERS: &[&str] = &[
     "control",
     "diagnostics",
     "invariants",
+    "control-drivers",
     "ca",
     "rpc",
     "identity",

@@ -272,9 +272,9 @@ impl ManagerProcess {
         world.observe_leader_start(term, self.store.snapshot().index());
         let store = Arc::new(SimLeaderStore::new(self.client.clone(), term));
         let bugs = world.bug.map(|bug| bug.switches().control).unwrap_or_default();
-        let settings = control::driver::DriverSettings { sleep: |pause| Box::pin(sleep(pause)), bugs };
+        let settings = control_drivers::reconcile::DriverSettings { sleep: |pause| Box::pin(sleep(pause)), bugs };
         tokio::join!(
-            control::driver::run_with(store.clone(), self.clock.clone(), settings, std::future::pending()),
+            control_drivers::reconcile::run(store.clone(), self.clock.clone(), settings, std::future::pending()),
             self.detect_failures(world, store.clone()),
         );
     }

@@ -89,7 +89,7 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     if block.managers == 2 {
         block.warnings.push(TWO_MANAGERS_WARNING.into());
     }
-    block.warnings.extend(control::certificate_health::warnings(&snapshot, api.now()));
+    block.warnings.extend(diagnostics::certificate_health::warnings(&snapshot, api.now()));
     block.warnings.extend(control::volumes::swarm_warnings(&snapshot));
     block.warnings.extend(state_backup_warning(&snapshot, api.now()));
     (block.state_bytes, block.state_bytes_max) = (snapshot.bytes(), STATE_BYTES_MAX);

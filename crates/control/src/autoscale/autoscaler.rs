@@ -103,7 +103,8 @@ fn scale(service: &Service, to: u64, reason: String, busy_slots: BTreeMap<u64, u
 // === impl Autoscaler ===
 
 impl Autoscaler {
-    pub(super) fn with_bugs(bugs: InjectedBugs) -> Autoscaler {
+    /// Creates an autoscaler with the deliberate bugs that the simulation enables.
+    pub fn with_bugs(bugs: InjectedBugs) -> Autoscaler {
         Autoscaler { bugs, ..Autoscaler::default() }
     }
 

@@ -9,7 +9,6 @@
 
 mod activity;
 mod autoscaler;
-pub mod driver;
 mod recommendation;
 mod saturation;
 

@@ -49,7 +49,7 @@ pub fn credentials(snapshot: &Snapshot) -> Result<Credentials, String> {
 }
 
 /// Identifies the present content of the backup secret. Returns `None` if there is no such secret.
-pub(crate) fn secret_version(snapshot: &Snapshot) -> Option<model::PayloadId> {
+pub fn secret_version(snapshot: &Snapshot) -> Option<model::PayloadId> {
     let Object::Secret(secret) = snapshot.named(Kind::Secret, &SwarmBackup::of(snapshot)?.secret)? else { return None };
     Some(snapshot.dependency(&DependencyId::Secret(secret.id.clone()))?.payload_id())
 }

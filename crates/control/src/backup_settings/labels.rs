@@ -245,8 +245,11 @@ impl SwarmBackup {
         SwarmBackup::read(snapshot).ok().flatten()
     }
 
-    /// Returns the settings for an operation, which fails with the error if they are invalid.
-    pub(crate) fn read(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, String> {
+    /// Returns the settings for an operation.
+    ///
+    /// # Errors
+    /// Fails if they are invalid.
+    pub fn read(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, String> {
         snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))
     }
 

@@ -8,12 +8,11 @@ pub(crate) mod env_file;
 mod labels;
 mod location;
 
-pub use credentials::{Credentials, credentials};
+pub use credentials::{Credentials, credentials, secret_version};
 pub use labels::{
     BackupSchedule, COMMAND_LABEL, DEFAULT_RETENTION, KEEP_LABEL, METHOD_LABEL, REPOSITORY_LABEL,
     RESTORE_AFTER_DEFAULT, RESTORE_AFTER_LABEL, SCHEDULE_LABEL, SECRET_LABEL, SERVICE_LABELS, STATE_KEEP_LABEL,
     STATE_SCHEDULE_LABEL, SWARM_LABELS, ServiceBackup, SwarmBackup, TIMEZONE_LABEL,
 };
 
-pub(crate) use credentials::secret_version;
 pub(crate) use labels::{REPOSITORY_REMEDY, parse_duration};

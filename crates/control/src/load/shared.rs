@@ -3,13 +3,11 @@
 
 use super::Load;
 use std::sync::{Arc, PoisonError, RwLock};
-use tokio::sync::watch;
 
 /// A shared [`Load`]. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct SharedLoad {
     load: Arc<RwLock<Load>>,
-    wakes: watch::Sender<()>,
 }
 
 // === impl SharedLoad ===
@@ -29,16 +27,5 @@ impl SharedLoad {
     /// Changes the load.
     pub fn update<T>(&self, update: impl FnOnce(&mut Load) -> T) -> T {
         update(&mut self.load.write().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Notifies the subscribers of [`SharedLoad::wakes`].
-    pub fn wake(&self) {
-        self.wakes.send_replace(());
-    }
-
-    /// Returns a receiver that wakes the autoscaler. It is notified whenever a node reports that an HTTP request is
-    /// waiting for a task to serve it.
-    pub fn wakes(&self) -> watch::Receiver<()> {
-        self.wakes.subscribe()
     }
 }

@@ -2,11 +2,15 @@
 //! secret, so it looks unused, but removing it would break HTTPS for the certificate's hosts. This module does no I/O.
 
 use crate::http_routes::routing;
-use model::{Dependency, DependencyId, Service, Timestamp};
+use model::{Dependency, DependencyId, DependencySpec, Service, Timestamp};
 use routes::Host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Kind, Snapshot};
+
+/// The value of the label [`DependencySpec::CERTIFICATE`] for a certificate that another ACME client obtained. The swarm
+/// renews it with whichever ACME server is configured.
+pub const IMPORTED: &str = "acme-import";
 
 /// The parts of a certificate that decide which hosts it serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +74,12 @@ impl<'a> HttpsHosts<'a> {
             })
         })
     }
+}
+
+/// Returns the ACME directory URL or [`IMPORTED`] from the label [`DependencySpec::CERTIFICATE`], or `None` for a
+/// certificate that a user supplied.
+pub fn ordered_from(spec: &DependencySpec) -> Option<&String> {
+    spec.labels.get(DependencySpec::CERTIFICATE).filter(|value| value.starts_with("https://") || *value == IMPORTED)
 }
 
 /// Checks that every routed host keeps a certificate when `old` is removed or replaced by `new`. On success, returns

@@ -1,9 +1,6 @@
-//! The TLS certificates of routes, including when to order or renew them and which routes depend on them.
+//! The ACME settings and the TLS certificates of routes, as far as changes to secrets and services depend on them.
 
 pub mod acme_credentials;
 pub mod acme_settings;
-pub mod certificate_health;
 pub mod certificate_use;
-pub mod certificates;
-pub mod renewal;
-pub(crate) mod wildcard;
+pub mod wildcard;

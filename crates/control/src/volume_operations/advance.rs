@@ -61,7 +61,7 @@ const CANCEL_HINT: &str = "; `swarmlite volume cancel` stops the attempts and le
                            volumes are restored";
 
 /// The next thing to do for an operation.
-pub(super) enum Step {
+pub enum Step {
     /// Commit this transaction.
     Commit(Transaction),
     /// Wait until the state changes, or at most until this time.
@@ -74,23 +74,23 @@ pub(super) enum Step {
 
 /// The result of the requests of one phase.
 #[derive(Debug, Clone, Default)]
-pub(super) struct PhaseResult {
+pub struct PhaseResult {
     /// The new value of [`VolumeOperation::volumes`].
-    pub(super) volumes: BTreeMap<VolumeName, OperationVolume>,
+    pub volumes: BTreeMap<VolumeName, OperationVolume>,
     /// The volumes whose staged data has been activated on the target.
-    pub(super) activated: BTreeSet<VolumeName>,
+    pub activated: BTreeSet<VolumeName>,
     /// The volumes whose staging volume remains on the target.
-    pub(super) replaced: BTreeSet<VolumeName>,
+    pub replaced: BTreeSet<VolumeName>,
     /// The location of the repository that received a backup.
-    pub(super) repository: String,
+    pub repository: String,
     /// The backup of the swarm's state.
-    pub(super) state_backup: Option<BackupInfo>,
+    pub state_backup: Option<BackupInfo>,
     /// The version of the backup secret that a backup used.
-    pub(super) secret: Option<model::PayloadId>,
+    pub secret: Option<model::PayloadId>,
     /// The number of the repository's damage after which the cleanup has verified the backup.
-    pub(super) verified_after: Option<u64>,
+    pub verified_after: Option<u64>,
     /// The reason why the cleanup has kept old backups.
-    pub(super) warning: Option<String>,
+    pub warning: Option<String>,
 }
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
@@ -131,7 +131,7 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
 }
 
 /// Decides what an unfinished operation does next.
-pub(super) fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> Step {
+pub fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> Step {
     if operation.awaits_tasks() {
         return match arrival::judge(snapshot, operation, now) {
             Arrival::Confirmed => Step::Commit(arrival::confirm(operation, now)),
@@ -261,7 +261,7 @@ pub(super) fn is_on_lost_node(snapshot: &Snapshot, task: &Task) -> bool {
 
 /// Records the result of the current phase, whose requests ended at `ended_at`. Returns `None` while the next phase has
 /// to wait for a job.
-pub(super) fn complete(
+pub fn complete(
     snapshot: &Snapshot,
     before: &VolumeOperation,
     result: &PhaseResult,
@@ -432,12 +432,7 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
 }
 
 /// Records a failed attempt at the current phase. Ends the operation if another attempt would not help.
-pub(super) fn fail(
-    snapshot: &Snapshot,
-    operation: &VolumeOperation,
-    failure: &VolumeFailure,
-    now: Timestamp,
-) -> Transaction {
+pub fn fail(snapshot: &Snapshot, operation: &VolumeOperation, failure: &VolumeFailure, now: Timestamp) -> Transaction {
     let mut message: String = failure.message.chars().take(ERROR_CHARS_MAX).collect();
     let failures = operation.failures.saturating_add(1);
     if failure.retryable && is_replacing_in_place(operation) && failures >= ATTEMPTS_MAX {
@@ -571,7 +566,7 @@ fn enter(mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) 
 /// Returns the name of the operation's staging volume for a volume: `NAME.SUFFIX`, where the suffix contains the start
 /// of the operation's ID. A name that is too long is shortened, and the volume's position in the operation is added to
 /// keep the name unique. A restore from a stale copy uses that copy instead.
-pub(super) fn staging_name(operation: &VolumeOperation, volume: &VolumeName) -> VolumeName {
+pub fn staging_name(operation: &VolumeOperation, volume: &VolumeName) -> VolumeName {
     if let RestoreFrom::StaleCopies(copies) = &operation.details.restore_from
         && let Some(copy) = copies.get(volume)
     {

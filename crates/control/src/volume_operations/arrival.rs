@@ -145,7 +145,7 @@ pub(super) fn confirm(operation: &VolumeOperation, now: Timestamp) -> Transactio
 }
 
 /// Records why the tasks do not run on the target, and starts the return with the ID `id` if one is possible.
-pub(super) fn give_up(
+pub fn give_up(
     snapshot: &Snapshot,
     operation: &VolumeOperation,
     reason: &str,

@@ -37,7 +37,7 @@ const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: 
 /// for restic (the backup tool) to discard a repository lock that a crashed node left behind.
 const BACKUP_ATTEMPTS_MAX: usize = 5;
 /// The smallest change of the clock that counts as a jump.
-pub(super) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(30);
+pub const CLOCK_JUMP_MIN: Duration = Duration::from_secs(30);
 
 /// The move that a drain would start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,17 +49,19 @@ pub struct MovePlan {
 }
 
 /// One pass over the volumes and the swarm's own backup schedule.
-pub(super) struct Scan<'a> {
-    pub(super) now: Timestamp,
+pub struct Scan<'a> {
+    /// The current time.
+    pub now: Timestamp,
     /// The earliest time at which an operation becomes due. Another scan is needed then, even if the state has not
     /// changed.
-    pub(super) wake_at: Option<Timestamp>,
+    pub wake_at: Option<Timestamp>,
     /// For each removed node with a current copy, the time at which this leader noticed the removal. The store does not
     /// keep the time of a removal.
-    pub(super) removed_since: &'a mut BTreeMap<NodeId, Timestamp>,
+    pub removed_since: &'a mut BTreeMap<NodeId, Timestamp>,
     /// The time to which this leader last saw its clock jump.
-    pub(super) clock_set_at: Option<Timestamp>,
-    pub(super) new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
+    pub clock_set_at: Option<Timestamp>,
+    /// Returns the ID of a new operation.
+    pub new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
 }
 
 /// The action that a backup schedule requires now.
@@ -178,7 +180,7 @@ fn has_relocation(snapshot: &Snapshot, since: Timestamp, now: Timestamp) -> bool
 
 impl Scan<'_> {
     /// Returns the next transaction that the volume needs, if any.
-    pub(super) fn volume(&mut self, snapshot: &Snapshot, name: &VolumeName) -> Option<Transaction> {
+    pub fn volume(&mut self, snapshot: &Snapshot, name: &VolumeName) -> Option<Transaction> {
         let stored = snapshot.volume(name)?;
         let is_idle = snapshot.operations_of(name).all(|operation| !operation.is_in_progress());
         let is_usable = |id: &NodeId| {
@@ -318,7 +320,7 @@ impl Scan<'_> {
     }
 
     /// Returns the next transaction for the scheduled backups of the swarm's state, if one is due.
-    pub(super) fn state(&mut self, snapshot: &Snapshot) -> Option<Transaction> {
+    pub fn state(&mut self, snapshot: &Snapshot) -> Option<Transaction> {
         let cluster = snapshot.cluster()?;
         let schedule = SwarmBackup::read(snapshot).ok()?.and_then(|settings| settings.schedule);
         let history = || snapshot.volume_operations().filter(|operation| operation.kind == OperationKind::StateBackup);

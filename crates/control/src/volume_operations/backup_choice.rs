@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The properties of a restore that determine its backups.
-pub(super) struct Criteria<'a> {
+pub struct Criteria<'a> {
     /// The latest acceptable time.
-    pub(super) at: Option<Timestamp>,
+    pub at: Option<Timestamp>,
     /// This swarm's ID.
-    pub(super) swarm: &'a str,
+    pub swarm: &'a str,
     /// Whether the backups of other swarms are acceptable.
-    pub(super) allows_other_swarms: bool,
+    pub allows_other_swarms: bool,
 }
 
 /// Sorts a volume's backups, oldest first, and adds nanoseconds to equal times. A time then identifies one backup.
@@ -30,7 +30,10 @@ impl Criteria<'_> {
     ///
     /// A time that names a backup selects that backup, whichever swarm took it. Any other time selects the newest time
     /// at which all volumes have a backup. If there is none, each volume gets its own newest backup.
-    pub(super) fn choose(&self, mut volumes: Vec<(&VolumeName, Vec<BackupInfo>)>) -> Result<Vec<BackupInfo>, String> {
+    ///
+    /// # Errors
+    /// Fails with a message for the user if a volume has no suitable backup.
+    pub fn choose(&self, mut volumes: Vec<(&VolumeName, Vec<BackupInfo>)>) -> Result<Vec<BackupInfo>, String> {
         let (mut chosen, mut is_named, mut candidates) = (Vec::new(), false, Vec::new());
         for (name, backups) in &mut volumes {
             make_times_distinct(backups);

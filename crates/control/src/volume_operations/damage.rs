@@ -15,7 +15,7 @@ const ERROR_CHARS_MAX: usize = 1000;
 
 /// Returns the transaction that records the damage that `failure` reports, or `None` if there is nothing new to record.
 /// It must commit before the failure does, so that no finished operation is seen together with healthy backups.
-pub(super) fn record(
+pub fn record(
     snapshot: &Snapshot,
     operation: &VolumeOperation,
     failure: &VolumeFailure,
@@ -53,7 +53,7 @@ pub(super) fn record(
 }
 
 /// Returns the number of the damage after which the cleanup of this backup has to verify it, if any.
-pub(super) fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Option<u64> {
+pub fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Option<u64> {
     let cluster = snapshot.cluster()?;
     let damage = cluster.backup_damage_in(&SwarmBackup::of(snapshot)?.location)?;
     let is_needed = if operation.kind == OperationKind::StateBackup {
@@ -66,7 +66,7 @@ pub(super) fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Opt
 }
 
 /// Returns true if no backup of one of the operation's volumes has been read back since the repository was damaged.
-pub(super) fn is_unverified(snapshot: &Snapshot, operation: &VolumeOperation) -> bool {
+pub fn is_unverified(snapshot: &Snapshot, operation: &VolumeOperation) -> bool {
     let damage = || snapshot.cluster()?.backup_damage_in(&SwarmBackup::of(snapshot)?.location);
     let mut volumes = operation.volumes.keys().filter_map(|name| snapshot.volume(name));
     damage().is_some_and(|damage| volumes.any(|volume| volume.backup.verified_after != damage.number))

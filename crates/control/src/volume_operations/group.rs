@@ -18,10 +18,10 @@ const VOLUMES_MAX: usize = 32;
 
 /// The volumes on one node that are linked through the services that mount them.
 #[derive(Default)]
-pub(super) struct Group<'a> {
+pub struct Group<'a> {
     pub(super) volumes: BTreeSet<VolumeName>,
     /// The existing services that use these volumes on that node, ordered by name.
-    pub(super) services: Vec<&'a Arc<Service>>,
+    pub services: Vec<&'a Arc<Service>>,
     /// Set if a service mounts one of the volumes but its tasks are not pinned to that volume's node. Holds the service
     /// and the volume's name.
     unpinned: Option<(&'a Arc<Service>, VolumeName)>,
@@ -73,10 +73,10 @@ impl<'a> Group<'a> {
     }
 
     /// Recomputes the group of an operation. The result reflects changes to services since the operation started.
-    pub(super) fn of_operation(
-        snapshot: &'a Snapshot,
-        operation: &VolumeOperation,
-    ) -> Result<Group<'a>, OperationError> {
+    ///
+    /// # Errors
+    /// Fails if too many volumes are linked.
+    pub fn of_operation(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Group<'a>, OperationError> {
         let mut all = Group::default();
         for name in operation.volumes.keys() {
             if !all.volumes.contains(name) {
@@ -107,12 +107,12 @@ impl<'a> Group<'a> {
 
 /// Returns the volume's record as the scheduler sees it. Once a task that mounts the volume is assigned to a node, that
 /// node counts as having a copy, even if the task has not started.
-pub(super) fn locate(snapshot: &Snapshot, name: &VolumeName) -> Volume {
+pub fn locate(snapshot: &Snapshot, name: &VolumeName) -> Volume {
     observe(snapshot, name, Evidence::Assigned)
 }
 
 /// Returns the copies that are not stale.
-pub(super) fn current_copies(volume: &Volume) -> impl Iterator<Item = &VolumeCopy> {
+pub fn current_copies(volume: &Volume) -> impl Iterator<Item = &VolumeCopy> {
     volume.copies.iter().filter(|copy| !copy.services.is_empty())
 }
 
@@ -150,7 +150,7 @@ fn slot_of(snapshot: &Snapshot, service: &Service, name: &VolumeName) -> Option<
 }
 
 /// Returns the unfinished tasks that mount the operation's volumes on its source or target node.
-pub(super) fn unfinished_tasks<'a>(
+pub fn unfinished_tasks<'a>(
     snapshot: &'a Snapshot,
     operation: &'a VolumeOperation,
 ) -> impl Iterator<Item = &'a Arc<Task>> {

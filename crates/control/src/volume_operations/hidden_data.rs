@@ -12,13 +12,13 @@ use std::path::Path;
 use store::Snapshot;
 
 /// An anonymous volume that the image of a task declares.
-pub(super) struct DeclaredVolume<'a> {
+pub struct DeclaredVolume<'a> {
     task: &'a Task,
     path: &'a str,
 }
 
 /// Returns the anonymous volumes that the operation has to consider.
-pub(super) fn declared<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Vec<DeclaredVolume<'a>> {
+pub fn declared<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Vec<DeclaredVolume<'a>> {
     // A task on a lost node must not block a restore, because the user cannot copy its files out.
     let tasks = tasks_with_data(snapshot, operation).into_iter().filter(|task| !is_on_lost_node(snapshot, task));
     let of_task = |task: &'a Task| {
@@ -30,12 +30,15 @@ pub(super) fn declared<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperatio
 
 impl DeclaredVolume<'_> {
     /// Returns the volume's name, unless a node or manager of an earlier release has omitted it.
-    pub(super) fn name(&self) -> Option<&VolumeName> {
+    pub fn name(&self) -> Option<&VolumeName> {
         self.task.anonymous_volumes().get(self.path)
     }
 
-    /// Fails if the operation must not proceed. `usage` has the sizes of this volume and of the operation's volumes.
-    pub(super) fn check(
+    /// Checks the operation. `usage` has the sizes of this volume and of the operation's volumes.
+    ///
+    /// # Errors
+    /// Fails if the operation must not proceed.
+    pub fn check(
         &self,
         snapshot: &Snapshot,
         operation: &VolumeOperation,

@@ -21,7 +21,7 @@ const PRUNED_AT_ONCE: usize = 100;
 /// Starts the next queued operation that the limits allow. Scheduled backups have the lowest priority.
 ///
 /// Wait for the outcome of the returned transaction before calling this function again.
-pub(super) fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
+pub fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let mut backup_runs = false;
     let mut transfers: BTreeMap<&NodeId, usize> = BTreeMap::new();
     for operation in snapshot.volume_operations().filter(|o| o.phase != OperationPhase::Queued) {
@@ -68,7 +68,7 @@ fn transfer_nodes<'a>(
 }
 
 /// Deletes finished operations beyond the history limits.
-pub(super) fn prune(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
+pub fn prune(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let mut finished: Vec<_> = snapshot.volume_operations().filter(|o| o.phase == OperationPhase::Finished).collect();
     finished.sort_by_key(|operation| Reverse(operation.meta.version));
     let mut transaction = Transaction::new(now);

@@ -23,7 +23,10 @@ pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
 
 /// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has
 /// backup labels, the services without them are ignored. If the group has no services, every backup is kept.
-pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
+///
+/// # Errors
+/// Fails if a service's backup labels are invalid.
+pub fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
     let has_labels = |service: &Service| ServiceBackup::is_requested(&service.spec);
     let any_has_labels = group.services.iter().any(|service| has_labels(service));
     let keep_all = BackupRetention::default();
@@ -48,7 +51,7 @@ pub(super) fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
 /// Returns whether a backup may create the repository at `location`. It may only if no successful backup to that
 /// location is recorded. After the first successful backup, a missing repository is an error: either the repository was
 /// lost, or it is a local directory that the nodes do not share.
-pub(super) fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
+pub fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
     let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
     !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))
 }

@@ -177,8 +177,11 @@ pub(super) fn plan_state_backup(
     Ok(new_operation(id, OperationKind::StateBackup, &BTreeSet::new(), now))
 }
 
-/// Returns the key that encrypts the swarm's state, or an error if the backup secret contains no such key.
-pub(super) fn state_key(key: Option<String>) -> Result<String, String> {
+/// Returns the key that encrypts the swarm's state.
+///
+/// # Errors
+/// Fails if the backup secret contains no such key.
+pub fn state_key(key: Option<String>) -> Result<String, String> {
     key.ok_or_else(|| {
         "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; create a key with \
          `swarmlite backup generate-key` and add it with `swarmlite secret update`"

@@ -121,8 +121,11 @@ fn place(view: &mut ClusterView, service: &Service, node: &NodeId) -> bool {
     !view.place_on(node, &request, &mut TaskDistribution::default(), &[]).assignments.is_empty()
 }
 
-/// Fails unless the node can answer requests about its volumes.
-pub(super) fn require_reachable(snapshot: &Snapshot, id: &NodeId, hostname: &str) -> Result<(), String> {
+/// Checks that the node can answer requests about its volumes.
+///
+/// # Errors
+/// Fails with the reason why it cannot.
+pub fn require_reachable(snapshot: &Snapshot, id: &NodeId, hostname: &str) -> Result<(), String> {
     match snapshot.node(id) {
         None => Err(format!("node {hostname} was removed from the swarm; join that host again")),
         Some(node) if node.status.state != NodeState::Ready => {

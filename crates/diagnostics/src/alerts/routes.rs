@@ -3,8 +3,7 @@
 use super::condition::{AlertKind, Condition};
 use crate::why::RouteHealth;
 use control::autoscale::can_sleep;
-use control::certificate_use::{CertificateScope, HttpsHosts, ParseCertificate};
-use control::certificates::ordered_from;
+use control::certificate_use::{CertificateScope, HttpsHosts, ParseCertificate, ordered_from};
 use control::load::{Load, SharedLoad};
 use control::plural::pluralize;
 use control::routing;

@@ -3,9 +3,9 @@
 use super::capacity::missing_capacity;
 use super::condition::{AlertKind, Condition};
 use super::{cluster, jobs, services, updates, volumes};
+use crate::certificate_health;
 use control::RaftGroup;
 use control::backup_health::{self, BackupHealth};
-use control::certificate_health;
 use control::node_fault::has_lost_engine;
 use control::orchestrator::eligibility::down_since;
 use control::plural::pluralize;

@@ -1,10 +1,10 @@
 //! `route ls`: every route with its backends, certificates and problems.
 
 use super::route_health::{RouteHealth, default_port, forwards, runs_traefik};
-use control::certificate_health;
+use crate::certificate_health;
 use control::certificate_use::{CertificateScope, ParseCertificate};
-use control::certificates::order_for;
 use control::routing;
+use control::wildcard::order_for;
 use model::{Cluster, Service, Task, TaskState, Timestamp};
 use routes::{
     EntryPoints, LabelError, ParsedLabels, Resolution, Route, RouteSettings, RouteTable, ServiceInput, TcpRoute,

@@ -1,6 +1,6 @@
 //! Explains why requests do not reach a service that has routes.
 
-use control::certificates::describe_order;
+use crate::certificate_health::describe_order;
 use control::forward_auth::AuthenticatorResolver;
 use control::routing;
 use model::{Service, ServiceSpec, Timestamp};

@@ -136,7 +136,7 @@ fn manager_metrics(manager: &Manager) -> ManagerMetrics {
     for task in state.tasks() {
         tasks.iter_mut().filter(|(of, _)| *of == task.status.state).for_each(|(_, count)| *count += 1);
     }
-    let failing = control::certificate_health::failing(&state);
+    let failing = diagnostics::certificate_health::failing(&state);
     let first_expiry = failing.first().and_then(|(_, order)| order.expires_at);
     let missing = diagnostics::alerts::missing_capacity(&state);
     ManagerMetrics {

@@ -4,7 +4,7 @@
 use crate::recovery::backup_source::BackupSource;
 use async_trait::async_trait;
 use backup_file::BackupKey;
-use control::volume_operations::{ChannelLease, VolumeExecutor};
+use control_drivers::volume_operations::{ChannelLease, VolumeExecutor};
 use dispatcher::{ExecCalls, Relay};
 use model::{
     BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, DataChannel, NodeId, Timestamp, VolumeCall,

@@ -46,6 +46,7 @@ const HISTORY_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The components of the usage service.
 pub(crate) struct UsageParts {
     pub(crate) load: SharedLoad,
+    pub(crate) wakes: watch::Sender<()>,
     pub(crate) store: Arc<dyn StoreClient>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) views: watch::Receiver<RaftView>,
@@ -72,6 +73,7 @@ struct Received {
 /// Records reports and store changes in the [`SharedLoad`]. No other task writes to it.
 struct Recorder {
     load: SharedLoad,
+    wakes: watch::Sender<()>,
     store: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
     peers: Peers,
@@ -98,11 +100,11 @@ struct Batch {
 impl UsageService {
     /// Starts recording and forwarding in `tasks`.
     pub(crate) fn start(parts: UsageParts, tasks: &Tasks) -> UsageService {
-        let UsageParts { load, store, clock, views, channels, runtime } = parts;
+        let UsageParts { load, wakes, store, clock, views, channels, runtime } = parts;
         let (queue, received) = mpsc::channel(QUEUE_CAPACITY);
         let service = UsageService { store: store.clone(), queue, load: load.clone(), runtime: runtime.clone() };
         let peers = Peers { views, channels };
-        let recorder = Recorder { load, store: store.clone(), clock, peers, batch: watch::Sender::default() };
+        let recorder = Recorder { load, wakes, store: store.clone(), clock, peers, batch: watch::Sender::default() };
         tasks.spawn("usage forwarding", forward(recorder.batch.clone(), recorder.peers.clone(), tasks.clone()));
         let recording = recorder.run(received, store.changes());
         tasks.spawn("usage", async move { runtime.run(recording).await });
@@ -257,7 +259,7 @@ impl Recorder {
         self.load.update(|load| load.record(&snapshot, &node.id, &report, self.now()));
         let is_waiting = report.traffic.services.values().any(|service| service.waiting > 0);
         if is_waiting {
-            self.load.wake();
+            self.wakes.send_replace(());
         }
         if received.is_from_agent && self.batch.borrow().bytes < FULL_BATCH_BYTES {
             self.batch.send_modify(|batch| {

@@ -32,6 +32,11 @@ impl Node {
         self.context().networks.traffic.record(sample);
     }
 
+    /// Watches the signal that wakes the autoscaler, if the node is a manager.
+    pub fn watch_wakes(&self) -> Option<watch::Receiver<()>> {
+        Some(self.member()?.manager()?.wakes.subscribe())
+    }
+
     /// Watches the node's session with a manager, if the node is in a swarm.
     pub fn watch_session(&self) -> Option<watch::Receiver<agent::SessionInfo>> {
         Some(self.member()?.session())

@@ -1,5 +1,5 @@
-//! Pure logic for ACME Renewal Information (ARI, RFC 9773), by which a CA suggests when to renew a certificate. The
-//! `acme` crate sends the queries.
+//! Pure logic for ACME Renewal Information (ARI, RFC 9773), by which a CA suggests when to renew a certificate.
+//! `renewal_info` sends the queries.
 
 use model::Timestamp;
 use std::time::Duration;
@@ -15,34 +15,34 @@ const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 /// The renewal information of one certificate. It is not persisted: a new leader queries again, gets the same window
 /// and derives the same renewal time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RenewalInfo {
+pub(crate) struct RenewalInfo {
     /// The certificate's ARI identifier (RFC 9773, section 4.1).
-    pub id: String,
+    pub(crate) id: String,
     /// When to query again.
-    pub next_poll_at: Timestamp,
+    pub(crate) next_poll_at: Timestamp,
     /// The suggested renewal window.
     window: Option<(Timestamp, Timestamp)>,
 }
 
 /// An ACME server's response to a renewal information query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RenewalSuggestion {
+pub(crate) struct RenewalSuggestion {
     /// The start and end of the suggested renewal window.
-    pub window: (Timestamp, Timestamp),
+    pub(crate) window: (Timestamp, Timestamp),
     /// The delay before the next query, from `Retry-After`.
-    pub retry_after: Duration,
+    pub(crate) retry_after: Duration,
 }
 
 // === impl RenewalInfo ===
 
 impl RenewalInfo {
     /// Creates the state of a certificate that has not been queried yet.
-    pub fn new(id: String) -> RenewalInfo {
+    pub(crate) fn new(id: String) -> RenewalInfo {
         RenewalInfo { id, next_poll_at: Timestamp(0), window: None }
     }
 
     /// Applies a response. If it is missing or invalid, the previous window stays in effect.
-    pub fn with_response(self, response: Option<RenewalSuggestion>, now: Timestamp) -> RenewalInfo {
+    pub(crate) fn with_response(self, response: Option<RenewalSuggestion>, now: Timestamp) -> RenewalInfo {
         match response.filter(|response| response.window.0 < response.window.1) {
             Some(RenewalSuggestion { window, retry_after }) => {
                 let [least, most] = POLL_INTERVAL_BOUNDS;

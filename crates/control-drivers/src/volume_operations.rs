@@ -1,17 +1,20 @@
 //! Runs volume operations on the leader. All progress is in the store, so a new leader repeats at most the current
 //! phase of each operation.
 
-use super::advance::{self, Step};
-use super::arrival;
-use super::automatic::{CLOCK_JUMP_MIN, Scan};
-use super::calls::Attempt;
-use super::executor::VolumeExecutor;
-use super::queue;
-use crate::injected_bugs::InjectedBugs;
+mod calls;
+mod executor;
+
+pub use executor::{ChannelLease, VolumeExecutor};
+
+use crate::{BACKOFF, MAX_SLEEP, Stopped};
+use calls::Attempt;
+use control::InjectedBugs;
+use control::volume_operations::advance::{self, Step};
+use control::volume_operations::{CLOCK_JUMP_MIN, Scan, arrival, damage, queue};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use model::{OperationOutcome, OperationPhase, Timestamp, VolumeName, VolumeOperation, VolumeOperationId};
-use seams::{Backoff, Clock, Rand, RandExt};
+use seams::{Clock, Rand, RandExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,41 +23,21 @@ use store::{Changes, Delta, Event, Object, ProposeError, ReadError, Snapshot, St
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// The backoff after a failed proposal or read.
-const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
-/// The longest sleep. Deadlines are then checked again, in case the clock was changed.
-const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// The shortest time between two passes over all volumes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs volume operations until `stop` resolves, or until the node is no longer the leader or a manager. Start it when
-/// the node becomes the leader, with a client that accepts proposals only in that term. It is safe to stop at any point.
+/// Runs volume operations until the node is no longer the leader or a manager. Start it when the node becomes the
+/// leader, with a client that accepts proposals only in that term. It is safe to drop the future at any point.
 pub async fn run(
     client: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
     rand: Arc<dyn Rand>,
     executor: Arc<dyn VolumeExecutor>,
-    stop: impl Future<Output = ()>,
-) {
-    run_with(client, clock, rand, executor, InjectedBugs::default(), stop).await;
-}
-
-/// Like [`run`], but with injected bugs.
-pub async fn run_with(
-    client: Arc<dyn StoreClient>,
-    clock: Arc<dyn Clock>,
-    rand: Arc<dyn Rand>,
-    executor: Arc<dyn VolumeExecutor>,
     bugs: InjectedBugs,
-    stop: impl Future<Output = ()>,
 ) {
     let (objects_changed, progress_possible) = (watch::Sender::new(()), watch::Sender::new(()));
     let driver = Driver { client, clock, rand, executor, bugs, objects_changed, progress_possible };
-    tokio::select! {
-        biased;
-        () = stop => {}
-        _ = driver.run() => {}
-    }
+    let _stopped = driver.run().await;
 }
 
 struct Driver {
@@ -68,9 +51,6 @@ struct Driver {
     /// Signals a change to an operation, a node, or a task with local volumes.
     progress_possible: watch::Sender<()>,
 }
-
-/// Signals that the driver must stop.
-struct Stopped;
 
 /// The latest reading of the clock, for detecting jumps.
 struct ClockReading {
@@ -264,7 +244,7 @@ impl Driver {
         while let Some(snapshot) = self.snapshot_if_running(operation) {
             let transaction = match &result {
                 Ok(result) => advance::complete(&snapshot, operation, result, ended_at, self.now()),
-                Err(failure) => super::damage::record(&snapshot, operation, failure, self.now())
+                Err(failure) => damage::record(&snapshot, operation, failure, self.now())
                     .or_else(|| Some(advance::fail(&snapshot, operation, failure, self.now()))),
             };
             match transaction {

@@ -1,10 +1,9 @@
 //! The questions that an operation asks the nodes before it stops a task or deletes data.
 
 use super::{Attempt, Outcome, unexpected_response};
-use crate::volume_location::node_name;
-use crate::volume_operations::arrival::arriving_tasks;
-use crate::volume_operations::group::{current_copies, locate, unfinished_tasks};
-use crate::volume_operations::target::require_reachable;
+use control::volume_location::node_name;
+use control::volume_operations::group::{current_copies, locate, unfinished_tasks};
+use control::volume_operations::{arriving_tasks, require_reachable};
 use model::{
     Feature, NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
     VolumeResponse, VolumeUsage,

@@ -1,11 +1,12 @@
-//! Pure functions that decide which hosts need an ACME certificate, and when. The `acme` crate places the orders.
+//! Pure functions that decide which hosts need an ACME certificate, and when. `order` places the orders.
 
-use crate::change::Rejection;
-use crate::change::secret::{self, SecretUpdate};
-use crate::http_routes::routing;
-use crate::tls::acme_settings::AcmeSettings;
-use crate::tls::renewal::{RenewalInfo, hash};
-pub use crate::tls::wildcard::{order_for, wildcard_of};
+use crate::renewal::{RenewalInfo, hash};
+use control::acme_settings::AcmeSettings;
+use control::certificate_use::{IMPORTED, ordered_from};
+use control::change::Rejection;
+use control::change::secret::{self, SecretUpdate};
+use control::routing;
+use control::wildcard::wildcard_of;
 use model::{
     AcmePolicy, CertificateOrder, ChallengeRecord, Cluster, Data, Dependency, DependencyId, DependencyName,
     DependencySpec, SecretId, Timestamp,
@@ -26,10 +27,7 @@ const RETRY_DELAYS: [Duration; 5] = [
 /// Retries become more frequent as the current certificate nears its expiry, but only down to this delay.
 const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
 /// The longest `Retry-After` that is honored. The rate limits of Let's Encrypt last up to a week.
-pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
-/// The value of the label [`DependencySpec::CERTIFICATE`] for a certificate that another ACME client obtained. The swarm
-/// renews it with whichever ACME server is configured.
-pub const IMPORTED: &str = "acme-import";
+pub(crate) const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
 /// The maximum number of concurrent orders.
 const MAX_CONCURRENT_ORDERS: usize = 8;
 /// Identifies a public CA by its directory URL. Public CAs do not issue certificates for private names (RFC 6761, RFC
@@ -40,17 +38,17 @@ const PRIVATE_SUFFIXES: [&str; 8] =
 
 /// A certificate that is stored in the swarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// The secret that contains it.
-    pub secret: SecretId,
+    pub(crate) secret: SecretId,
     /// The host names that it covers. `*.example.org` matches exactly one additional label.
-    pub names: Vec<String>,
+    pub(crate) names: Vec<String>,
     /// The start and end of its validity period.
-    pub validity: (Timestamp, Timestamp),
+    pub(crate) validity: (Timestamp, Timestamp),
     /// The directory URL of the ACME server that issued it, [`IMPORTED`], or `None` if a user supplied it.
-    pub ordered_from: Option<String>,
+    pub(crate) ordered_from: Option<String>,
     /// The ACME renewal information (ARI), or `None` if the certificate has no ARI identifier.
-    pub renewal: Option<RenewalInfo>,
+    pub(crate) renewal: Option<RenewalInfo>,
 }
 
 // === impl Certificate ===
@@ -64,17 +62,17 @@ impl Certificate {
 
 /// The ACME work that is due.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct DueWork {
+pub(crate) struct DueWork {
     /// A batch of hosts to order certificates for now, those with the fewest failures first.
-    pub hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// A batch of certificates whose renewal information must be fetched now.
-    pub renewal_queries: Vec<RenewalInfo>,
+    pub(crate) renewal_queries: Vec<RenewalInfo>,
     /// When the next work is due.
-    pub next: Option<Timestamp>,
+    pub(crate) next: Option<Timestamp>,
 }
 
 /// Returns the challenge records that no open order needs.
-pub fn unused_records(snapshot: &Snapshot) -> Vec<ChallengeRecord> {
+pub(crate) fn unused_records(snapshot: &Snapshot) -> Vec<ChallengeRecord> {
     let Some(acme) = snapshot.cluster().map(|cluster| &cluster.acme) else { return Vec::new() };
     let used = acme.orders.values().filter_map(|order| order.open.as_ref()?.dns_record.as_ref());
     let used: BTreeSet<_> = used.map(|record| (&record.name, &record.value)).collect();
@@ -82,7 +80,7 @@ pub fn unused_records(snapshot: &Snapshot) -> Vec<ChallengeRecord> {
 }
 
 /// Makes all failed orders due, except those that wait for a rate limit. Returns `None` if there are none.
-pub fn retry_failed(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
+pub(crate) fn retry_failed(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let before = snapshot.cluster()?;
     let mut cluster = Cluster::clone(before);
     for order in cluster.acme.orders.values_mut().filter(|order| !order.is_limited) {
@@ -95,23 +93,8 @@ pub fn retry_failed(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
     })
 }
 
-/// Explains in one sentence why a host's certificate has not been issued or renewed yet.
-pub fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
-    let (host, order) = order_for(cluster, &host.to_string())?;
-    match order.error.as_str() {
-        "" => Some(format!("a certificate for {host} has been ordered")),
-        _ => Some(crate::tls::certificate_health::describe(host, order, now)),
-    }
-}
-
-/// Returns the ACME directory URL or [`IMPORTED`] from the label [`DependencySpec::CERTIFICATE`], or `None` for a
-/// certificate that a user supplied.
-pub fn ordered_from(spec: &DependencySpec) -> Option<&String> {
-    spec.labels.get(DependencySpec::CERTIFICATE).filter(|value| value.starts_with("https://") || *value == IMPORTED)
-}
-
 /// Returns the work that is due now, given the existing certificates.
-pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> DueWork {
+pub(crate) fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> DueWork {
     let Some((cluster, policy)) = acme_policy(snapshot) else { return DueWork::default() };
     let (mut hosts, mut renewal_queries, mut later) = (Vec::new(), Vec::new(), Vec::new());
     let with_route = eligible_hosts(snapshot, policy, existing);
@@ -154,7 +137,7 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
 
 /// Removes the orders for hosts that have no route or already have a certificate. Also removes an expired ACME
 /// certificate once each of its hosts either has a newer certificate or has lost its route.
-pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
+pub(crate) fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
     let cluster = snapshot.cluster()?;
     let policy = acme_policy(snapshot).map(|(_, policy)| policy);
     let hosts = policy.map(|policy| eligible_hosts(snapshot, policy, existing)).unwrap_or_default();
@@ -264,7 +247,7 @@ fn renew_at(host: &str, (from, until): (Timestamp, Timestamp)) -> Timestamp {
 }
 
 /// Returns the cluster with a host's order updated, or removed if `order` is `None`.
-pub fn with_order(cluster: &Cluster, host: &str, order: Option<CertificateOrder>) -> Cluster {
+pub(crate) fn with_order(cluster: &Cluster, host: &str, order: Option<CertificateOrder>) -> Cluster {
     let mut cluster = cluster.clone();
     match order {
         Some(order) => drop(cluster.acme.orders.insert(host.to_owned(), order)),
@@ -274,14 +257,14 @@ pub fn with_order(cluster: &Cluster, host: &str, order: Option<CertificateOrder>
 }
 
 /// Returns the ARI identifier of the certificate that a new order for the host replaces on this ACME server.
-pub fn replaced_id<'a>(host: &str, directory: &str, existing: &'a [Certificate]) -> Option<&'a str> {
+pub(crate) fn replaced_id<'a>(host: &str, directory: &str, existing: &'a [Certificate]) -> Option<&'a str> {
     let is_from_server = |cert: &&Certificate| cert.ordered_from.as_deref() == Some(directory) && cert.covers(host);
     let last = existing.iter().filter(is_from_server).max_by_key(|cert| cert.validity.1)?;
     last.renewal.as_ref().map(|renewal| renewal.id.as_str())
 }
 
 /// Returns the latest expiry time, past or future, among a host's certificates.
-pub fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
+pub(crate) fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
     existing.iter().filter(|cert| cert.covers(host)).map(|cert| cert.validity.1).max()
 }
 
@@ -289,7 +272,7 @@ pub fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
 /// later. The retry delay grows with each failure, up to the last of `RETRY_DELAYS`. The server's `Retry-After` can
 /// lengthen it. The delay is shorter near the expiry of the current certificate, because some certificates are valid
 /// for only a day.
-pub fn record_failure(
+pub(crate) fn record_failure(
     order: &CertificateOrder,
     error: String,
     is_final: bool,
@@ -309,7 +292,7 @@ pub fn record_failure(
 /// Returns the order with a postponement recorded, after the server responded with `Retry-After`. The order stays open
 /// and does not count as failed. The next attempt waits for `retry_after` or for a backoff, whichever is longer. The
 /// backoff starts at one second and doubles with each postponement, up to ten minutes.
-pub fn record_postponement(
+pub(crate) fn record_postponement(
     order: &CertificateOrder,
     error: String,
     retry_after: Duration,
@@ -326,7 +309,7 @@ pub fn record_postponement(
 ///
 /// # Errors
 /// Fails if the secret cannot be written, for example because a size limit is reached.
-pub fn store_certificate(
+pub(crate) fn store_certificate(
     state: &Snapshot,
     host: &str,
     directory: &str,
@@ -364,8 +347,9 @@ pub fn store_certificate(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::service;
-    use crate::tls::renewal::RenewalSuggestion;
+    use crate::renewal::RenewalSuggestion;
+    use control::change::service;
+    use control::wildcard::order_for;
     use model::{AcmeAccount, OpenOrder, Service, testing};
     use store::Store;
 
@@ -551,7 +535,7 @@ mod tests {
     }
 
     fn with_dns(routes: &[&str], orders: &[(&str, CertificateOrder)]) -> Snapshot {
-        use crate::tls::acme_settings::{DNS_SECRET_LABEL, PROVIDER_LABEL};
+        use control::acme_settings::{DNS_SECRET_LABEL, PROVIDER_LABEL};
         let (store, mut tx) = (store(DIRECTORY, routes, orders), Transaction::new(at(0)));
         let mut cluster = Cluster::clone(store.snapshot().cluster().unwrap());
         cluster.spec.labels.insert(PROVIDER_LABEL.into(), "httpreq".into());

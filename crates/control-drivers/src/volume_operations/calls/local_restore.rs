@@ -1,8 +1,8 @@
 //! Prepares the restores that transfer no data: those from stale copies, and those that start with empty volumes.
 
 use super::{Attempt, Outcome};
-use crate::volume_location::node_name;
-use crate::volume_operations::advance::PhaseResult;
+use control::volume_location::node_name;
+use control::volume_operations::advance::PhaseResult;
 use model::{VolumeFailure, VolumeName, VolumeUsage};
 use std::collections::BTreeMap;
 

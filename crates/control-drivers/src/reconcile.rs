@@ -2,9 +2,10 @@
 //! services and proposes the result. Its only state is the work queue, and a new leader starts by reconciling
 //! everything.
 
-use crate::{Batch, Budget, InjectedBugs, ReconcileKey, affected, expand, reconcile_with_bugs};
+use crate::{BACKOFF, MAX_SLEEP, Stopped};
+use control::{Batch, Budget, InjectedBugs, ReconcileKey, affected, expand, reconcile_with_bugs};
 use model::{ServiceId, Timestamp};
-use seams::{Backoff, Clock};
+use seams::Clock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
@@ -14,10 +15,6 @@ use store::{Changes, Delta, Event, ObjectId, ProposeError, ReadError, Snapshot, 
 
 /// The number of services per transaction: enough to save commits, and few enough that a conflict wastes little work.
 const SERVICES_PER_BATCH: usize = 64;
-/// The backoff after a failed proposal or read.
-const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
-/// The longest sleep. Wall-clock deadlines are then checked again, in case the clock was changed.
-const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// After a reconcile pass that changed nothing, a service's timer waits at least this long before it fires. Passes
 /// triggered by state changes are not delayed.
 const MIN_IDLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,12 +47,7 @@ pub struct DriverSettings {
 /// the driver). A later driver then sees all effects of an earlier driver, and no proposal of the earlier driver can be
 /// applied afterward. Conflict detection alone is not enough: two drivers could replace different tasks without a
 /// conflict, and together replace too many.
-pub async fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, stop: impl Future<Output = ()>) {
-    run_with(client, clock, DriverSettings::default(), stop).await;
-}
-
-/// Like [`run`], with custom settings.
-pub async fn run_with(
+pub async fn run(
     client: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
     settings: DriverSettings,
@@ -88,9 +80,6 @@ struct Driver {
     /// The size limit of the next transaction.
     budget: Budget,
 }
-
-/// Signals that the driver must stop.
-struct Stopped;
 
 // === impl DriverSettings ===
 

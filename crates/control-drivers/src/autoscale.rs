@@ -1,14 +1,15 @@
 //! Runs the autoscaler on the leader.
 
-use super::autoscaler::Autoscaler;
-use crate::injected_bugs::InjectedBugs;
-use crate::load::SharedLoad;
+use control::InjectedBugs;
+use control::autoscale::Autoscaler;
+use control::load::SharedLoad;
 use futures::future::join_all;
 use model::Timestamp;
 use seams::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The interval between evaluations. Nodes sample the resource usage of autoscaled services at the same interval.
@@ -18,8 +19,15 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Scales services until the future is dropped. `store` must accept proposals only in the leader's current term.
-pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, load: SharedLoad, bugs: InjectedBugs) {
-    let (mut autoscaler, mut wakes, mut due) = (Autoscaler::with_bugs(bugs), load.wakes(), Instant::now());
+/// `wakes` is notified whenever a node reports that an HTTP request is waiting for a task to serve it.
+pub async fn run(
+    store: Arc<dyn StoreClient>,
+    clock: Arc<dyn Clock>,
+    load: SharedLoad,
+    mut wakes: watch::Receiver<()>,
+    bugs: InjectedBugs,
+) {
+    let (mut autoscaler, mut due) = (Autoscaler::with_bugs(bugs), Instant::now());
     loop {
         let transactions = {
             let (snapshot, now) = (store.local(), Timestamp::from_unix(clock.unix_now()));

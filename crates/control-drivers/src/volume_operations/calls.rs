@@ -7,18 +7,13 @@
 mod checks;
 mod local_restore;
 
-use super::advance::{PhaseResult, staging_name};
-use super::arrival::arriving_tasks;
-use super::backup_choice::Criteria;
-use super::damage;
 use super::executor::VolumeExecutor;
-use super::group::{Group, unfinished_tasks};
-use super::hidden_data;
-use super::settings;
-use super::start::state_key;
-use crate::backup_settings::{SwarmBackup, credentials, secret_version};
-use crate::injected_bugs::InjectedBugs;
-use crate::volume_location::node_name;
+use control::InjectedBugs;
+use control::backup_settings::{SwarmBackup, credentials, secret_version};
+use control::volume_location::node_name;
+use control::volume_operations::advance::{PhaseResult, staging_name};
+use control::volume_operations::group::{Group, unfinished_tasks};
+use control::volume_operations::{Criteria, arriving_tasks, damage, hidden_data, settings, state_key};
 use futures::future::{Either, select};
 use model::{
     BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,

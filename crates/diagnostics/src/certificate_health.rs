@@ -1,7 +1,9 @@
 //! Reports failed ACME certificate orders and renewals in `info`, `service why` and the metrics.
 
-use crate::plural::pluralize;
-use model::{CertificateOrder, Timestamp};
+use control::plural::pluralize;
+use control::wildcard::order_for;
+use model::{CertificateOrder, Cluster, Timestamp};
+use routes::Host;
 use store::Snapshot;
 
 /// The maximum number of hosts that get an individual warning in `info`.
@@ -30,8 +32,17 @@ pub fn warnings(snapshot: &Snapshot, now: Timestamp) -> Vec<String> {
     named.chain(more).collect()
 }
 
+/// Explains in one sentence why a host's certificate has not been issued or renewed yet.
+pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
+    let (host, order) = order_for(cluster, &host.to_string())?;
+    match order.error.as_str() {
+        "" => Some(format!("a certificate for {host} has been ordered")),
+        _ => Some(describe(host, order, now)),
+    }
+}
+
 /// Describes a failed order in one sentence.
-pub fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> String {
+pub(crate) fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> String {
     let subject = match order.expires_at {
         None => format!("no certificate for {host} yet"),
         Some(at) if at <= now => format!("failed to renew the certificate for {host}, which has expired"),
@@ -50,7 +61,6 @@ pub fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::certificates::record_failure;
     use model::testing;
     use std::time::Duration;
     use store::{Store, Transaction};
@@ -59,8 +69,12 @@ mod tests {
     #[test]
     fn warnings_name_the_most_urgent_renewals_first() {
         let day = |n: u64| Timestamp::from_unix(Duration::from_secs(n * 24 * 3600));
-        let order = |expires_at| {
-            record_failure(&CertificateOrder::default(), "refused".into(), true, None, expires_at, day(10))
+        let try_at = day(10).plus(Duration::from_secs(60));
+        let order = |expires_at| CertificateOrder {
+            error: "refused".into(),
+            try_at,
+            expires_at,
+            ..CertificateOrder::default()
         };
         let mut cluster = testing::cluster();
         let orders = [
