@@ -54,9 +54,10 @@ fn usage_of(command: &mut Command, args: &[OsString]) -> String {
     let usage = target.render_usage().to_string();
     let usage = usage.trim().trim_start_matches("Usage:").trim();
     // The usage normally starts with the full command path. If parsing failed before it reached this subcommand, clap
-    // prints only the subcommand's name. Strip either prefix.
+    // prints only the subcommand's name. If the program was renamed, the path starts with its file name.
     let name = target.get_name().to_owned();
-    let rest = usage.strip_prefix(&path).or_else(|| usage.strip_prefix(&name)).unwrap_or(usage);
+    let prefixes = [path.as_str(), name.as_str(), target.get_bin_name().unwrap_or_default()];
+    let rest = prefixes.into_iter().find_map(|prefix| usage.strip_prefix(prefix)).unwrap_or(usage);
     format!("Usage:  {path}{rest}\n\nRun '{path} --help' for more information")
 }
 
@@ -213,6 +214,15 @@ mod tests {
                 .message
                 .starts_with("unknown flag: --nam\nDid you mean: --name")
         );
+    }
+
+    #[test]
+    fn usage_ignores_the_file_name_of_the_program() {
+        let args = ["renamed", "service", "rm", "--unknown"].map(OsString::from);
+        let mut command = crate::app::command();
+        command.try_get_matches_from_mut(args.clone()).unwrap_err();
+        let usage = usage_of(&mut command, &args);
+        assert!(usage.starts_with("Usage:  swarmlite service rm ") && !usage.contains("renamed"), "{usage}");
     }
 
     #[test]
