@@ -32,7 +32,8 @@ fn check_changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
     let id = &before.id;
     let same_identity = before.service_id == after.service_id
         && before.slot_key() == after.slot_key()
-        && before.failures == after.failures
+        // The return of a moved volume resets the backoff of a task that has no node yet.
+        && (before.failures == after.failures || after.node_id.is_none() && after.failures == 0)
         && (before.spec == after.spec || is_updated_in_place(before, after))
         && before.spec_version == after.spec_version
         && before.host_ports == after.host_ports

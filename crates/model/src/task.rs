@@ -71,7 +71,7 @@ pub struct Task {
     /// becomes `Running`.
     pub run_after: Option<Timestamp>,
     /// The number of preceding tasks in this slot that failed in a row, each shortly after it started. The restart
-    /// backoff grows with this number. Immutable.
+    /// backoff grows with this number. Immutable once the task has a node.
     pub failures: u32,
     /// The observed state.
     pub status: TaskStatus,
