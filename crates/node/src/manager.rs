@@ -77,6 +77,8 @@ pub(crate) struct Manager {
     pub(crate) elections: Arc<AtomicU64>,
     /// The certificate signers.
     pub(crate) signers: CertificateSigner,
+    /// The Raft log, until the manager stops.
+    log: tokio::sync::Mutex<Option<Arc<dyn LogStore>>>,
     tasks: Tasks,
 }
 
@@ -163,7 +165,7 @@ impl Manager {
                 keep_behind_snapshot: KEPT_FOR_SLOW_FOLLOWERS_MAX,
                 ..parts.raft
             },
-            log,
+            log: log.clone(),
             machine: Arc::new(
                 StoreMachine::new(store.clone(), parts.store_bugs).with_threads(parts.threads.snapshots.clone()),
             ),
@@ -231,6 +233,7 @@ impl Manager {
             images,
             load: SharedLoad::default(),
             wakes: watch::Sender::default(),
+            log: Some(log).into(),
             elections,
             env: parts.env.clone(),
             signers: CertificateSigner::new(parts.env.clone(), parts.identity.clone()),
@@ -329,6 +332,12 @@ impl Manager {
         self.raft.shutdown(TRANSFER_TIMEOUT).await;
         if !self.tasks.shutdown(TRANSFER_TIMEOUT).await {
             tracing::warn!("some of the manager's background tasks did not stop in time");
+        }
+        // openraft's tasks can hold the log for a moment longer, and the caller may remove or replace its directory.
+        if let Some(log) = self.log.lock().await.take()
+            && tokio::time::timeout(TRANSFER_TIMEOUT, log.close()).await.is_err()
+        {
+            tracing::warn!("the Raft log did not finish its writes in time; check this manager's disk");
         }
     }
 }

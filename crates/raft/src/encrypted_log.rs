@@ -151,6 +151,10 @@ impl LogStore for EncryptedLog {
         self.inner.disk_full()
     }
 
+    async fn close(&self) {
+        self.inner.close().await;
+    }
+
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {
         self.inner.bounds().await
     }

@@ -57,6 +57,9 @@ pub trait LogStore: Send + Sync + 'static {
     /// Writes a record that becomes durable with the next sync. Losing the record in a crash causes extra work but does
     /// not affect correctness.
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
+    /// Finishes the queued writes, and rejects later ones. Afterward, the log's directory may be removed or replaced,
+    /// even if some task still holds the log.
+    async fn close(&self) {}
     /// Returns the flag that this log sets when a write fails for lack of space.
     fn disk_full(&self) -> DiskFull {
         DiskFull::default()

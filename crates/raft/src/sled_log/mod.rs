@@ -80,9 +80,8 @@ use tokio::sync::oneshot;
 /// The production log. The module documentation explains how it achieves durability.
 pub struct SledLog {
     shared: Arc<Shared>,
-    /// Taken in `drop`, which stops the flush thread.
-    queue: Option<SyncSender<WriteOp>>,
-    thread: Option<JoinHandle<()>>,
+    /// The flush thread and its queue, until the log is closed.
+    flusher: Mutex<Option<(JoinHandle<()>, SyncSender<WriteOp>)>>,
     /// The latest `write_meta_lazily` write of each metadata record. These writes are held back until another operation
     /// is submitted, and are then queued ahead of it. A lazy write alone therefore never wakes the flush thread.
     deferred: Mutex<BTreeMap<MetaKey, WriteOp>>,
@@ -227,7 +226,7 @@ impl SledLog {
         // The lock is held while sending, so that a deferred write cannot overwrite a newer value of the same record.
         let mut deferred = self.deferred.lock();
         let mut ops = std::mem::take(&mut *deferred).into_values().chain(op);
-        let sent = self.queue.as_ref().is_some_and(|queue| ops.all(|op| queue.send(op).is_ok()));
+        let sent = self.flusher.lock().as_ref().is_some_and(|(_, queue)| ops.all(|op| queue.send(op).is_ok()));
         sent.then_some(()).ok_or_else(|| io::Error::other(WRITER_STOPPED))
     }
 
@@ -239,17 +238,24 @@ impl SledLog {
         }))))?;
         synced.await.unwrap_or_else(|_| Err(io::Error::other(WRITER_STOPPED)))
     }
+
+    /// Ends the queue, and returns a function that waits for the flush thread to finish it.
+    fn end_queue(&self) -> impl FnOnce() + Send + 'static {
+        // This fails only if the log is closed, or if the thread has panicked, which is reported below.
+        self.submit(None).ok();
+        let thread = self.flusher.lock().take().map(|(thread, _)| thread);
+        move || {
+            if thread.is_some_and(|thread| thread.join().is_err()) {
+                tracing::error!("the thread that writes the Raft log has panicked: please report this bug");
+            }
+        }
+    }
 }
 
 impl Drop for SledLog {
     /// Waits for the flush thread to finish its queue, so that the log can be reopened immediately.
     fn drop(&mut self) {
-        // This fails only if the thread has panicked, which is reported below.
-        self.submit(None).ok();
-        self.queue = None;
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that writes the Raft log has panicked: please report this bug");
-        }
+        self.end_queue()();
     }
 }
 
@@ -257,6 +263,11 @@ impl Drop for SledLog {
 impl LogStore for SledLog {
     fn disk_full(&self) -> DiskFull {
         self.shared.disk_full.clone()
+    }
+
+    async fn close(&self) {
+        // This fails only if the runtime is shutting down.
+        tokio::task::spawn_blocking(self.end_queue()).await.ok();
     }
 
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {

@@ -126,7 +126,7 @@ impl LogPaths {
             .name("raft-flush".into())
             .spawn(move || flusher.run(&operations))
             .map_err(open_error)?;
-        Ok(SledLog { shared, queue: Some(queue), thread: Some(thread), deferred: Default::default() })
+        Ok(SledLog { shared, flusher: Mutex::new(Some((thread, queue))), deferred: Default::default() })
     }
 
     /// Syncs all files that sled has created, and the directories that lead to them.

@@ -35,6 +35,23 @@ fn blobs(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+async fn closed_log_does_not_write_into_the_directory_of_its_successor() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("raft");
+    let old = SledLog::open(&dir).await.unwrap();
+    append(&old, 1, &[b"one"]).await;
+    // The fence now lags behind, so the flush thread has one more write to make.
+    append(&old, 2, &[b"two"]).await;
+    old.close().await;
+    assert_eq!(FenceFile::new(&dir).read().unwrap().map(|fence| fence.floor), Some(2));
+    assert!(old.write_meta(MetaKey::Vote, Bytes::from("vote")).await.is_err());
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::create_dir(&dir).unwrap();
+    drop(old);
+    assert_eq!(SledLog::open(&dir).await.unwrap().bounds().await.unwrap(), None);
+}
+
+#[tokio::test]
 async fn data_survives_reopening_without_blob_files() {
     let dir = tempfile::tempdir().unwrap();
     let big = vec![9_u8; 1_500_000];
