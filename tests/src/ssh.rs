@@ -3,7 +3,7 @@
 use crate::node::binary;
 use crate::programs::{self, BackgroundProcess};
 use crate::{Outcome, wait};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
@@ -66,7 +66,7 @@ fn configure(home: &Path) -> io::Result<u16> {
     let write = |name: &str, text: String| fs::write(home.join(name), text);
     let public = |key: &str| fs::read_to_string(home.join(format!("{key}.pub")));
     write("known_hosts", format!("good {}changed {}", public("host")?, public("user")?))?;
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let port = crate::ports::free_port().map_err(io::Error::other)?;
     write(
         "ssh_config",
         format!(

@@ -36,6 +36,7 @@ mod stacks;
 
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::network::NetworkKind;
+use swarmlite_tests::ports::free_port;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
 /// After a service converges, both CLIs wait for its update monitor period before they exit. The default of five
@@ -354,12 +355,6 @@ async fn rollout_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     })
     .await?;
     check_contains(&cli.run(one, &["service", "logs", "bad"]).await?.stderr, "failing as asked")
-}
-
-/// Returns an unused TCP port.
-fn free_port() -> Outcome<u16> {
-    let listener = std::net::TcpListener::bind("0.0.0.0:0").map_err(|error| error.to_string())?;
-    Ok(listener.local_addr().map_err(|error| error.to_string())?.port())
 }
 
 /// Waits until the web server on a local port responds with `expected`.
