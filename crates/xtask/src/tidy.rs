@@ -21,7 +21,7 @@ pub(crate) fn command(is_step: fn(&str) -> bool) -> Result<(), String> {
 /// Returns the number of checked files, or an error with one line for each violation.
 pub(crate) fn check(is_step: fn(&str) -> bool) -> Result<usize, String> {
     let root = run::root();
-    let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
+    let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "Cargo.toml", "clippy.toml"];
     let mut files: Vec<PathBuf> =
         CHECKED_DIRECTORIES.iter().chain(&top_level).flat_map(|name| run::files(&root.join(name))).collect();
     files.sort();
