@@ -23,7 +23,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";
 /// The packages to install in addition to the essential ones.
-const EXTRA_PACKAGES: &str = "--include=systemd-sysv,dbus,iproute2,openssh-server,sudo";
+const EXTRA_PACKAGES: &str = "--include=systemd-sysv,dbus,iproute2,openssh-server,sudo,tcsh";
 const ADDRESS: &str = "10.98.77.1";
 const IMAGE: &str = "localhost/package-test:1";
 /// Points `docker` at the swarm, as a user's shell would.

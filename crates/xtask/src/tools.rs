@@ -15,12 +15,15 @@ pub(crate) const POWER_CUT: &[Tool] = &[("mkfs.ext4", "e2fsprogs"), ("kill", "pr
 /// The programs needed by the Docker-based tests, in addition to [`NETWORK`].
 const TESTS: &[Tool] = &[
     ("curl", "curl"),
+    ("fish", "fish"),
     ("kill", "procps"),
     ("knotd", "knot"),
     ("openssl", "openssl"),
     ("pip", "python3-pip"),
     ("restic", "restic"),
     ("sshd", "openssh-server"),
+    ("tcsh", "tcsh"),
+    ("zsh", "zsh"),
 ];
 
 /// The conda-forge package that replaces an old `docker` CLI. The tests use flags that Debian 12's release lacks.

@@ -31,7 +31,7 @@ const STACK: &str = "services:
 const PAGE: &str = "built on the laptop";
 
 /// Connects the machines, and creates the user `laptop` on the first. On both machines, that user's SSH key is
-/// authorized for `root`, `admin` (who has sudo) and `guest` (who does not). It is not authorized for `stranger`.
+/// authorized for `root`, `admin` (who has sudo, and uses tcsh) and `guest` (who has no sudo), but not for `stranger`.
 fn prepare(one: &DebianHost, two: &DebianHost) -> Outcome<()> {
     let link = format!("ip link add lan netns {} type veth peer name lan netns {}", one.init, two.init);
     run(Command::new("sh").args(["-c", &link]))?;
@@ -50,6 +50,7 @@ fn prepare(one: &DebianHost, two: &DebianHost) -> Outcome<()> {
              echo \"127.0.1.1 $(uname -n)\" >>/etc/hosts
              echo 'Acquire::Retries 0;' >/etc/apt/apt.conf.d/offline
              for user in admin guest stranger; do useradd --create-home $user; done
+             usermod --shell /usr/bin/tcsh admin
              for home in ~root ~admin ~guest; do install -D -m 644 /root/key $home/.ssh/authorized_keys; done
              echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin"
         ))?;

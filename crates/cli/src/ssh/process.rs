@@ -169,8 +169,23 @@ pub(super) async fn read_tail(mut stream: impl AsyncRead + Unpin, tail: &mut Vec
     }
 }
 
-/// Quotes and joins `words`, so that the remote login shell parses them back unchanged.
+/// Returns a command line that runs `words` unchanged, whether the remote login shell is a POSIX shell, fish or tcsh.
 fn shell_command(words: &[&str]) -> String {
+    let line = quote_words(words);
+    // Even within single quotes, tcsh ends a command at a newline, and expands `!`. Such a line is encoded for `sh`.
+    if !line.contains(['\n', '!']) {
+        return line;
+    }
+    // Each backslash of the result is followed by a digit, so no shell interprets it.
+    let encode = |byte: u8| match byte {
+        b' '..=b'~' if !b"!'\\".contains(&byte) => char::from(byte).to_string(),
+        _ => format!(r"\0{byte:03o}"),
+    };
+    format!(r#"sh -c 'eval "exec $(printf %b "$1")"' sh '{}'"#, line.bytes().map(encode).collect::<String>())
+}
+
+/// Quotes and joins `words`.
+fn quote_words(words: &[&str]) -> String {
     // At each `'` or `\`, close the quotes, add the escaped character, and reopen the quotes. A backslash needs this
     // because the fish shell interprets it even within single quotes.
     let quote = |word: &&str| {
@@ -184,12 +199,31 @@ fn shell_command(words: &[&str]) -> String {
 mod tests {
     use super::*;
 
+    async fn assert_words_arrive(shell: &str) {
+        let home = tempfile::tempdir().unwrap();
+        let plain = ["", "a b", "it's", r"\'\\", "$HOME `id` ; * \"x\" ~ {a,b} # %s", r"\c \0101", "grüße\t1"];
+        let long = "if [ ! -d / ]; then exit 3; fi\n".repeat(1000);
+        for last in ["", "two\n1 lines\n", "!! !1", "a\\\nb\r", &long] {
+            let words = [&plain[..], &[last]].concat();
+            let line = shell_command(&[&["sh", "-c", r#"printf '%s|' "$@"; exit 7"#, "sh"][..], &words].concat());
+            let output = Command::new(shell).args(["-c", &line]).env("HOME", home.path()).output().await.unwrap();
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(String::from_utf8_lossy(&output.stdout), words.join("|") + "|", "{shell}: {stderr}");
+            assert_eq!(output.status.code(), Some(7), "{shell}");
+        }
+    }
+
     #[tokio::test]
     async fn shell_receives_words_unchanged() {
-        let words = ["", "a b", "it's", r"\'\\", "$HOME `id` ; * \"x\"", "two\nlines"];
-        let line = shell_command(&[&["printf", "%s|"][..], &words[..]].concat());
-        let output = Command::new("sh").args(["-c", &line]).output().await.unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), words.join("|") + "|");
+        assert_words_arrive("sh").await;
+    }
+
+    #[tokio::test]
+    #[ignore = "requires bash, fish, tcsh and zsh"]
+    async fn other_login_shells_receive_words_unchanged() {
+        for shell in ["bash", "fish", "tcsh", "zsh"] {
+            assert_words_arrive(shell).await;
+        }
     }
 
     #[tokio::test]
