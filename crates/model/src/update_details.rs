@@ -4,7 +4,7 @@ use crate::{CanaryPhase, Timestamp, UpdateState, UpdateStatus};
 use ::text::ReleasedUpdate;
 use serde::{Deserialize, Serialize};
 
-/// What an [`UpdateStatus`] reports beyond its state. Decisions read these fields, never the message.
+/// The structured details of an [`UpdateStatus`]. Code must read these fields instead of parsing the message.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpdateDetails {
