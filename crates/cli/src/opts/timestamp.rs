@@ -1,8 +1,8 @@
 //! Parses the timestamps of `--since` and `--until`.
 
-use chrono::{DateTime, Local};
 use docker_api::parse_time_arg;
-use jiff::tz::Offset;
+use jiff::Timestamp;
+use jiff::tz::{Offset, TimeZone};
 use std::time::Duration;
 
 /// Converts a date, a Unix time or a relative duration to the API's `SECONDS.NANOSECONDS`. An empty string stays empty.
@@ -17,8 +17,8 @@ pub(crate) fn timestamp(flag: &str, text: &str, now: Duration) -> Result<String,
 /// Returns the host's current UTC offset. As in Docker, this offset is used for every date, even one on the other side
 /// of a daylight saving change.
 fn local_offset(now: Duration) -> Offset {
-    let now = DateTime::from_timestamp(i64::try_from(now.as_secs()).unwrap_or_default(), 0).unwrap_or_default();
-    Offset::from_seconds(now.with_timezone(&Local).offset().local_minus_utc()).unwrap_or(Offset::UTC)
+    let now = Timestamp::from_second(i64::try_from(now.as_secs()).unwrap_or_default()).unwrap_or_default();
+    TimeZone::system().to_offset(now)
 }
 
 #[cfg(test)]
