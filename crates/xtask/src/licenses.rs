@@ -34,7 +34,7 @@ pub(crate) fn command() -> Result<(), String> {
 
 /// Returns the number of checked packages, or an error with one line for each rejected license.
 pub(crate) fn check() -> Result<usize, String> {
-    // Lists the dependencies for the host platform only, because Swarmlite supports only Linux.
+    // Lists the dependencies for the host platform only. The macOS client adds none.
     let args = ["tree", "--workspace", "--all-features", "--edges", "normal,build,dev"];
     let listing = run::output(run::cargo(&args).args(["--prefix", "none", "--format", "{p}\t{l}"]))?;
     let packages = parse(&listing);

@@ -16,6 +16,7 @@ mod compatibility_table;
 mod context;
 mod cycles;
 mod deny;
+mod dist;
 mod docker;
 mod end_to_end;
 mod failure_summary;
@@ -59,7 +60,8 @@ cargo xtask bench [--quick] [--rows 1,2]  measure speed and size, and compare th
 cargo xtask bench --help                  list the benchmark options
 cargo xtask soak [--minutes N]            run mixed operations and faults for two hours to detect leaks
 cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release, node by node
-cargo xtask package                       build a Debian package and an archive
+cargo xtask package                       build a Debian package and an archive for this host
+cargo xtask dist [--target NAME]…         build and sign a release for Linux and macOS
 cargo xtask docker up|down                start or stop the private Docker Engine for hosts that run none
 cargo xtask docker up|down newer          start or stop a current Docker Engine release for manual tests
 ";
@@ -87,6 +89,7 @@ fn main() -> ExitCode {
         "soak" => end_to_end::soak(rest),
         "upgrade" => upgrade::command(rest),
         "docker" => docker::command(rest),
+        "dist" => dist::command(rest),
         "package" => package::command(rest),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");

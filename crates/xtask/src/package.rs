@@ -24,7 +24,8 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         return Err("usage: cargo xtask package".into());
     }
     println!("{}", build_deb(&build_release(&run::root(), &run::target())?, "1")?.display());
-    println!("{}", archive()?.display());
+    let name = format!("swarmlite-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    println!("{}", archive(&staged(), &name, &packages())?.display());
     Ok(())
 }
 
@@ -43,18 +44,17 @@ pub(crate) fn build_deb(binary: &Path, revision: &str) -> Result<PathBuf, String
 
 /// Like [`build_deb`], with the units and scripts of the checkout `sources`.
 pub(crate) fn build_deb_from(sources: &Path, binary: &Path, revision: &str) -> Result<PathBuf, String> {
-    let tool = install()?;
-    stage(binary)?;
-    let deb = run::output(
-        run::cargo(&["deb", "--no-build", "--quiet", "--fast", "--package", "swarmlite", "--deb-revision", revision])
-            .current_dir(sources)
-            .arg("--output")
-            .arg(packages())
-            // cargo-deb packages the files in the `release` subdirectory of its target directory.
-            .env("CARGO_TARGET_DIR", packages().join("staged"))
-            .env("PATH", path_with(&tool)),
-    )?;
-    Ok(PathBuf::from(deb.trim()))
+    stage(binary, binary, &staged())?;
+    let mut command = cargo_deb(&packages().join("staged"), &packages(), revision)?;
+    Ok(PathBuf::from(run::output(command.arg("--fast").current_dir(sources))?.trim()))
+}
+
+/// Returns a command that packages the files in the `release` subdirectory of `target`, into the directory `output`.
+pub(crate) fn cargo_deb(target: &Path, output: &Path, revision: &str) -> Result<Command, String> {
+    let mut command = run::cargo(&["deb", "--no-build", "--quiet", "--package", "swarmlite"]);
+    command.args(["--deb-revision", revision, "--output"]).arg(output);
+    command.env("CARGO_TARGET_DIR", target).env("PATH", path_with(&install()?));
+    Ok(command)
 }
 
 /// Installs the tools with which the package test creates its Debian system.
@@ -78,45 +78,39 @@ fn staged() -> PathBuf {
     packages().join("staged/release")
 }
 
-/// Puts the binary, its man pages and its completion scripts where cargo-deb expects them.
-fn stage(binary: &Path) -> Result<(), String> {
-    let staged = staged();
-    let prepare_error = |error: std::io::Error| format!("failed to prepare {}: {error}", staged.display());
-    if staged.exists() {
-        fs::remove_dir_all(&staged).map_err(prepare_error)?;
-    }
-    fs::create_dir_all(staged.join("man")).map_err(prepare_error)?;
-    fs::copy(binary, staged.join("swarmlite"))
-        .map_err(|error| format!("failed to copy {}: {error}", binary.display()))?;
-    run::output(Command::new(binary).arg("man").arg(staged.join("man")))?;
-    for shell in ["bash", "zsh", "fish"] {
-        let script = run::output(Command::new(binary).args(["completion", shell]))?;
-        fs::write(staged.join(format!("completion.{shell}")), script).map_err(prepare_error)?;
-    }
-    Ok(())
+/// Collects the files of a client's archive in the directory `staged`.
+pub(crate) fn stage_client(binary: &Path, staged: &Path) -> Result<(), String> {
+    run::empty_directory(staged)?;
+    copy(binary, &staged.join("swarmlite"))?;
+    ["LICENSE", "NOTICE"].into_iter().try_for_each(|file| copy(&run::root().join(file), &staged.join(file)))
 }
 
-/// Archives the most recently staged files, for manual installation on other distributions.
-fn archive() -> Result<PathBuf, String> {
-    let packages = packages();
-    let name = format!("swarmlite-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
-    let archive_root = packages.join(&name);
-    let prepare_error = |error: std::io::Error| format!("failed to prepare {}: {error}", archive_root.display());
-    if archive_root.exists() {
-        fs::remove_dir_all(&archive_root).map_err(prepare_error)?;
+/// Collects the files of a daemon's archive in the directory `staged`. `native` is a build of the same sources that
+/// runs on this host. It writes the man pages and the completion scripts.
+pub(crate) fn stage(binary: &Path, native: &Path, staged: &Path) -> Result<(), String> {
+    stage_client(binary, staged)?;
+    run::empty_directory(&staged.join("man"))?;
+    run::output(Command::new(native).arg("man").arg(staged.join("man")))?;
+    for shell in ["bash", "zsh", "fish"] {
+        let script = run::output(Command::new(native).args(["completion", shell]))?;
+        run::write(&staged.join(format!("completion.{shell}")), &script)?;
     }
-    fs::create_dir_all(&archive_root).map_err(prepare_error)?;
-    run::output(Command::new("cp").arg("--recursive").arg(staged().join(".")).arg(&archive_root))?;
-    run::output(Command::new("strip").arg(archive_root.join("swarmlite")))?;
-    for file in CONTRIB {
-        fs::copy(run::root().join("crates/cli/contrib").join(file), archive_root.join(file)).map_err(prepare_error)?;
-    }
-    fs::copy(run::root().join("LICENSE"), archive_root.join("LICENSE")).map_err(prepare_error)?;
-    let archive = packages.join(format!("{name}.tar.gz"));
-    let owned_by_root = ["--owner=0", "--group=0", "--create", "--gzip"];
-    run::output(Command::new("tar").args(owned_by_root).arg("-f").arg(&archive).arg("-C").arg(&packages).arg(&name))?;
-    fs::remove_dir_all(&archive_root).map_err(prepare_error)?;
-    Ok(archive)
+    CONTRIB
+        .into_iter()
+        .try_for_each(|file| copy(&run::root().join("crates/cli/contrib").join(file), &staged.join(file)))
+}
+
+/// Writes `NAME.tar.gz` to the directory `output`. It has the staged files in the directory `name`.
+pub(crate) fn archive(staged: &Path, name: &str, output: &Path) -> Result<PathBuf, String> {
+    let archive = output.join(format!("{name}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--mode=go-w,a+rX"]);
+    tar.args([&format!("--transform=s,^\\.,{name},"), "--file"]).arg(&archive).arg("--directory").arg(staged).arg(".");
+    run::output(&mut tar).map(|_| archive)
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), String> {
+    fs::copy(from, to).map(drop).map_err(|error| format!("failed to copy {}: {error}", from.display()))
 }
 
 /// Returns `PATH` with `tool` prepended, so that cargo finds `cargo deb`.

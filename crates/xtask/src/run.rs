@@ -1,5 +1,6 @@
 //! Runs child processes, with their output on the terminal or in a log file, and locates the repository's files.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
@@ -33,10 +34,34 @@ pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Returns a `cargo` command that runs in the repository root without standard input. Cargo sets variables such as
-/// `CARGO_PKG_NAME` when it runs xtask. They are removed here, because inheriting them would trigger a full rebuild.
+/// Returns an environment variable unless it is empty. Cargo sets the variables that `.cargo/config.toml` lists.
+pub(crate) fn setting(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Creates a directory, and deletes whatever it contained before.
+pub(crate) fn empty_directory(path: &Path) -> Result<(), String> {
+    let removed = if path.exists() { fs::remove_dir_all(path) } else { Ok(()) };
+    let created = removed.and_then(|()| fs::create_dir_all(path));
+    created.map_err(|error| format!("failed to prepare {}: {error}", path.display()))
+}
+
+/// Writes a text file.
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| format!("failed to write {}: {error}", path.display()))
+}
+
+/// Returns a `cargo` command. See [`in_checkout`].
 pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = in_checkout(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(args.iter().map(AsRef::as_ref));
+    command
+}
+
+/// Returns a build command that runs in the repository root without standard input. Cargo sets variables such as
+/// `CARGO_PKG_NAME` when it runs xtask. They are removed here, because inheriting them would trigger a full rebuild.
+pub(crate) fn in_checkout(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let inherited = name.to_string_lossy();
         if inherited.starts_with("CARGO_PKG_")
@@ -46,7 +71,7 @@ pub(crate) fn cargo<S: AsRef<str>>(args: &[S]) -> Command {
             command.env_remove(name);
         }
     }
-    command.args(args.iter().map(AsRef::as_ref)).current_dir(root()).stdin(Stdio::null());
+    command.current_dir(root()).stdin(Stdio::null());
     command
 }
 

@@ -97,8 +97,10 @@ pub(crate) const EXTENDED: &[Step] = &[
 ];
 
 /// The steps that run only when they are named. They take hours, and need the CPUs for themselves.
-pub(crate) const ON_REQUEST: &[Step] =
-    &[step("vm", "reboots, firewalls and upgrades on virtual machines", Foreground, 180, vm::run)];
+pub(crate) const ON_REQUEST: &[Step] = &[
+    step("vm", "reboots, firewalls and upgrades on virtual machines", Foreground, 180, vm::run),
+    step("release", "the files of a release on x86-64 and arm64 machines", Foreground, 90, vm::release),
+];
 
 /// Former step names that are still accepted, each paired with the step's current name.
 pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bugs")];

@@ -2,7 +2,7 @@
 
 use crate::run;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A program, and the Debian package that contains it.
@@ -18,6 +18,7 @@ const TESTS: &[Tool] = &[
     ("fish", "fish"),
     ("kill", "procps"),
     ("knotd", "knot"),
+    ("minisign", "minisign"),
     ("openssl", "openssl"),
     ("pip", "python3-pip"),
     ("restic", "restic"),
@@ -86,12 +87,43 @@ fn ensure_docker_cli() -> Result<(), String> {
     if help.is_ok_and(|help| help.contains("--detach")) {
         return Ok(());
     }
-    eprintln!("downloading `{DOCKER_CLI}` from conda-forge into the target directory");
-    let installer = run::target().join("xtask/tools").join(CONDA_INSTALLER);
-    run::output(Command::new("pip").args(["install", "--quiet", CONDA_INSTALLER, "--target"]).arg(&installer))?;
-    let mut python = Command::new("python3");
-    python.arg(run::root().join("tests/image/conda-install.py")).arg(DOCKER_CLI).arg(docker_cli_dir());
-    run::output(python.env("PYTHONPATH", &installer).env("RATTLER_CACHE_DIR", installer.join("cache"))).map(drop)
+    from_conda_forge("docker-cli", &[DOCKER_CLI]).map(drop)
+}
+
+/// Downloads PyPI packages into the target directory, cached under `name`. Returns their directory.
+pub(crate) fn from_pypi(name: &str, packages: &[&str]) -> Result<PathBuf, String> {
+    download(name, packages, |directory| {
+        ensure(&[("pip", "python3-pip")])?;
+        run::output(Command::new("pip").args(["install", "--quiet", "--target"]).arg(directory).args(packages))
+    })
+}
+
+/// Downloads conda-forge packages into the target directory, cached under `name`. Returns their prefix.
+pub(crate) fn from_conda_forge(name: &str, specs: &[&str]) -> Result<PathBuf, String> {
+    download(name, specs, |directory| {
+        let installer = from_pypi(CONDA_INSTALLER, &[CONDA_INSTALLER])?;
+        let mut python = Command::new("python3");
+        python.arg(run::root().join("tests/image/conda-install.py")).args(specs).arg(directory);
+        run::output(python.env("PYTHONPATH", &installer).env("RATTLER_CACHE_DIR", installer.join("cache")))
+    })
+}
+
+/// Calls `fill` unless the directory `name` already has these packages. Installed programs contain their own path, so
+/// the directory is filled in place, and a file marks it as complete.
+fn download(
+    name: &str,
+    packages: &[&str],
+    fill: impl FnOnce(&Path) -> Result<String, String>,
+) -> Result<PathBuf, String> {
+    let directory = run::target().join("xtask/tools").join(name);
+    let (marker, list) = (directory.join(".complete"), packages.join(", "));
+    if !fs::read_to_string(&marker).is_ok_and(|installed| installed == list) {
+        eprintln!("downloading {list} into the target directory");
+        run::empty_directory(&directory)?;
+        fill(&directory)?;
+        run::write(&marker, &list)?;
+    }
+    Ok(directory)
 }
 
 fn install(packages: &[&str]) -> Result<(), String> {

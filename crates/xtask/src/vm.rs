@@ -1,8 +1,8 @@
-//! The `vm` step of `cargo xtask test`: builds the release packages, and runs the test on virtual machines.
+//! The `vm` and `release` steps of `cargo xtask test`: build packages, and test them on virtual machines.
 
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
-use crate::{artifacts, package, run, tools, upgrade};
+use crate::{artifacts, dist, package, run, tools, upgrade};
 use std::process::Command;
 
 const TOOLS: &[tools::Tool] = &[
@@ -15,8 +15,28 @@ const TOOLS: &[tools::Tool] = &[
     ("ssh", "openssh-client"),
 ];
 
+/// The programs that build the disks of the `release` step, in addition to [`TOOLS`].
+const RELEASE_TOOLS: &[tools::Tool] =
+    &[("arch-test", "arch-test"), ("dpkg-scanpackages", "dpkg-dev"), ("qemu-aarch64-static", "qemu-user-static")];
+
+/// Runs the `vm` step.
 pub(crate) fn run(context: Context) -> StepResult {
-    Ok(context.tests(&mut command().map_err(Outcome::failed)?))
+    let prepare = || {
+        let mut command = command()?;
+        let earlier = upgrade::sources(upgrade::LATEST_RELEASE)?;
+        let old = package::build_deb_from(&earlier, &package::build_release(&earlier, &earlier.join("target"))?, "1")?;
+        let new = package::build_deb(&package::build_release(&run::root(), &run::target())?, "2")?;
+        command.args([old, new]);
+        Ok(command)
+    };
+    Ok(context.tests(&mut prepare().map_err(Outcome::failed)?))
+}
+
+/// Runs the `release` step.
+pub(crate) fn release(context: Context) -> StepResult {
+    let mut command = command().map_err(Outcome::failed)?;
+    tools::ensure(RELEASE_TOOLS).map_err(Outcome::failed)?;
+    Ok(context.tests(command.arg(dist::build_all().map_err(Outcome::failed)?)))
 }
 
 fn command() -> Result<Command, String> {
@@ -24,11 +44,8 @@ fn command() -> Result<Command, String> {
         return Err("the virtual machines require root on an x86-64 host".into());
     }
     tools::ensure(TOOLS)?;
-    let earlier = upgrade::sources(upgrade::LATEST_RELEASE)?;
-    let old = package::build_deb_from(&earlier, &package::build_release(&earlier, &earlier.join("target"))?, "1")?;
-    let new = package::build_deb(&package::build_release(&run::root(), &run::target())?, "2")?;
     artifacts::build_binaries(&["swarmlite-vm"])?;
     let mut command = Command::new(artifacts::binary("swarmlite-vm"));
-    command.arg(run::target().join("vm")).args([old, new]).env("PATH", tools::path());
+    command.arg(run::target().join("vm")).env("PATH", tools::path());
     Ok(command)
 }

@@ -47,7 +47,7 @@ pub(crate) async fn restart_nftables(swarm: &Swarm) -> Outcome<()> {
 pub(crate) async fn ufw(swarm: &Swarm) -> Outcome<()> {
     let (laptop, worker) = (&swarm.laptop, swarm.lab.on(Machine::Worker));
     swarm.move_database(Machine::Manager).await?;
-    swarm.correct_clocks().await?;
+    swarm.lab.correct_clocks().await?;
     worker.run("swarmlite leave").await?;
     laptop.run("swarmlite node rm --force two").await?;
     purge(swarm, Machine::Worker).await?;
@@ -93,7 +93,7 @@ pub(crate) async fn firewalld(swarm: &Swarm) -> Outcome<()> {
     // Docker registers its interfaces with firewalld only if firewalld runs when Docker starts.
     swarm.on_both("systemctl restart docker").await?;
     swarm.doctor_names("firewall", &["one", "firewall-cmd"]).await?;
-    swarm.correct_clocks().await?;
+    swarm.lab.correct_clocks().await?;
     swarm.laptop.run(&format!("{ADD} --firewall add root@one root@two")).await?;
     swarm.recover().await?;
     swarm.keeps_containers(swarm.on_both(&format!("{CALL_FIREWALLD} reload"))).await?;

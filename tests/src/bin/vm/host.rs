@@ -47,10 +47,10 @@ pub(crate) async fn out_of_memory(swarm: &Swarm) -> Outcome<()> {
 pub(crate) async fn clock_jump(swarm: &Swarm) -> Outcome<()> {
     for (machine, offset) in [(Machine::Worker, -600), (Machine::Worker, 2 * DAY), (Machine::Manager, 2 * DAY)] {
         let jump = async {
-            swarm.set_clock(machine, offset).await?;
+            swarm.lab.set_clock(machine, offset).await?;
             swarm.doctor_names("clock", &[]).await?;
             swarm.wait_until_serving().await?;
-            swarm.set_clock(machine, 0).await
+            swarm.lab.set_clock(machine, 0).await
         };
         swarm.keeps_containers(jump).await?;
     }

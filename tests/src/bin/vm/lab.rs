@@ -10,6 +10,8 @@ use std::process::Command;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Outcome, image, postgres, programs};
 
+/// The variable that leaves the machines running at the end. The `vm` step also reuses them if they are running.
+const ENV_KEEP: &str = "SWARMLITE_TEST_VM_KEEP";
 const NAMESPACE: &str = "swarmlite-vm";
 const SUBNET: &str = "192.168.77";
 /// The difference between a machine's two addresses.
@@ -34,8 +36,18 @@ pub(crate) const ALL: [Machine; 2] = [Machine::Manager, Machine::Worker];
 pub(crate) struct Lab {
     /// The laptop's home directory, which also has the machines' disks and consoles.
     pub(crate) dir: PathBuf,
-    /// The directory of the kernel, the SSH key and the disk that the machines start from.
-    image: PathBuf,
+    machines: Machines,
+    /// For each machine, the directory of its kernel, its SSH keys and the disk that it starts from.
+    images: [PathBuf; 2],
+}
+
+/// What the machines of a lab start as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Machines {
+    /// Two x86-64 machines with Docker Engine and the PostgreSQL image.
+    Prepared,
+    /// An x86-64 manager and an arm64 worker, which have Docker Engine only in their package repositories.
+    Fresh,
 }
 
 // === impl Machine ===
@@ -62,14 +74,26 @@ impl Machine {
 // === impl Lab ===
 
 impl Lab {
-    /// Returns the lab in `dir`. The first call builds the machines' disk in the target directory.
-    pub(crate) fn open(dir: PathBuf) -> Outcome<Lab> {
-        let layer = postgres::layer()?;
-        let name = format!("vm-image-{}", image::hash(&format!("{IMAGE_SCRIPT}{}", layer.display())));
-        let image = programs::fetch(&name, |into| {
-            programs::run(Command::new("sh").args(["-c", IMAGE_SCRIPT, "sh"]).arg(&layer).current_dir(into))
-        })?;
-        Ok(Lab { dir, image })
+    /// Returns the lab in `dir`. The first call builds the machines' disks in the target directory.
+    pub(crate) fn open(dir: PathBuf, machines: Machines) -> Outcome<Lab> {
+        let build = |arguments: &[&str]| {
+            let name = format!("vm-image-{}", image::hash(&format!("{IMAGE_SCRIPT}{}", arguments.concat())));
+            programs::fetch(&name, |into| {
+                programs::run(Command::new("sh").args(["-c", IMAGE_SCRIPT, "sh"]).args(arguments).current_dir(into))
+            })
+        };
+        let images = match machines {
+            Machines::Prepared => {
+                let image = build(&["amd64", &postgres::layer()?.to_string_lossy()])?;
+                [image.clone(), image]
+            }
+            Machines::Fresh => [build(&["amd64"])?, build(&["arm64"])?],
+        };
+        Ok(Lab { dir, machines, images })
+    }
+
+    fn image(&self, machine: Machine) -> &Path {
+        &self.images[usize::from(machine == Machine::Worker)]
     }
 
     /// Returns the path of the laptop's network namespace.
@@ -87,10 +111,10 @@ impl Lab {
         self.laptop().over_ssh(machine.name())
     }
 
-    /// Creates the network, and boots two machines that have only Docker Engine and the PostgreSQL image.
+    /// Creates the network, and boots the two machines.
     pub(crate) async fn start(&self) -> Outcome<()> {
         self.stop()?;
-        self.host(&format!("find . -mindepth 1 -delete; ip netns add {NAMESPACE}; mkdir bin; cp \"$1\"/key ."))?;
+        self.host(&format!("find . -mindepth 1 -delete; ip netns add {NAMESPACE}; mkdir bin"))?;
         self.write_ssh_settings()?;
         self.lease(&[])?;
         let taps = ALL.map(|machine| {
@@ -104,11 +128,12 @@ impl Lab {
             taps.join("; ")
         );
         self.laptop().run(&network).await?;
-        if !self.image.join("installed.img").exists() {
+        let disk = if self.machines == Machines::Prepared { "installed.img" } else { "disk.img" };
+        if !self.image(Machine::Manager).join(disk).exists() {
             self.snapshot().await?;
         }
         for machine in ALL {
-            self.host(&format!("cp --sparse=always \"$1\"/installed.img {}.img", machine.name()))?;
+            self.host(&format!("cp --sparse=always \"${}\"/{disk} {}.img", machine as u8, machine.name()))?;
             self.power_on(machine, "utc").await?;
         }
         for machine in ALL {
@@ -136,17 +161,18 @@ impl Lab {
 
     fn write_ssh_settings(&self) -> Outcome<()> {
         let dir = self.dir.display();
+        let keys = ALL.map(|machine| format!("IdentityFile {}/key\n", self.image(machine).display())).concat();
         self.write(
             "ssh-config",
             &format!(
-                "IdentityFile {dir}/key\nUserKnownHostsFile {dir}/known-hosts\nKexAlgorithms curve25519-sha256\n\
+                "{keys}UserKnownHostsFile {dir}/known-hosts\nKexAlgorithms curve25519-sha256\n\
                  ConnectTimeout 20\nServerAliveInterval 20\nLogLevel ERROR\nUser root\n"
             ),
         )?;
         // ssh ignores HOME.
         self.host(
             r#"printf '#!/bin/sh\nexec %s -F %s/ssh-config "$@"\n' "$(command -v ssh)" "$PWD" >bin/ssh; chmod +x bin/ssh
-               echo "* $(cat "$1"/host-key.pub)" >known-hosts"#,
+               sed 's/^/* /' "$1"/host-key.pub "$2"/host-key.pub >known-hosts"#,
         )
     }
 
@@ -167,17 +193,21 @@ impl Lab {
 
     /// Switches a machine on. `clock` is the time of its hardware clock, or `utc` for the correct one.
     pub(crate) async fn power_on(&self, machine: Machine, clock: &str) -> Outcome<()> {
-        let (name, mac, image) = (machine.name(), machine.mac(), self.image.display());
+        let (name, mac, image) = (machine.name(), machine.mac(), self.image(machine).display());
+        let (hardware, console) = match (self.machines, machine) {
+            (Machines::Fresh, Machine::Worker) => ("aarch64 -machine virt -cpu cortex-a53", "ttyAMA0"),
+            _ => ("x86_64 -cpu Westmere", "ttyS0"),
+        };
         // The host never loses power, so the disk keeps what the machine has written without flushes on the host.
         let qemu = format!(
             "[ -p {name}.monitor.in ] || mkfifo {name}.monitor.in {name}.monitor.out
              root={image}/qemu/usr; libraries=$root/lib/x86_64-linux-gnu
-             $libraries/ld-linux-x86-64.so.2 --library-path $libraries $root/bin/qemu-system-x86_64 \
-                 -L $root/share/qemu -L $root/share/seabios -accel tcg -cpu Westmere -m 1G -nodefaults \
+             $libraries/ld-linux-x86-64.so.2 --library-path $libraries $root/bin/qemu-system-{hardware} \
+                 -L $root/share/qemu -L $root/share/seabios -accel tcg -m 1G -nodefaults \
                  -display none -daemonize -rtc base={clock} \
                  -pidfile $PWD/{name}.pid -serial file:$PWD/{name}.console -monitor pipe:$PWD/{name}.monitor \
                  -kernel {image}/kernel -initrd {image}/initrd -device virtio-rng-pci \
-                 -append 'root=/dev/vda console=ttyS0 quiet {FAST_KERNEL} systemd.hostname={name}' \
+                 -append 'root=/dev/vda console={console} quiet {FAST_KERNEL} systemd.hostname={name}' \
                  -drive file=$PWD/{name}.img,format=raw,if=virtio,cache=unsafe \
                  -netdev tap,id=lan,ifname=tap-{name},script=no,downscript=no \
                  -device virtio-net-pci,netdev=lan,romfile=,mac={mac}"
@@ -216,6 +246,40 @@ impl Lab {
         .map(drop)
     }
 
+    /// Stands in for a time server. The machines start with a hardware clock that counts whole seconds.
+    pub(crate) async fn correct_clocks(&self) -> Outcome<()> {
+        futures::future::try_join_all(ALL.map(|machine| self.set_clock(machine, 0))).await.map(drop)
+    }
+
+    /// Sets a machine's clock to the correct time plus `offset` seconds.
+    pub(crate) async fn set_clock(&self, machine: Machine, offset: i64) -> Outcome<()> {
+        // Read the time only after the login, which takes seconds.
+        let name = machine.name();
+        let script = format!(
+            "rm -f {name}.ready; mkfifo {name}.ready
+         {{ read -r _ <{name}.ready; date --date '{offset} seconds' +%s.%N; }} |
+             ssh {name} 'echo; read -r time; date --set @$time >/dev/null' >{name}.ready"
+        );
+        self.laptop().run(&script).await.map(drop)
+    }
+
+    /// Ends a test: saves the machines' journals if it has failed, and stops them unless they are to be kept.
+    pub(crate) async fn finish(&self, outcome: Outcome<()>) -> Outcome<()> {
+        if outcome.is_err() {
+            for name in ALL.map(Machine::name) {
+                // A machine that does not respond has only its console.
+                let _saved = self.laptop().run(&format!("ssh {name} journalctl --lines=5000 >{name}.journal")).await;
+            }
+            log_step(&format!("the journals and consoles of the machines are in {}", self.dir.display()));
+        }
+        outcome.and(if Lab::is_kept() { Ok(()) } else { self.stop() })
+    }
+
+    /// Returns whether the machines are left running at the end.
+    pub(crate) fn is_kept() -> bool {
+        std::env::var_os(ENV_KEEP).is_some()
+    }
+
     /// Pulls the plugs, and removes the network. The disks and consoles remain.
     pub(crate) fn stop(&self) -> Outcome<()> {
         fs::create_dir_all(&self.dir).map_err(|error| format!("failed to create {}: {error}", self.dir.display()))?;
@@ -226,8 +290,8 @@ impl Lab {
         ))
     }
 
-    /// Runs a script on the host, in the lab's directory. `$1` is the directory of the image.
+    /// Runs a script on the host, in the lab's directory. `$1` and `$2` are the machines' images.
     fn host(&self, script: &str) -> Outcome<()> {
-        programs::run(Command::new("sh").args(["-ec", script, "sh"]).arg(&self.image).current_dir(&self.dir))
+        programs::run(Command::new("sh").args(["-ec", script, "sh"]).args(&self.images).current_dir(&self.dir))
     }
 }

@@ -1,7 +1,8 @@
 //! `cargo xtask test vm`: installs the release package on two Debian 13 virtual machines, and checks that the swarm
 //! survives what happens to real servers. It uses only the CLI and SSH.
 //!
-//! The arguments are a working directory, the package of release 0.2.0, and the package under test.
+//! The arguments are a working directory, the package of release 0.2.0, and the package under test. For
+//! `cargo xtask test release`, they are a working directory and the directory of a release.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
@@ -10,14 +11,15 @@ mod firewalls;
 mod host;
 mod lab;
 mod power;
+mod release;
 mod shell;
 mod software;
 mod swarm;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use lab::Lab;
-use std::path::PathBuf;
+use lab::{Lab, Machines};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 use swarm::Swarm;
@@ -26,8 +28,6 @@ use swarmlite_tests::cluster::log_step;
 
 /// The variable that selects events, separated by commas.
 const ENV_EVENTS: &str = "SWARMLITE_TEST_VM_EVENTS";
-/// The variable that leaves the machines running at the end, and reuses them if they are running.
-const ENV_KEEP: &str = "SWARMLITE_TEST_VM_KEEP";
 
 /// A name, and a function that causes the event and checks the recovery.
 type Event = (&'static str, fn(&mut Swarm) -> LocalBoxFuture<'_, Outcome<()>>);
@@ -67,15 +67,18 @@ async fn main() -> ExitCode {
 }
 
 async fn run(passed: &mut usize) -> Outcome<()> {
-    let Ok([dir, old, new]) =
-        <[PathBuf; 3]>::try_from(std::env::args_os().skip(1).map(PathBuf::from).collect::<Vec<_>>())
-    else {
-        return Err("the paths of the packages are missing: run `cargo xtask test vm`".into());
-    };
-    let (events, keep) = (selected_events()?, std::env::var_os(ENV_KEEP).is_some());
-    let mut swarm = Swarm::new(Lab::open(dir)?);
+    match &std::env::args_os().skip(1).map(PathBuf::from).collect::<Vec<_>>()[..] {
+        [dir, old, new] => run_events(Lab::open(dir.clone(), Machines::Prepared)?, old, new, passed).await,
+        [dir, release] => release::run(&Lab::open(dir.clone(), Machines::Fresh)?, release, passed).await,
+        _ => Err("the paths of the packages are missing: run `cargo xtask test vm`".into()),
+    }
+}
+
+async fn run_events(lab: Lab, old: &Path, new: &Path, passed: &mut usize) -> Outcome<()> {
+    let events = selected_events()?;
+    let mut swarm = Swarm::new(lab);
     let scenario = async {
-        let is_reused = keep && Lab::namespace().exists();
+        let is_reused = Lab::is_kept() && Lab::namespace().exists();
         if !is_reused {
             log_step("booting the machines");
             swarm.lab.start().await?;
@@ -97,14 +100,7 @@ async fn run(passed: &mut usize) -> Outcome<()> {
         Ok(())
     };
     let outcome: Outcome<()> = scenario.await;
-    if outcome.is_err() {
-        for name in lab::ALL.map(lab::Machine::name) {
-            // A machine that does not respond has only its console.
-            let _saved = swarm.laptop.run(&format!("ssh {name} journalctl --lines=5000 >{name}.journal")).await;
-        }
-        log_step(&format!("the journals and consoles of the machines are in {}", swarm.lab.dir.display()));
-    }
-    outcome.and(if keep { Ok(()) } else { swarm.lab.stop() })
+    swarm.lab.finish(outcome).await
 }
 
 fn selected_events() -> Outcome<Vec<&'static Event>> {

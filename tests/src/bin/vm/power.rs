@@ -102,7 +102,7 @@ pub(crate) async fn boot_in_the_past(swarm: &Swarm) -> Outcome<()> {
     for machine in ALL {
         let log = "journalctl --boot --unit swarmlite --output cat";
         swarm.lab.on(machine).until_prints(log, &["clock"]).await?;
-        swarm.set_clock(machine, 0).await?;
+        swarm.lab.set_clock(machine, 0).await?;
     }
     // As NTP would, correct the hardware clocks too.
     swarm.on_both("timedatectl set-local-rtc 1; timedatectl set-local-rtc 0").await?;

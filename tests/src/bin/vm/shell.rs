@@ -21,6 +21,8 @@ pub(crate) struct Shell {
     namespace: PathBuf,
     /// The machine to log in to, or `None` for the laptop.
     host: Option<String>,
+    /// The user on that machine, or `None` for root.
+    user: Option<&'static str>,
 }
 
 /// Calls `check` until it succeeds.
@@ -44,7 +46,7 @@ pub(crate) async fn until<T>(condition: &str, mut check: impl AsyncFnMut() -> Ou
 impl Shell {
     /// Returns a shell in `namespace`. It takes host names from the file `hosts` in `home`, and programs from `bin`.
     pub(crate) fn on_laptop(home: &Path, namespace: &Path) -> Shell {
-        Shell { home: home.into(), namespace: namespace.into(), host: None }
+        Shell { home: home.into(), namespace: namespace.into(), host: None, user: None }
     }
 
     /// Returns a shell on another host.
@@ -52,14 +54,23 @@ impl Shell {
         Shell { host: Some(host.into()), ..self }
     }
 
+    /// Returns a shell of another user on the same machine. It starts in that user's home directory.
+    pub(crate) fn as_user(self, user: &'static str) -> Shell {
+        Shell { user: Some(user), ..self }
+    }
+
     /// Runs a script, and returns its exit code and its output, including errors.
     pub(crate) async fn try_run(&self, script: &str) -> Outcome<(i32, String)> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.namespace.display())).args(["unshare", "--mount", "sh", "-ec"]);
         command.args(["exec 2>&1; mount --bind hosts /etc/hosts; exec \"$@\"", "sh"]);
-        match &self.host {
-            Some(host) => command.args(["ssh", host, &format!("set -e; {script}")]),
-            None => command.args(["sh", "-ec", script]),
+        match (&self.host, self.user) {
+            (Some(host), None) => command.args(["ssh", host, &format!("set -e; {script}")]),
+            (Some(host), Some(user)) => {
+                let script = format!("cd; PATH=$HOME/.local/bin:/usr/bin; {script}").replace('\'', r"'\''");
+                command.args(["ssh", host, &format!("runuser -u {user} -- sh -ec '{script}'")])
+            }
+            (None, _) => command.args(["sh", "-ec", script]),
         };
         let path = format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.home.display());
         command.env_clear().env("HOME", &self.home).env("PATH", path).current_dir(&self.home);

@@ -53,7 +53,7 @@ impl Swarm {
     /// Creates the swarm from the `old` or the `new` package, and deploys the stack with the database on the worker.
     pub(crate) async fn create(&self, release: &str) -> Outcome<()> {
         self.use_cli(release).await?;
-        self.correct_clocks().await?;
+        self.lab.correct_clocks().await?;
         self.lab.write("shop.yml", include_str!("shop.yml"))?;
         self.lab.write("check.sh", PAGE_SCRIPT)?;
         let script = format!(
@@ -153,27 +153,10 @@ impl Swarm {
     /// Waits until `doctor` finds no problem.
     pub(crate) async fn doctor_is_content(&self) -> Outcome<()> {
         until("doctor finds no problem", async || {
-            self.correct_clocks().await?;
+            self.lab.correct_clocks().await?;
             self.laptop.run("swarmlite doctor").await.map(drop)
         })
         .await
-    }
-
-    /// Stands in for a time server. The machines start with a hardware clock that counts whole seconds.
-    pub(crate) async fn correct_clocks(&self) -> Outcome<()> {
-        futures::future::try_join_all(ALL.map(|machine| self.set_clock(machine, 0))).await.map(drop)
-    }
-
-    /// Sets a machine's clock to the correct time plus `offset` seconds.
-    pub(crate) async fn set_clock(&self, machine: Machine, offset: i64) -> Outcome<()> {
-        // Read the time only after the login, which takes seconds.
-        let name = machine.name();
-        let script = format!(
-            "rm -f {name}.ready; mkfifo {name}.ready
-         {{ read -r _ <{name}.ready; date --date '{offset} seconds' +%s.%N; }} |
-             ssh {name} 'echo; read -r time; date --set @$time >/dev/null' >{name}.ready"
-        );
-        self.laptop.run(&script).await.map(drop)
     }
 
     /// Returns the name of the machine that runs the database.
