@@ -138,6 +138,16 @@ fn denied_advice(host: &Host) -> &'static str {
     }
 }
 
+/// Returns further advice for a failed connection. A client build usually runs on a machine that has no daemon.
+fn no_daemon_advice(host: &Host, error: std::io::ErrorKind, is_client_build: bool) -> &'static str {
+    if is_client_build && error == std::io::ErrorKind::NotFound && host.to_string() == DEFAULT_HOST {
+        " To reach a swarm on other machines, pass `-H ssh://USER@HOST` or `--context NAME`. To create one, run \
+         `swarmlite node add USER@HOST`."
+    } else {
+        ""
+    }
+}
+
 /// Describes a failed TLS handshake, with advice for the side whose certificate was rejected.
 fn tls_failure(error: &std::io::Error) -> String {
     use rustls::AlertDescription::{InternalError, NoApplicationProtocol, ProtocolVersion, UnrecognisedName};
@@ -306,7 +316,10 @@ impl Client {
             kind if kind != std::io::ErrorKind::ConnectionRefused && matches!(self.host, Host::Tls { .. }) => {
                 ClientError::NoDaemon(format!("{}: {e}", self.host))
             }
-            _ => ClientError::NoDaemon(format!("{}. Is the swarmlite daemon running?", self.host)),
+            kind => {
+                let advice = no_daemon_advice(&self.host, kind, !cfg!(feature = "daemon"));
+                ClientError::NoDaemon(format!("{}. Is the swarmlite daemon running?{advice}", self.host))
+            }
         })?;
         let (Host::Tls { name, .. }, Some(tls)) = (&self.host, &self.tls) else { return Ok(stream) };
         let no_tls = |reason: String| ClientError::Tls { host: self.host().to_string(), reason };
@@ -410,6 +423,16 @@ mod tests {
             assert_eq!(shown(remote, true).as_deref(), Ok(remote));
         }
         assert!(matches!(Host::parse("tcp://a b:1", true), Err(InvalidHost::Syntax(_))));
+    }
+
+    #[test]
+    fn client_build_without_a_local_socket_suggests_a_remote_swarm() {
+        use std::io::ErrorKind::{ConnectionRefused, NotFound};
+        let advice = |host, error, is_client| no_daemon_advice(&Host::parse(host, false).unwrap(), error, is_client);
+        assert!(advice(DEFAULT_HOST, NotFound, true).contains("`-H ssh://USER@HOST` or `--context NAME`"));
+        assert_eq!(advice(DEFAULT_HOST, NotFound, false), "");
+        assert_eq!(advice(DEFAULT_HOST, ConnectionRefused, true), "");
+        assert_eq!(advice("unix:///run/x.sock", NotFound, true), "");
     }
 
     proptest::proptest! {

@@ -126,11 +126,34 @@ fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     // when a file is created.
     default_if_missing(std::fs::remove_file(&tmp), ())?;
     let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&tmp)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| std::fs::rename(&tmp, path));
+    let written = file.write_all(bytes).and_then(|()| sync(&file)).and_then(|()| std::fs::rename(&tmp, path));
     if let Err(e) = written {
         // If the disk is full, a partial file would keep it full.
         let _ = std::fs::remove_file(&tmp);
         return Err(e);
     }
-    std::fs::File::open(dir)?.sync_all()
+    sync(&std::fs::File::open(dir)?)
+}
+
+/// Flushes a file or a directory. On macOS, `sync_all` uses `F_FULLFSYNC`, which file systems such as SMB lack.
+fn sync(file: &std::fs::File) -> io::Result<()> {
+    file.sync_all().or_else(|error| if is_unsupported(&error) { Ok(rustix::fs::fsync(file)?) } else { Err(error) })
+}
+
+/// Returns whether a file system lacks an operation. After any other error, a repeated flush could hide lost data.
+fn is_unsupported(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    Errno::from_io_error(error).is_some_and(|errno| errno == Errno::NOTSUP || errno == Errno::NOTTY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::io::Errno;
+
+    #[test]
+    fn only_an_unsupported_flush_is_repeated() {
+        let errors = [Errno::NOTSUP, Errno::NOTTY, Errno::IO, Errno::NOSPC];
+        assert_eq!(errors.map(|errno| is_unsupported(&errno.into())), [true, true, false, false]);
+    }
 }

@@ -43,9 +43,10 @@ mod tests {
     fn every_command_has_a_man_page() {
         let directory = tempfile::tempdir().unwrap();
         man(&ManArgs { directory: directory.path().to_owned() }).unwrap();
-        for name in ["swarmlite.1", "swarmlite-service-create.1", "swarmlite-daemon.1"] {
+        for name in ["swarmlite.1", "swarmlite-service-create.1"] {
             assert!(directory.path().join(name).is_file(), "{name}");
         }
+        assert_eq!(directory.path().join("swarmlite-daemon.1").is_file(), cfg!(feature = "daemon"));
         assert!(man(&ManArgs { directory: "/nonexistent/man".into() }).is_err());
     }
 

@@ -23,7 +23,7 @@ pub(crate) async fn run(ctx: &Context, args: VersionArgs) -> Result<(), CliError
         Some(format) => Some(GoTemplate::new(format)?),
     };
     let server = ctx.client.get::<Version>("/version", &[]).await;
-    let os = std::env::consts::OS;
+    let os = go_os(std::env::consts::OS);
     let arch = go_arch(std::env::consts::ARCH);
     if args.format.as_deref().is_some_and(|f| !f.is_empty()) {
         let client = json!({"Version": env!("CARGO_PKG_VERSION"), "ApiVersion": API_VERSION, "Os": os, "Arch": arch});
@@ -63,6 +63,11 @@ fn server_text(server: &Version) -> String {
     out
 }
 
+/// Returns Go's name for an operating system, which Docker also uses.
+fn go_os(os: &str) -> &str {
+    if os == "macos" { "darwin" } else { os }
+}
+
 /// Returns Go's name for an architecture, which Docker also uses.
 fn go_arch(arch: &str) -> &str {
     match arch {
@@ -75,6 +80,12 @@ fn go_arch(arch: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn platforms_have_the_names_that_docker_uses() {
+        assert_eq!((go_os("macos"), go_arch("aarch64")), ("darwin", "arm64"));
+        assert_eq!((go_os("linux"), go_arch("x86_64")), ("linux", "amd64"));
+    }
 
     #[test]
     fn server_section_shows_the_swarmlite_version() {

@@ -7,6 +7,7 @@
 use super::destination::Destination;
 use super::error::{EXIT_SSH, SshError};
 use super::process::{CONNECT_TIMEOUT, READY_LINE, SshProcess, read_tail};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seams::RandExt as _;
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -19,6 +20,9 @@ const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 /// The maximum path length of the directory that holds the control sockets. A socket's whole path must fit into 104
 /// bytes.
 const MAX_DIRECTORY_BYTES: usize = 48;
+/// The number of open files that a command with many sessions may need. Each `ssh` process takes three, so the default
+/// limit of macOS, 256, is too low for 100 machines.
+const OPEN_FILES: u64 = 4096;
 
 /// An authenticated connection to a machine. Dropping it closes the connection.
 pub(crate) struct Session {
@@ -43,6 +47,8 @@ pub(crate) struct Output {
 impl Session {
     /// Logs in to the machine. `ssh` may prompt on the terminal.
     pub(crate) async fn connect(destination: &Destination) -> Result<Session, SshError> {
+        // Ignore the error, because the current limit is enough for all but the largest swarms.
+        let _ = setrlimit(Resource::Nofile, raised_limit(getrlimit(Resource::Nofile)));
         let directory = control_directory().map_err(|reason| SshError::new(destination, reason))?;
         let control_socket = directory.join(format!("ssh-{}", seams::real::OsRand.id25()));
         let path = control_option(&control_socket);
@@ -111,6 +117,12 @@ impl Drop for Session {
     }
 }
 
+/// Raises the soft limit to [`OPEN_FILES`], as far as the hard limit allows. `None` means unlimited.
+fn raised_limit(limit: Rlimit) -> Rlimit {
+    let wanted = OPEN_FILES.min(limit.maximum.unwrap_or(OPEN_FILES));
+    Rlimit { current: limit.current.map(|current| current.max(wanted)), ..limit }
+}
+
 fn control_option(socket: &Path) -> String {
     format!("ControlPath={}", socket.display())
 }
@@ -141,5 +153,19 @@ fn control_directory() -> Result<PathBuf, String> {
             "cannot create the SSH control socket in {path} on this machine: it must be a directory that you own and \
              that no other user can write to; fix it, or set XDG_RUNTIME_DIR to such a directory"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn open_file_limit_is_raised_and_never_lowered() {
+        let raised = |current, maximum| raised_limit(Rlimit { current, maximum }).current;
+        assert_eq!(raised(Some(256), None), Some(OPEN_FILES));
+        assert_eq!(raised(Some(256), Some(1024)), Some(1024));
+        assert_eq!(raised(Some(65536), None), Some(65536));
+        assert_eq!(raised(None, None), None);
     }
 }
