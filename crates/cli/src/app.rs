@@ -359,6 +359,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
     fn commands_for_this_machine_reject_a_remote_target() {
         let is_accepted = |line: &str, host: Option<&str>| {
             let matches = command().try_get_matches_from(format!("swarmlite {line}").split(' ')).unwrap();

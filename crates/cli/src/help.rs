@@ -67,6 +67,7 @@ mod tests {
     use crate::app;
 
     #[test]
+    #[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
     fn every_visible_command_is_in_exactly_one_group() {
         let root = app::command();
         let mut visible: Vec<&str> =
@@ -97,6 +98,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
     fn every_example_is_in_the_help_of_its_command() {
         let root = app::command();
         for example in EXAMPLES {

@@ -29,6 +29,7 @@ mod package;
 mod run;
 mod security_table;
 mod simulation;
+mod site;
 mod specification;
 mod steps;
 mod test;
@@ -37,6 +38,7 @@ mod tools;
 mod unit;
 mod upgrade;
 mod vm;
+mod workflows;
 
 use std::process::ExitCode;
 
@@ -62,6 +64,7 @@ cargo xtask soak [--minutes N]            run mixed operations and faults for tw
 cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release, node by node
 cargo xtask package                       build a Debian package and an archive for this host
 cargo xtask dist [--target NAME]…         build and sign a release for Linux and macOS
+cargo xtask site                          build the manual as a site in target/site, and check its links
 cargo xtask docker up|down                start or stop the private Docker Engine for hosts that run none
 cargo xtask docker up|down newer          start or stop a current Docker Engine release for manual tests
 ";
@@ -91,6 +94,7 @@ fn main() -> ExitCode {
         "docker" => docker::command(rest),
         "dist" => dist::command(rest),
         "package" => package::command(rest),
+        "site" => site::command(rest),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");
             Ok(())

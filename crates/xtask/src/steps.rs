@@ -3,7 +3,8 @@
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
 use crate::{
-    artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, tidy, tools, unit, vm,
+    artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, site, tidy, tools, unit, vm,
+    workflows,
 };
 use Lane::{Background, Foreground};
 use std::process::Command;
@@ -45,6 +46,8 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
+    step("site", "the manual as a site, and its links", Foreground, 5, |_| Ok(Outcome::of(site::build()))),
+    step("workflows", "the GitHub workflows and their scripts", Foreground, 5, workflows::check),
     // This step comes early, so that Docker is installed while the background lane is building, and does not delay
     // `conformance`.
     step("docker", "a Docker Engine and the tools that the tests run", Foreground, 10, |c| {

@@ -103,6 +103,7 @@ fn escape(text: &str) -> String {
 
 #[test]
 #[allow(clippy::disallowed_methods)] // The page is a file of the repository, not state of a node.
+#[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
 fn cli_reference_is_up_to_date() {
     let page = render(crate::app::command());
     if std::env::var_os("UPDATE_CLI_REFERENCE").is_some() {

@@ -207,6 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "requires flock")]
     async fn package_tools_are_retried_only_while_locked() {
         // The fake package tool prints `message` and fails. The script calls `sleep` before each retry, and the fake
         // `sleep` makes the tool succeed. A successful exit therefore shows that the script retried.
