@@ -29,6 +29,13 @@ body:
     validations:
       required: true
   - type: textarea
+    id: bundle
+    attributes:
+      label: Debug bundle
+      description: >
+        Run `swarmlite debug bundle`, review the file, and attach it here. It replaces the output of `doctor` and the
+        logs below. It omits secrets, but contains host names, addresses, user names, and the names of objects and images.
+  - type: textarea
     id: diagnosis
     attributes:
       label: Diagnosis

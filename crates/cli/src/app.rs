@@ -115,6 +115,9 @@ enum Command {
     Task(why::TaskCommand),
     /// Check the swarm and every node, and print each problem with its remedy
     Doctor(doctor::DoctorArgs),
+    /// Collect information for a bug report
+    #[command(subcommand)]
+    Debug(crate::commands::debug::DebugCommand),
     /// Preview where tasks would run after a node failure, drain or scaling
     Simulate(simulate::SimulateArgs),
     /// Display system-wide information
@@ -329,6 +332,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Stack(command) => stack::run(ctx, command).await,
         Command::Task(why::TaskCommand::Why(args)) => why::run(ctx, "tasks", args).await,
         Command::Doctor(args) => doctor::run(ctx, args).await,
+        Command::Debug(command) => crate::commands::debug::run(ctx, command).await,
         Command::Simulate(args) => simulate::run(ctx, args).await,
         Command::Info(args) => info::run(ctx, args).await,
         Command::Version(args) => version::run(ctx, args).await,

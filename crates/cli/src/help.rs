@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
-    ("Monitoring and planning", &["doctor", "dashboard", "alert", "info", "events", "system", "simulate"]),
+    ("Monitoring and planning", &["doctor", "dashboard", "alert", "info", "events", "system", "simulate", "debug"]),
     ("Daemon and tools", &["daemon", "version", "completion"]),
 ];
 

@@ -3,6 +3,7 @@
 mod builds;
 mod commands;
 mod daemon;
+mod debug;
 mod dev;
 mod disaster;
 mod doctor;

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod dashboard;
+pub(crate) mod debug;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod image;

@@ -172,6 +172,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ),
     example("doctor", "Check every node, and exit with 1 if there is a problem", ""),
     example("doctor", "Print the findings for a script", "--format json"),
+    example("debug bundle", "Write a file to attach to a bug report", "--output bundle.tar.gz"),
     example("dashboard", "Serve the dashboard on this host, and print a link that signs you in", ""),
     example("dashboard login create", "Give a user read-only access for a day", "--viewer --ttl 24h alice"),
     example(
