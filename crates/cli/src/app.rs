@@ -5,7 +5,7 @@ use crate::client::{Client, Host};
 use crate::commands::restore;
 use crate::commands::{
     alert, backup, completion, config, dashboard, doctor, events, image, info, migrate, network, node, route, secret,
-    service, simulate, stack, swarm, system, version, volume, why,
+    service, simulate, stack, swarm, system, verify_release, version, volume, why,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -140,6 +140,8 @@ enum Command {
     /// Run a local cluster on this host for development and testing
     #[cfg(feature = "daemon")]
     Dev(dev::DevArgs),
+    /// Check the signature, version and checksums of a downloaded release
+    VerifyRelease(verify_release::VerifyReleaseArgs),
     /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
     /// Write the man pages to a directory
@@ -276,6 +278,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         Command::StopTasks(args) => return Ok(daemon::stop_tasks(*args, global.debug).await),
         #[cfg(feature = "daemon")]
         Command::Dev(args) => return dev::command(args).await,
+        Command::VerifyRelease(args) => return verify_release::run(&args).await.map(|()| ExitCode::SUCCESS),
         Command::Completion(args) => return completion::complete(&args).map(|()| ExitCode::SUCCESS),
         Command::Man(args) => return completion::man(&args).map(|()| ExitCode::SUCCESS),
         _ => {}
@@ -349,7 +352,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         }
         #[cfg(not(feature = "daemon"))]
         Command::NeedsDaemon { .. } => Ok(()),
-        Command::Completion(_) | Command::Man(_) => Ok(()),
+        Command::VerifyRelease(_) | Command::Completion(_) | Command::Man(_) => Ok(()),
     }
 }
 

@@ -13,7 +13,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
     ("Monitoring and planning", &["doctor", "dashboard", "alert", "info", "events", "system", "simulate", "debug"]),
-    ("Daemon and tools", &["daemon", "version", "completion"]),
+    ("Daemon and tools", &["daemon", "version", "verify-release", "completion"]),
 ];
 
 /// Adds the examples to their commands, and groups the commands in the top-level help.
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn top_level_help_lists_commands_by_topic() {
         let help = app::command().term_width(100).render_help().to_string();
-        assert!(help.contains("\n\nApplications:\n  stack       Manage stacks"), "{help}");
+        assert!(help.contains("\n\nApplications:\n  stack           Manage stacks"), "{help}");
         assert!(help.contains("\n\nOptions:\n") && help.contains("--tlsverify"), "{help}");
         assert!(!help.contains("data-path"), "{help}");
     }

@@ -25,6 +25,7 @@ mod journal;
 #[cfg(feature = "daemon")]
 mod logging;
 mod opts;
+mod release;
 mod ssh;
 mod target;
 mod terminal;

@@ -9,6 +9,7 @@ mod disaster;
 mod doctor;
 mod extensions;
 mod networks;
+mod release;
 mod secrets;
 mod stack_history;
 mod stack_validation;

@@ -24,6 +24,7 @@ const TESTS: &[Tool] = &[
     ("restic", "restic"),
     ("sshd", "openssh-server"),
     ("tcsh", "tcsh"),
+    ("wget", "wget"),
     ("zsh", "zsh"),
 ];
 

@@ -32,6 +32,7 @@ mod swarm_policy;
 pub(crate) mod system;
 pub(crate) mod tasks;
 pub(crate) mod unlock;
+pub(crate) mod verify_release;
 pub(crate) mod version;
 pub(crate) mod volume;
 pub(crate) mod why;

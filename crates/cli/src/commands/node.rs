@@ -6,7 +6,10 @@ mod address;
 mod cloud_init;
 pub(super) mod facts;
 pub(super) mod machine;
+#[cfg(all(test, target_os = "linux"))]
+mod script_tests;
 pub(super) mod software;
+pub(super) mod source;
 pub(super) mod upgrade;
 
 use super::LsArgs;

@@ -70,6 +70,7 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Add three managers, creating a swarm if you have none",
         "--manager root@one root@two root@three",
     ),
+    example("node add", "Add machines of any architecture from a release", "--release ./v0.2.0 root@four root@five"),
     example("node add", "Add a worker of another architecture", "--package swarmlite_0.2.0-1_arm64.deb admin@four"),
     example(
         "node add",
@@ -183,5 +184,6 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("simulate", "Check whether the other nodes have capacity if node2 fails", "--kill node2"),
     example("simulate", "Combine several changes", "--drain node3 --scale web=10"),
     example("daemon", "Run a node that serves /health and /metrics on a local port", "--health-addr 127.0.0.1:2378"),
+    example("verify-release", "Check the files that you downloaded to a directory", "./v0.2.0"),
     example("completion", "Print the script for Bash; load it with: source <(swarmlite completion bash)", "bash"),
 ];

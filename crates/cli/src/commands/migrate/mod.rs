@@ -11,7 +11,7 @@ mod undo;
 
 use super::node::add::{CONTEXT_NAME, context_name};
 use super::node::machine::{Machine, with_advice};
-use super::node::software::PackageFlag;
+use super::node::source::SourceFlags;
 use super::plan::{EXIT_CHANGES, PlanFlag};
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED};
@@ -43,7 +43,7 @@ pub(crate) struct MigrateArgs {
     #[arg(long, value_name = "NAME", value_parser = context_name, default_value = CONTEXT_NAME)]
     new_swarm: String,
     #[command(flatten)]
-    package: PackageFlag,
+    source: SourceFlags,
     #[command(flatten)]
     plan: PlanFlag,
     /// SSH destination of a node (default: the node's swarm address, with the same SSH user and port as the manager)

@@ -5,13 +5,16 @@ use super::host::{EngineInfo, Host};
 use super::migration::{MAX_NODES, Member, Migration, Phase, Record};
 use super::{MigrateArgs, ask_unlock_key, report};
 use crate::commands::node::add::managers_of;
-use crate::commands::node::add_plan::{Setup, Target};
+use crate::commands::node::add_plan::{Setup, Target, keeps_software};
+use crate::commands::node::facts::Facts;
 use crate::commands::node::machine::{MAX_PARALLEL, Machine, run_all, with_advice};
 use crate::commands::node::upgrade::health_problem;
 use crate::commands::plan::EXIT_CHANGES;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::ssh::Destination;
 use docker_api::{ClusterInfo, Node};
+use futures::StreamExt as _;
 use migrate::{DockerSwarm, Findings};
 use seal::Key;
 use serde_json::Value;
@@ -28,13 +31,25 @@ pub(super) async fn run(
     unlock_key: Option<Key>,
 ) -> Result<Migration, CliError> {
     let unchanged = with_advice("The Docker swarm was not changed.");
-    let software = args.package.load(ctx).await?;
+    let source = args.source.open(ctx).await?;
     let mut migration = discover(args, manager, unlock_key).await.map_err(&unchanged)?;
-    let plans = migration.nodes().map(async |(member, machine)| {
-        let facts = machine.inspect(ctx).await?.without_docker_swarm();
-        Host::Remote(machine).step("pass the checks", &["check", &member.state_directory], b"").await?;
-        // An installed package may be too old, so always require the CLI's own release.
-        Setup::plan(&facts, &Target::New, &software, true).map_err(|problems| machine.error(problems.join("; ")))
+    let inspections = migration.nodes().map(|(member, machine)| inspect(ctx, member, machine));
+    let inspected: Vec<Result<Facts, CliError>> =
+        futures::stream::iter(inspections).buffered(MAX_PARALLEL).collect().await;
+    // An installed package may be too old, so always require the CLI's own release.
+    let is_explicit = true;
+    let to_install: Vec<(&Destination, &Facts)> = migration
+        .nodes()
+        .zip(&inspected)
+        .filter_map(|((_, machine), facts)| Some((&machine.destination, facts.as_ref().ok()?)))
+        .filter(|(_, facts)| !keeps_software(facts, is_explicit))
+        .collect();
+    let software = source.fetch(ctx, &to_install).await.map_err(&unchanged)?;
+    let plans = migration.nodes().zip(inspected).map(|((_, machine), facts)| {
+        std::future::ready(facts.and_then(|facts| {
+            let setup = Setup::plan(&facts, &Target::New, &software, is_explicit);
+            setup.map_err(|problems| machine.error(problems.join("; ")))
+        }))
     });
     let setups = run_all(MAX_PARALLEL, plans).await;
 
@@ -70,6 +85,13 @@ pub(super) async fn run(
     }
     migration.save(Phase::Switching).await.map_err(interrupted)?;
     Ok(migration)
+}
+
+/// Inspects a node, and runs the checks that only a migration needs.
+async fn inspect(ctx: &Context, member: &Member, machine: &Machine) -> Result<Facts, CliError> {
+    let facts = machine.inspect(ctx).await?.without_docker_swarm();
+    Host::Remote(machine).step("pass the checks", &["check", &member.state_directory], b"").await?;
+    Ok(facts)
 }
 
 /// Reverts the changes of [`Phase::Preparing`].

@@ -115,6 +115,7 @@ step_check() {
     [ ! -e "$saved/left" ] && [ ! -e "$saved/phase" ] ||
         fail "it is part of another migration: use the manager that started it, or move $saved away"
     systemctl --quiet is-active docker.service || fail "Docker Engine does not run as docker.service: use 'migrate export'"
+    has cmp && has diff && has find || fail "cmp, diff or find is missing: install the packages diffutils and findutils"
     ! grep -Eqs '^ *data-dir *=' /etc/swarmlite/daemon.toml || fail "remove data-dir from /etc/swarmlite/daemon.toml"
     # Old engines leaked tasks into this file, and it does not shrink.
     [ "$(stat -c %s "$1/worker/tasks.db")" -lt 1000000000 ] ||

@@ -6,12 +6,13 @@
 mod firewall;
 mod firewall_state;
 
-use super::add_plan::{Setup, Target};
+use super::add_plan::{Setup, Target, keeps_software};
 use super::facts::Facts;
 use super::machine::{
     HEALTH_TIMEOUT, MAX_PARALLEL, Machine, POLL_INTERVAL, SSH_LABEL, parallel_logins, run_all, with_advice,
 };
-use super::software::{PackageFlag, Software};
+use super::software::Software;
+use super::source::SourceFlags;
 use super::{address, cloud_init, upgrade};
 use crate::client::{Client, ClientError, DEFAULT_HOST, Host, escape};
 use crate::commands::doctor;
@@ -59,7 +60,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "USER")]
     ssh_user: Option<String>,
     #[command(flatten)]
-    package: PackageFlag,
+    source: SourceFlags,
     #[command(flatten)]
     plan: PlanFlag,
     #[command(flatten)]
@@ -93,7 +94,7 @@ pub(crate) fn context_name(name: &str) -> Result<String, &'static str> {
 /// Runs the command.
 pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
     if args.cloud_init.print_cloud_init {
-        return cloud_init::print(ctx, &args.cloud_init, &args.package.load(ctx).await?).await;
+        return cloud_init::print(ctx, &args.cloud_init, args.source.open(ctx).await?).await;
     }
     let destinations: Result<Vec<Destination>, _> = args.machines.iter().map(|text| text.parse()).collect();
     let destinations = destinations.map_err(|error| CliError::text(error.to_string()))?;
@@ -105,7 +106,7 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
             "machines cannot share one --advertise-addr: pass an interface name instead of an IP address, or add each machine separately",
         ));
     }
-    let software = args.package.load(ctx).await?;
+    let source = args.source.open(ctx).await?;
     let selected = if args.new_swarm.is_some() { None } else { selected_swarm(ctx).await? };
 
     let unchanged = with_advice("No machine was changed.");
@@ -116,7 +117,11 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
     });
     let facts = run_all(MAX_PARALLEL, inspections).await.map_err(&unchanged)?;
     let target = selected.map_or_else(|| Target::among(&facts), Target::Selected);
-    let mut jobs = plan(args, &machines, &facts, &target, &software).map_err(&unchanged)?;
+    let is_explicit = source.is_explicit;
+    let inspected = destinations.iter().zip(&facts);
+    let to_install: Vec<_> = inspected.filter(|(_, facts)| !keeps_software(facts, is_explicit)).collect();
+    let software = source.fetch(ctx, &to_install).await.map_err(&unchanged)?;
+    let mut jobs = plan(args, &machines, &facts, &target, &software, is_explicit).map_err(&unchanged)?;
     choose_addresses(args, &mut jobs, &target).await.map_err(&unchanged)?;
     let name = args.new_swarm.as_deref().unwrap_or(CONTEXT_NAME);
     if target.first_manager().is_some() {
@@ -176,6 +181,7 @@ fn plan<'a>(
     facts: &'a [Facts],
     target: &Target,
     software: &'a [Software],
+    is_explicit: bool,
 ) -> Result<Vec<Job<'a>>, CliError> {
     let (mut jobs, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (index, (machine, facts)) in machines.iter().zip(facts).enumerate() {
@@ -184,7 +190,7 @@ fn plan<'a>(
         }
         let creates_swarm = index == 0 && matches!(target, Target::New);
         let is_manager = facts.membership().map_or(args.manager || creates_swarm, |swarm| swarm.control_available);
-        match Setup::plan(facts, target, software, !args.package.package.is_empty()) {
+        match Setup::plan(facts, target, software, is_explicit) {
             Ok(setup) => jobs.push(Job { machine, facts, setup, address: None, creates_swarm, is_manager }),
             Err(problems) => errors.extend(problems.iter().map(|problem| machine.error(problem).to_string())),
         }
@@ -247,6 +253,7 @@ fn print_plan(ctx: &Context, jobs: &[Job<'_>], has_firewall_changes: bool) -> Re
         let at = job.address.map(|address| format!(" at {address}")).unwrap_or_default();
         let steps = [
             job.setup.prerequisites.then(|| "set up Docker Engine and nftables".to_owned()),
+            job.setup.restic.then(|| "install restic, if a suitable package is available".to_owned()),
             job.setup.software.map(|_| "install Swarmlite".to_owned()),
             job.setup.user.as_ref().map(|user| format!("add {user} to the group swarmlite")),
             job.creates_swarm.then(|| format!("create a new swarm{at}")),

@@ -2,7 +2,7 @@
 //! [`Facts`], the state of a machine as inspected over SSH.
 
 use super::facts::Facts;
-use super::software::Software;
+use super::software::{Kind, Software};
 use docker_api::{Node, SwarmInfo};
 use std::net::SocketAddr;
 
@@ -23,6 +23,10 @@ pub(crate) enum Target {
 pub(crate) struct Setup<'a> {
     /// Whether to install Docker Engine and nftables.
     pub(super) prerequisites: bool,
+    /// Whether to try to install restic.
+    pub(super) restic: bool,
+    /// Whether the machine has a restic that is too old for backups.
+    pub(super) has_old_restic: bool,
     /// The Swarmlite binary or package to install.
     pub(super) software: Option<&'a Software>,
     /// The user to add to the group that has access to the API socket.
@@ -78,7 +82,7 @@ impl Target {
 // === impl Setup ===
 
 impl<'a> Setup<'a> {
-    /// Checks a machine and plans its setup. `is_explicit` is whether the user chose the software with `--package`.
+    /// Checks a machine and plans its setup. `is_explicit` is whether the user chose the software.
     pub(crate) fn plan(
         facts: &Facts,
         target: &Target,
@@ -97,19 +101,26 @@ impl<'a> Setup<'a> {
             };
             problems.push(problem.into());
         }
-        let has_usable_package = facts.has("package") && facts.has("token-stdin") && facts.swarm.is_some();
-        // Only `node upgrade` replaces the software of a swarm member, because nodes must be upgraded in a specific
-        // order.
-        let keeps_software = member.is_some() || facts.runs(software) || (has_usable_package && !is_explicit);
+        let keeps_software = keeps_software(facts, is_explicit) || facts.runs(software);
         let chosen = if keeps_software { Ok(None) } else { facts.choose(software).map(Some) };
         let software = chosen.unwrap_or_else(|problem| {
             problems.push(problem);
             None
         });
         let prerequisites = member.is_none() && !facts.has_prerequisites();
-        let setup = Setup { prerequisites, software, user: facts.user_without_access.clone() };
+        let restic = member.is_none() && !facts.has("restic");
+        let has_old_restic = facts.has("old-restic");
+        let setup = Setup { prerequisites, restic, has_old_restic, software, user: facts.user_without_access.clone() };
         if problems.is_empty() { Ok(setup) } else { Err(problems) }
     }
+}
+
+/// Returns whether a machine keeps its installed Swarmlite, whichever software is available.
+pub(crate) fn keeps_software(facts: &Facts, is_explicit: bool) -> bool {
+    let has_usable_package =
+        facts.installed_kind() != Kind::Binary && facts.has("token-stdin") && facts.swarm.is_some();
+    // Only `node upgrade` replaces the software of a swarm member, because nodes must be upgraded in a specific order.
+    facts.membership().is_some() || (has_usable_package && !is_explicit)
 }
 
 /// Returns the addresses of the reachable managers, beginning with the leader.
@@ -144,7 +155,7 @@ mod tests {
         assert_eq!((target.first_manager(), target.manager_address()), (Some(2), "10.0.0.1:2377".parse().ok()));
         let software = binary();
         let setup = Setup::plan(&member("w", "m"), &target, &software, true).unwrap();
-        assert!(!setup.prerequisites && setup.software.is_none());
+        assert!(!setup.prerequisites && !setup.restic && setup.software.is_none());
         assert!(matches!(Target::among(&[Facts::sample("")]), Target::New));
     }
 
@@ -155,6 +166,18 @@ mod tests {
             let problems = Setup::plan(&stranger[0], &target, &binary(), false).unwrap_err();
             assert!(problems[0].contains("another swarm"), "{problems:?}");
         }
+    }
+
+    #[test]
+    fn restic_is_installed_only_if_it_is_missing() {
+        let software = binary();
+        let restic = |lines: &str| {
+            let setup = Setup::plan(&Facts::sample(lines), &Target::New, &software, false).unwrap();
+            (setup.restic, setup.has_old_restic)
+        };
+        assert_eq!(restic(""), (true, false));
+        assert_eq!(restic("has=restic"), (false, false));
+        assert_eq!(restic("has=restic\nhas=old-restic"), (false, true));
     }
 
     #[test]

@@ -2,12 +2,14 @@
 //! and join the swarm as a worker.
 
 use super::add_plan::manager_addresses;
-use super::machine::{COMMON, INSTALL, PREREQUISITES, ROUTE};
-use super::software::Software;
+use super::machine::{COMMON, INSTALL, PREREQUISITES, RESTIC, ROUTE};
+use super::software::{ARCHITECTURES, Kind, Software};
+use super::source::Source;
 use crate::client::decode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
+use crate::release::{Location, Release};
 use clap::Args;
 use docker_api::{GoDuration, Node, TokenCreateRequest, TokenCreateResponse};
 use std::collections::BTreeMap;
@@ -25,7 +27,7 @@ pub(super) struct CloudInitFlags {
         conflicts_with_all = ["machines", "manager", "new_swarm", "advertise_addr", "plan", "firewall", "ssh_user"]
     )]
     pub(super) print_cloud_init: bool,
-    /// With --print-cloud-init, the URL at which you serve this binary or the --package file
+    /// With --print-cloud-init, the URL at which you serve this binary, the --package file or the release directory
     #[arg(long, value_name = "URL", conflicts_with = "machines")]
     package_url: Option<String>,
     /// With --print-cloud-init, how long the script's join token is valid (ns|us|ms|s|m|h) (default 720h)
@@ -41,14 +43,28 @@ fn positive_duration(text: &str) -> Result<GoDuration, String> {
 }
 
 /// Creates a join token, and prints the script that contains it.
-pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, software: &[Software]) -> Result<(), CliError> {
-    let url = flags.package_url.as_deref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
-    let url = url.ok_or_else(|| {
+pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, mut source: Source) -> Result<(), CliError> {
+    let mut url = flags.package_url.clone();
+    let (software, archives) = if source.local.is_empty()
+        && let Some(release) = source.release(ctx).await?
+    {
+        if let Location::Url(location) = release.location() {
+            url = url.or_else(|| location.if_public().map(str::to_owned));
+        }
+        url = url.map(|url| url.trim_end_matches('/').to_owned());
+        // The script computes the binary's checksum after it has verified the archive.
+        (Software::default(), archives_of(release)?)
+    } else {
+        let software = source.local.pop().filter(|_| source.local.is_empty());
+        let software = software.ok_or_else(|| CliError::text("--print-cloud-init takes only one --package"))?;
+        let archive = software.archive_checksum.as_ref().map(|sum| format!("{} {sum}", software.architecture));
+        (software, archive.unwrap_or_default())
+    };
+    let url = url.filter(|url| url.starts_with("https://") || url.starts_with("http://")).ok_or_else(|| {
         CliError::text(
             "--print-cloud-init needs --package-url with an http:// or https:// URL to download Swarmlite from",
         )
     })?;
-    let [software] = software else { return Err(CliError::text("--print-cloud-init takes only one --package")) };
     let managers = manager_addresses(&ctx.client.get::<Vec<Node>>("/nodes", &[]).await?);
     if managers.is_empty() {
         return Err(CliError::text("the swarm lists no manager as reachable: see `swarmlite node ls`"));
@@ -57,7 +73,7 @@ pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, software: &[Sof
     let request = TokenCreateRequest { role: "worker".into(), ttl, uses: 0, labels: BTreeMap::new() };
     let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
     let token: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
-    ctx.out(&user_data(software, url, &managers, &token.token.0))?;
+    ctx.out(&user_data(&software, &url, &archives, &managers, &token.token.0))?;
     ctx.note(format!(
         "The script contains a join token. To revoke it, run `swarmlite swarm join-token revoke {}`.",
         token.id
@@ -65,21 +81,51 @@ pub(super) async fn print(ctx: &Context, flags: &CloudInitFlags, software: &[Sof
     Ok(())
 }
 
-fn user_data(software: &Software, url: &str, managers: &[SocketAddr], token: &str) -> String {
+/// Returns a line for each architecture of a release, in the format of `$archives` in `scripts/cloud-init.sh`.
+fn archives_of(release: &Release) -> Result<String, CliError> {
+    let lines = ARCHITECTURES.into_iter().filter_map(|(architecture, _, _)| {
+        let name = Kind::Binary.release_file(architecture)?;
+        Some(format!("{architecture} {} /{name}", release.checksums().get(&name)?))
+    });
+    let lines: Vec<String> = lines.collect();
+    if lines.is_empty() {
+        return Err(CliError::text(format!(
+            "the release at {} has no archive for nodes: use a complete release, or pass a build with --package",
+            release.location()
+        )));
+    }
+    Ok(lines.join("\n"))
+}
+
+/// Returns the script. If `archives` is not empty, the download is an archive that contains the binary.
+pub(super) fn user_data(
+    software: &Software,
+    url: &str,
+    archives: &str,
+    managers: &[SocketAddr],
+    token: &str,
+) -> String {
     let managers = managers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-    let variables = [
-        ("url", url),
-        ("managers", managers.as_str()),
-        ("token", token),
+    let values = [("url", url), ("managers", managers.as_str()), ("token", token), ("archives", archives)];
+    let values = values.map(|(name, value)| format!("{name}={}\n", quote(value))).concat();
+    let scripts = [
         ("common", COMMON),
         ("prerequisites", PREREQUISITES),
+        ("restic", RESTIC),
         ("install", INSTALL),
         ("route", ROUTE),
     ];
-    let variables = variables.map(|(name, value)| format!("{name}={}\n", quote(value))).concat();
+    let scripts = scripts.map(|(name, script)| format!("{name}={}\n", quote(&compact(script)))).concat();
+    let main = compact(include_str!("scripts/cloud-init.sh"));
     let arguments = software.install_arguments().into_iter().map(quote).collect::<Vec<_>>().join(" ");
     // `set -f` disables globbing, so that the shell does not treat the brackets of an IPv6 address as a pattern.
-    format!("#!/bin/sh\nset -euf\n{variables}set -- {arguments}\n{}", include_str!("scripts/cloud-init.sh"))
+    format!("#!/bin/sh\nset -euf\n{values}{scripts}set -- {arguments}\n{main}")
+}
+
+/// Removes the comment lines and the indentation of a script, because cloud providers limit the size of user data.
+fn compact(script: &str) -> String {
+    let lines = script.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Quotes a word for a POSIX shell.
@@ -94,7 +140,9 @@ mod tests {
     #[test]
     fn user_data_quotes_values_and_fits_the_limit_of_ec2() {
         let managers = ["10.0.0.1:2377".parse().unwrap(), "[fd00::1]:2377".parse().unwrap()];
-        let script = user_data(&Software::default(), "https://example.org/a'b?c&d", &managers, "SWMTKN-1-a-b");
+        let archives = format!("aarch64 {} /swarmlite-10.10.10-aarch64-linux.tar.gz\n", "0".repeat(64)).repeat(2);
+        let script =
+            user_data(&Software::default(), "https://example.org/a'b?c&d", &archives, &managers, "SWMTKN-1-a-b");
         let want = r"#!/bin/sh
 set -euf
 url='https://example.org/a'\''b?c&d'

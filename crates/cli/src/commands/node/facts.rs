@@ -1,7 +1,7 @@
 //! Preflight checks for installing Swarmlite on a remote machine. `scripts/inspect.sh` runs on the machine and prints
 //! `key=value` lines, which this module parses into [`Facts`].
 
-use super::software::{Software, major_minor};
+use super::software::{Kind, Software, major_minor};
 use docker_api::SwarmInfo;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,16 +19,16 @@ const PORTS: [&str; 4] = ["2377/tcp", "7946/udp", "4789/udp", "4790/udp"];
 /// The state of a machine.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// The IDs of the Linux distribution and its parent distributions, such as `ubuntu debian`.
-    system: String,
     /// The output of `uname -m`.
-    architecture: String,
+    pub(super) architecture: String,
     glibc: Option<(u32, u32)>,
     /// The kernel's boot ID, used to identify the machine. Unlike `/etc/machine-id`, it differs between machines that
     /// were cloned from one disk image.
     pub(super) boot_id: String,
     /// The programs and features that are present.
     present: BTreeSet<String>,
+    /// The directories for programs and units that are read-only.
+    read_only: BTreeSet<String>,
     /// The free space on the fullest of the file systems that the installation writes to.
     free_bytes: Option<u64>,
     /// The global addresses with their interfaces, in the kernel's order.
@@ -58,11 +58,11 @@ impl Facts {
         for (key, value) in output.lines().filter_map(|line| line.split_once('=')) {
             let (first, second) = value.split_once(' ').unwrap_or((value, ""));
             match key {
-                "system" => facts.system = value.into(),
                 "architecture" => facts.architecture = value.into(),
                 "libc" => facts.glibc = major_minor(second),
                 "boot-id" => facts.boot_id = value.into(),
                 "has" => facts.present.extend([value.to_owned()]),
+                "read-only" => facts.read_only.extend([value.to_owned()]),
                 "free-kib" => {
                     let bytes = value.parse().ok().map(|kib: u64| kib.saturating_mul(1024));
                     facts.free_bytes = facts.free_bytes.into_iter().chain(bytes).min();
@@ -107,6 +107,15 @@ impl Facts {
         self.engine.is_some() && self.has("nft")
     }
 
+    /// Returns the kind of package that Swarmlite was installed from, or [`Kind::Binary`] if there is no package.
+    pub(super) fn installed_kind(&self) -> Kind {
+        match (self.has("package"), self.has("rpm-package")) {
+            (true, _) => Kind::Deb,
+            (false, true) => Kind::Rpm,
+            (false, false) => Kind::Binary,
+        }
+    }
+
     /// Returns whether the running daemon was installed from one of the binaries or packages in `software`.
     pub(super) fn runs(&self, software: &[Software]) -> bool {
         software.iter().any(|software| self.running.contains(&software.checksum))
@@ -115,16 +124,19 @@ impl Facts {
     /// Returns the reasons why the machine cannot be set up, or why its membership is unclear.
     pub(super) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        if !self.system.split(' ').any(|id| id == "debian" || id == "ubuntu") || !self.has("systemd") {
+        if self.has("musl") {
+            return vec!["its C library is musl, but a node needs glibc: use another distribution".into()];
+        }
+        if !self.has("systemd") {
             let advice = if self.is_migrating {
                 "use `swarmlite migrate export` instead"
             } else {
                 "install or upgrade Swarmlite manually"
             };
-            return vec![format!("the system is not Debian or Ubuntu with systemd: {advice}")];
+            return vec![format!("the system does not run systemd: {advice}")];
         }
         if !self.has("ip") {
-            problems.push("the `ip` command is missing: install the package iproute2".into());
+            problems.push("the `ip` command is missing: install the package iproute2 or iproute".into());
         }
         match self.swarm.as_ref().map(|swarm| swarm.local_node_state.as_str()) {
             None if self.has("state") => problems
@@ -150,6 +162,7 @@ impl Facts {
         if self.has("docker-snap") && !self.has("dockerd") {
             problems.push("its Docker Engine is a snap: replace it with the package docker.io".into());
         }
+        problems.extend(self.obstacle_to_prerequisites());
         if let Some((version, swarm_mode)) = &self.engine {
             if !matches!(swarm_mode.as_str(), "" | "inactive") {
                 problems.push(
@@ -171,30 +184,81 @@ impl Facts {
         problems
     }
 
-    /// Chooses the file to install on the machine, and checks that it can be installed.
-    pub(super) fn choose<'a>(&self, software: &'a [Software]) -> Result<&'a Software, String> {
+    /// Returns why the missing prerequisites cannot be installed.
+    fn obstacle_to_prerequisites(&self) -> Option<String> {
+        if self.has("podman-docker") {
+            return Some("its `docker` command is Podman, not Docker Engine: remove the package podman-docker".into());
+        }
+        let has_engine = self.engine.is_some() || (self.has("dockerd") && self.has("docker"));
+        let missing = match (has_engine, self.has("nft")) {
+            (true, true) => return None,
+            (true, false) => "nftables",
+            (false, true) => "Docker Engine with its CLI",
+            (false, false) => "nftables and Docker Engine with its CLI",
+        };
+        if !self.has("apt") && !self.has("dnf") {
+            Some(format!("it has neither apt nor dnf: install {missing} manually"))
+        } else if self.read_only.contains("/usr/bin") {
+            Some(format!("/usr is read-only: add {missing} to the system's image"))
+        } else if !has_engine && self.has("no-engine-package") {
+            Some(
+                "Docker Engine is missing, and none of its repositories has it: add Docker's repository for docker-ce \
+                 (https://docs.docker.com/engine/install/)"
+                    .into(),
+            )
+        } else {
+            None
+        }
+    }
+
+    /// Returns the file that suits the machine best, or the problem with the closest match.
+    pub(super) fn select<'a>(&self, software: &'a [Software]) -> Result<&'a Software, String> {
         let architecture = &self.architecture;
         let candidates = software.iter().filter(|software| software.architecture == architecture.as_str());
         // Prefer a package if Swarmlite was installed from a package, and a binary otherwise.
-        let chosen = candidates.min_by_key(|software| software.is_package != self.has("package"));
-        let chosen =
-            chosen.ok_or_else(|| format!("its architecture is {architecture}: pass a build for it with --package"))?;
-        if self.has("package") && !chosen.is_package {
-            return Err("Swarmlite is installed from a Debian package: pass a .deb file with --package".into());
-        }
-        if self.has("swarmlite") && !self.has("package") && chosen.is_package {
-            return Err(
-                "Swarmlite is installed as a binary, which a .deb file would not replace: pass a binary with --package"
-                    .into(),
-            );
-        }
-        if let Some((major, minor)) = chosen.glibc.filter(|_| self.glibc < chosen.glibc) {
+        let best = candidates.min_by_key(|file| (self.mismatch(file).is_some(), file.kind != self.installed_kind()));
+        let best = best.ok_or_else(|| {
+            format!("its architecture is {architecture}: pass a build for it with --package, or use --release")
+        })?;
+        self.mismatch(best).map_or(Ok(best), Err)
+    }
+
+    /// Returns why a file of the machine's architecture does not suit it.
+    fn mismatch(&self, software: &Software) -> Option<String> {
+        let (problem, remedy) = match (self.installed_kind(), software.kind) {
+            (Kind::Binary, Kind::Binary) => {
+                let (major, minor) = software.glibc.filter(|_| self.glibc < software.glibc)?;
+                return Some(format!(
+                    "the binary needs glibc {major}.{minor} or later: pass a build for this system with --package"
+                ));
+            }
+            (Kind::Deb, Kind::Deb) | (Kind::Rpm, Kind::Rpm) => return None,
+            (Kind::Deb, _) => ("Swarmlite is installed from a Debian package", "a .deb file"),
+            (Kind::Rpm, _) => ("Swarmlite is installed from an RPM package", "an .rpm file"),
+            (Kind::Binary, _) if self.has("swarmlite") => {
+                ("Swarmlite is installed as a binary, which a package would not replace", "a binary")
+            }
+            (Kind::Binary, Kind::Deb) if !self.has("apt") => ("it does not use Debian packages", "a binary"),
+            (Kind::Binary, Kind::Rpm) if self.has("apt") || !self.has("rpm") => {
+                ("it does not use RPM packages", "a binary")
+            }
+            (Kind::Binary, _) => return None,
+        };
+        Some(format!("{problem}: pass {remedy} with --package, or use --release"))
+    }
+
+    /// Chooses the file to install on the machine, and checks that it can be installed.
+    pub(super) fn choose<'a>(&self, software: &'a [Software]) -> Result<&'a Software, String> {
+        let chosen = self.select(software)?;
+        let is_package = chosen.kind != Kind::Binary;
+        let directories = [if is_package { "/usr/bin" } else { "/usr/local/bin" }, "/etc/systemd/system"];
+        if let Some(directory) = directories.into_iter().find(|directory| self.read_only.contains(*directory)) {
             return Err(format!(
-                "the binary needs glibc {major}.{minor} or later: pass a build for this system with --package"
+                "{directory} is read-only: make it writable, or add Swarmlite to the system's image or configuration"
             ));
         }
         // Allow five times a package's size, to hold both the uploaded file and its unpacked contents.
-        let own_bytes = chosen.content.len() as u64 * if chosen.is_package { 5 } else { 1 };
+        let own_bytes = chosen.content.len() as u64 * if is_package { 5 } else { 1 };
         let needed = SPARE_BYTES + own_bytes + if self.has("dockerd") { 0 } else { ENGINE_BYTES };
         match self.free_bytes.filter(|free| *free < needed) {
             Some(free) => Err(format!(
@@ -211,7 +275,7 @@ impl Facts {
 impl Facts {
     /// Returns the facts of a fresh Debian machine. `lines` is appended to the simulated script output.
     pub(super) fn sample(lines: &str) -> Facts {
-        let fresh = "Welcome\nsystem=debian \narchitecture=x86_64\nlibc=glibc 2.36\nhas=systemd\nhas=ip\n\
+        let fresh = "Welcome\nhas=apt\narchitecture=x86_64\nlibc=glibc 2.36\nhas=systemd\nhas=ip\n\
                      free-kib=9000000\nport=22/tcp\ntime=1000";
         Facts::parse(&format!("{fresh}\n{lines}"), Duration::from_secs(1001))
     }
@@ -224,7 +288,7 @@ mod tests {
     #[test]
     fn suitable_machines_have_no_problems() {
         let member = "has=state\nport=2377/tcp\nswarm={\"LocalNodeState\":\"active\"}";
-        for lines in ["", "system=pop ubuntu debian", "engine=20.10.24+dfsg1 inactive", "engine= ", "swarm=", member] {
+        for lines in ["", "read-only=/usr/local/bin", "engine=20.10.24+dfsg1 inactive", "engine= ", "swarm=", member] {
             assert_eq!(Facts::sample(lines).problems(), [""; 0], "{lines}");
         }
     }
@@ -232,7 +296,10 @@ mod tests {
     #[test]
     fn each_problem_is_named() {
         for (lines, want) in [
-            ("system=fedora ", "not Debian or Ubuntu"),
+            ("has=musl", "is musl"),
+            ("has=docker\nhas=podman-docker", "remove the package podman-docker"),
+            ("has=no-engine-package", "add Docker's repository"),
+            ("read-only=/usr/bin", "/usr is read-only"),
             ("time=700", "by 301 s"),
             ("port=4789/udp\nport=2377/tcp\nport=7946/tcp", "uses 2377/tcp, 4789/udp:"),
             ("engine=28.2.2 active", "in swarm mode"),
@@ -249,26 +316,53 @@ mod tests {
     }
 
     #[test]
+    fn any_system_with_systemd_and_the_prerequisites_is_accepted() {
+        let problems = |lines: &str| Facts::parse(&format!("has=ip\n{lines}"), Duration::ZERO).problems().join("; ");
+        assert_eq!(problems("has=systemd\nhas=nft\nengine=28.2.2 inactive\nread-only=/usr/bin"), "");
+        assert_eq!(problems("has=systemd\nhas=dnf"), "");
+        assert!(problems("has=apt").contains("does not run systemd"));
+        assert!(problems("has=systemd\nhas=dockerd\nhas=docker").contains("nor dnf: install nftables manually"));
+        assert!(problems("has=systemd\nhas=nft").contains("nor dnf: install Docker Engine"));
+    }
+
+    #[test]
     fn installed_kind_of_software_is_kept() {
-        let both =
-            [true, false].map(|is_package| Software { architecture: "x86_64", is_package, ..Software::default() });
-        assert!(!Facts::sample("has=swarmlite").choose(&both).unwrap().is_package);
-        assert!(Facts::sample("has=swarmlite\nhas=package").choose(&both).unwrap().is_package);
+        let file = |kind| Software { architecture: "x86_64", kind, ..Software::default() };
+        let all = [Kind::Rpm, Kind::Deb, Kind::Binary].map(file);
+        assert_eq!(Facts::sample("").choose(&all).unwrap().kind, Kind::Binary);
+        assert_eq!(Facts::sample("has=swarmlite").choose(&all).unwrap().kind, Kind::Binary);
+        assert_eq!(Facts::sample("has=swarmlite\nhas=package").choose(&all).unwrap().kind, Kind::Deb);
+        assert_eq!(Facts::sample("has=swarmlite\nhas=rpm-package").choose(&all).unwrap().kind, Kind::Rpm);
+        let fedora = Facts::parse("architecture=x86_64\nhas=dnf\nhas=rpm", Duration::ZERO);
+        assert_eq!(fedora.choose(&all[..2]).unwrap().kind, Kind::Rpm);
+        assert!(fedora.choose(&all[1..2]).unwrap_err().contains("does not use Debian packages"));
+        assert!(Facts::sample("has=rpm").choose(&all[..1]).unwrap_err().contains("does not use RPM packages"));
+    }
+
+    #[test]
+    fn first_binary_that_runs_is_chosen() {
+        let file = |minor| Software { architecture: "x86_64", glibc: Some((2, minor)), ..Software::default() };
+        let both = [36, 28].map(file);
+        assert_eq!(Facts::sample("").choose(&both).unwrap().glibc, Some((2, 36)));
+        assert_eq!(Facts::sample("libc=glibc 2.31").choose(&both).unwrap().glibc, Some((2, 28)));
     }
 
     #[test]
     fn software_must_suit_the_machine() {
         let software = [
             Software { architecture: "x86_64", glibc: Some((2, 34)), ..Software::default() },
-            Software { architecture: "aarch64", is_package: true, ..Software::default() },
+            Software { architecture: "aarch64", kind: Kind::Deb, ..Software::default() },
         ];
-        assert!(!Facts::sample("").choose(&software).unwrap().is_package);
-        assert!(Facts::sample("architecture=aarch64").choose(&software).unwrap().is_package);
+        assert_eq!(Facts::sample("").choose(&software).unwrap().kind, Kind::Binary);
+        assert_eq!(Facts::sample("architecture=aarch64").choose(&software).unwrap().kind, Kind::Deb);
         assert!(Facts::sample("free-kib=500000\nhas=dockerd").choose(&software).is_ok());
         for (lines, want) in [
             ("architecture=riscv64", "architecture is riscv64"),
             ("libc=glibc 2.31", "needs glibc 2.34"),
             ("has=swarmlite\nhas=package", "from a Debian package"),
+            ("has=swarmlite\nhas=rpm-package", "from an RPM package"),
+            ("read-only=/usr/local/bin", "/usr/local/bin is read-only"),
+            ("read-only=/etc/systemd/system", "/etc/systemd/system is read-only"),
             ("architecture=aarch64\nhas=swarmlite", "as a binary"),
             ("free-kib=512000\nfree-kib=9000000", "500 MiB of free disk space, but needs 1280 MiB"),
         ] {

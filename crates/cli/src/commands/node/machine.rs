@@ -34,6 +34,8 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub(crate) const COMMON: &str = include_str!("scripts/common.sh");
 /// Installs Docker Engine and nftables.
 pub(super) const PREREQUISITES: &str = include_str!("scripts/prerequisites.sh");
+/// Installs restic if it is missing. Fails if no suitable package is available.
+pub(super) const RESTIC: &str = include_str!("scripts/restic.sh");
 /// Installs Swarmlite.
 pub(super) const INSTALL: &str = include_str!("scripts/install.sh");
 /// Prints the source address that the machine uses to reach a manager.
@@ -114,6 +116,16 @@ impl Machine {
         if setup.prerequisites {
             self.report(ctx, "setting up Docker Engine and nftables")?;
             self.install_prerequisites().await?;
+        }
+        // Backups are optional, so the setup continues without restic.
+        let advice = "To use backups, install restic 0.14 or later on it.";
+        if setup.restic {
+            self.report(ctx, "installing restic")?;
+            if let Err(error) = self.run("install restic", RESTIC, &[], b"").await {
+                ctx.note(format!("{error}. Continuing without restic. {advice}"));
+            }
+        } else if setup.has_old_restic {
+            ctx.note(format!("{}: its restic is too old. {advice}", self.destination));
         }
         if let Some(software) = setup.software {
             self.report(ctx, "installing Swarmlite")?;
@@ -199,7 +211,6 @@ pub(crate) fn with_advice(advice: &'static str) -> impl Fn(CliError) -> CliError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::process::Command;
 
     #[test]
     fn logins_stay_below_the_default_limit_of_a_jump_host() {
@@ -217,10 +228,11 @@ mod tests {
             ("E: Could not get lock /var/lib/dpkg/lock-frontend. It is held by process 7 (apt-get)", true),
             ("dpkg: error: dpkg frontend lock is locked by another process", true),
             ("dpkg: error: dpkg frontend lock was locked by /usr/bin/apt-get process with pid 7", true),
+            ("error: can't create transaction lock on /var/lib/rpm/.rpm.lock (Resource temporarily unavailable)", true),
             ("E: Unable to locate package docker.io", false),
         ] {
             let directory = tempfile::tempdir().unwrap();
-            let mut shell = Command::new("sh");
+            let mut shell = tokio::process::Command::new("sh");
             shell.args(["-c", script.as_str(), "sh", message]).current_dir(directory.path());
             assert_eq!(shell.output().await.unwrap().status.success(), is_retried, "{message}");
         }

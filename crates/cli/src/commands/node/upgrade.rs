@@ -1,7 +1,9 @@
 //! The `node upgrade` command, which upgrades the nodes over SSH, one at a time.
 
+use super::facts::Facts;
 use super::machine::{HEALTH_TIMEOUT, Machine, POLL_INTERVAL, SSH_LABEL, parallel_logins, run_all, with_advice};
-use super::software::{PackageFlag, Software};
+use super::software::Software;
+use super::source::SourceFlags;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::context::Context;
 use crate::error::CliError;
@@ -22,7 +24,7 @@ const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(1);
 #[derive(Args, Debug)]
 pub(crate) struct UpgradeArgs {
     #[command(flatten)]
-    package: PackageFlag,
+    source: SourceFlags,
     #[command(flatten)]
     plan: PlanFlag,
     /// SSH user for nodes that `node add` did not set up; the command connects to USER@HOSTNAME
@@ -38,11 +40,15 @@ struct Job<'a> {
 
 /// Runs the command.
 pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliError> {
-    let software = &args.package.load(ctx).await?;
+    let source = args.source.open(ctx).await?;
     let unchanged = with_advice("No node was upgraded.");
     let nodes = healthy_nodes(ctx).await.map_err(&unchanged)?;
-    let checks = nodes.iter().map(|node| check(ctx, node, args.ssh_user.as_deref(), software));
-    let jobs = run_all(parallel_logins(), checks).await.map_err(&unchanged)?;
+    let checks = nodes.iter().map(|node| check(ctx, node, args.ssh_user.as_deref()));
+    let checked = run_all(parallel_logins(), checks).await.map_err(&unchanged)?;
+    let machines: Vec<(&Destination, &Facts)> = checked.iter().map(|node| (&node.0, &node.1)).collect();
+    let software = source.fetch(ctx, &machines).await.map_err(&unchanged)?;
+    let plans = checked.iter().map(|(destination, facts)| std::future::ready(plan(destination, facts, &software)));
+    let jobs = run_all(1, plans).await.map_err(&unchanged)?;
     let mut pending: BTreeMap<&str, Job<'_>> =
         nodes.iter().zip(jobs).filter_map(|(node, job)| Some((node.id.as_str(), job?))).collect();
 
@@ -123,13 +129,8 @@ fn wrong_destination(node: &Node, reason: impl std::fmt::Display) -> CliError {
     ))
 }
 
-/// Checks that a node can be upgraded. Returns `None` if it is up to date.
-async fn check<'a>(
-    ctx: &Context,
-    node: &Node,
-    user: Option<&str>,
-    software: &'a [Software],
-) -> Result<Option<Job<'a>>, CliError> {
+/// Inspects a node, and checks that it can be upgraded.
+async fn check(ctx: &Context, node: &Node, user: Option<&str>) -> Result<(Destination, Facts), CliError> {
     let destination = destination(node, user)?;
     let machine = Machine::connect(&destination).await.map_err(|error| wrong_destination(node, error))?;
     machine.report(ctx, "checking")?;
@@ -145,11 +146,16 @@ async fn check<'a>(
             "the daemon does not run as swarmlite.service: run it as that systemd unit, or upgrade all nodes manually",
         ));
     }
+    Ok((destination, facts))
+}
+
+/// Chooses a node's new software. Returns `None` if the node is up to date.
+fn plan<'a>(destination: &Destination, facts: &Facts, software: &'a [Software]) -> Result<Option<Job<'a>>, CliError> {
     if facts.runs(software) {
         return Ok(None);
     }
-    let software = facts.choose(software).map_err(|problem| machine.error(problem))?;
-    Ok(Some(Job { destination, software }))
+    let software = facts.choose(software).map_err(|problem| CliError::text(format!("{destination}: {problem}")))?;
+    Ok(Some(Job { destination: destination.clone(), software }))
 }
 
 async fn upgrade(ctx: &Context, node: &Node, job: &Job<'_>) -> Result<(), CliError> {

@@ -1,27 +1,39 @@
 # shellcheck shell=sh
 # Prints facts about the machine as KEY=VALUE lines. It installs and configures nothing.
 
-has() {
-    command -v "$1" >/dev/null
+# Succeeds if files can be created in a directory, or if the directory itself can be created.
+is_writable() {
+    if [ -e "$1" ]; then [ -w "$1" ]; else is_writable "$(dirname "$1")"; fi
 }
 
-# shellcheck source=/dev/null
-[ ! -r /etc/os-release ] || . /etc/os-release
-echo "system=${ID:-} ${ID_LIKE:-}"
 echo "architecture=$(uname -m)"
 echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"
+! ldd --version 2>&1 | grep -q '^musl' || echo "has=musl"
 echo "boot-id=$(cat /proc/sys/kernel/random/boot_id)"
 [ ! -d /run/systemd/system ] || echo "has=systemd"
-for program in ip dockerd docker nft swarmlite; do
+for program in ip dockerd docker nft restic rpm swarmlite; do
     ! has "$program" || echo "has=$program"
 done
 [ ! -e /snap/bin/docker ] || echo "has=docker-snap"
+if has restic && ! timeout 20 restic version 2>/dev/null | cut -d ' ' -f 2 | suitable_restic >/dev/null; then
+    echo "has=old-restic"
+fi
+manager=$(package_manager)
+[ -z "$manager" ] || echo "has=$manager"
+if [ "$manager" = dnf ] && ! has dockerd && engine=$(dnf_engine 2>/dev/null) && [ -z "$engine" ]; then
+    echo "has=no-engine-package"
+fi
+for directory in /usr/bin /usr/local/bin /etc/systemd/system; do
+    is_writable "$directory" || echo "read-only=$directory"
+done
 df -Pk /usr /var/lib /var/cache | awk 'NR > 1 { print "free-kib=" $4 }'
 if has ip; then
     ip -o address show up scope global | awk '!/ (temporary|deprecated) / { print "address=" $2, $4 }'
     ss -Hltun | awk '{ sub(/.*:/, "", $5); print "port=" $5 "/" $1 }'
 fi
-if has docker; then
+if is_podman; then
+    echo "has=podman-docker"
+elif has docker; then
     timeout 20 docker info --format 'engine={{.ServerVersion}} {{.Swarm.LocalNodeState}}' 2>/dev/null || true
 fi
 if [ "${SUDO_USER:-root}" != root ] && ! id -Gn "$SUDO_USER" | tr ' ' '\n' | grep -qx swarmlite; then
@@ -32,6 +44,9 @@ case $(dpkg-query --show --showformat '${db:Status-Status}' swarmlite 2>/dev/nul
     "" | not-installed | config-files) ;;
     *) echo "has=package" ;;
 esac
+if [ "$manager" != apt ] && rpm --query --quiet swarmlite 2>/dev/null; then
+    echo "has=rpm-package"
+fi
 [ ! -e /var/lib/swarmlite/node.json ] || echo "has=state"
 ! grep -Eqs '^ *advertise-addr *=' /etc/swarmlite/daemon.toml || echo "has=advertise-addr"
 if has swarmlite; then
