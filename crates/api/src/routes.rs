@@ -191,6 +191,9 @@ pub static TABLE: &[ApiRoute] = &[
     }),
     read("GET", "/swarmlite/images", Viewer, |api, r, _| Box::pin(pushed_images::list(api, r))),
     write("POST", "/swarmlite/images", Admin, |api, r, _| Box::pin(pushed_images::commit(api, r))),
+    read("GET", "/swarmlite/images/multi-platform", Viewer, |api, r, _| {
+        Box::pin(pushed_images::multi_platform(api, r))
+    }),
     write("POST", "/swarmlite/images/known-layers", Admin, |api, r, _| Box::pin(pushed_images::known_layers(api, r))),
     write("POST", "/swarmlite/images/missing-chunks", Admin, |api, r, _| {
         Box::pin(pushed_images::missing_chunks(api, r))

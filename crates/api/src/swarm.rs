@@ -83,8 +83,8 @@ pub trait Swarm: Send + Sync + 'static {
     fn images(&self) -> Option<Arc<images::Repository>> {
         None
     }
-    /// Asks the managers for the ID and platform of the pushed image with this name. For nodes that have no store.
-    async fn find_pushed_image(&self, name: &str) -> Result<Option<(model::Digest, model::Platform)>, String>;
+    /// Asks the managers for the ID and platforms of the pushed image with this name. For nodes that have no store.
+    async fn find_pushed_image(&self, name: &str) -> Result<Option<(model::Digest, Vec<model::Platform>)>, String>;
     /// Returns the measured load of the swarm, or `None` if the node is not a manager.
     fn load(&self) -> Option<control::load::SharedLoad> {
         None

@@ -468,7 +468,8 @@ async fn pushed_name_is_never_resolved_in_a_registry() {
         *world.swarm.store.lock() = Err(reason);
         *world.swarm.pushed_image.lock() = Ok(None);
         assert_eq!(digest().await, in_registry, "{reason:?}");
-        *world.swarm.pushed_image.lock() = Ok(Some((pushed.parse().expect("a digest"), model::Platform::default())));
+        *world.swarm.pushed_image.lock() =
+            Ok(Some((pushed.parse().expect("a digest"), vec![model::Platform::default()])));
         assert_eq!(digest().await, pushed, "{reason:?}");
         *world.swarm.pushed_image.lock() = Err("no manager answered".into());
         assert!(world.get(path).await.ok(503).message().contains("no manager answered"), "{reason:?}");

@@ -11,13 +11,23 @@ use tokio::process::Command;
 
 /// An engine in which each file in `tags` names an image, and each image is a word. A build produces the image `own`.
 /// After every call, another user gives the name `shop:latest` to the image `other`. The engine cannot push.
+/// If the file `platforms` exists, a build's image is its architecture instead, and the build is logged in that file.
 const DOCKER: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit
 file() { echo "tags/$(echo "$1" | tr / _)"; }
 image() { case $1 in sha256:*) echo "${1#sha256:}" ;; *) cat "$(file "$1")" ;; esac; }
 for last; do :; done
 case "$1 $2" in
-    'build --tag='*) echo own >"$(file "${2#--tag=}")"; [ ! -e hang ] || { echo building >&2; exec sleep 600; } ;;
+    'build --help') echo --secret --build-context ;;
+    'version --format') echo amd64 ;;
+    'build --tag='*)
+        echo own >"$(file "${2#--tag=}")"
+        [ ! -e hang ] || { echo building >&2; exec sleep 600; }
+        [ ! -e platforms ] || {
+            echo "${3##*/}" >"$(file "${2#--tag=}")"
+            echo "$* stdin=$(cat) secret=$SWARMLITE_BUILD_SECRET_0" >>platforms
+            [ "${3##*/}" != s390x ] || exit
+        } ;;
     'image inspect')
         id=$(image "$3") || exit
         echo "[{\"Id\": \"sha256:$id\", \"RepoTags\": [\"$3\"], \"Config\": \"$id\"}]" ;;
@@ -40,6 +50,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(services: &str) -> Fixture {
+        Fixture::with_daemon(services, FakeDaemon::start().on("GET /nodes", Reply::json(json!([]))))
+    }
+
+    fn with_daemon(services: &str, mut daemon: FakeDaemon) -> Fixture {
         let (dir, none) = (tempfile::tempdir().unwrap(), || Reply::json(json!([])));
         std::fs::create_dir(dir.path().join("tags")).unwrap();
         let compose = format!("services: {services}");
@@ -53,8 +67,7 @@ impl Fixture {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
         std::fs::set_permissions(dir.path().join("docker"), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let mut daemon = FakeDaemon::start();
-        for route in ["GET /nodes", "GET /services", "GET /networks", "GET /configs", "GET /secrets"] {
+        for route in ["GET /services", "GET /networks", "GET /configs", "GET /secrets"] {
             daemon = daemon.on(route, none());
         }
         for route in ["images/known-layers", "images/missing-chunks", "images"] {
@@ -145,4 +158,87 @@ async fn interrupted_build_leaves_no_tag() {
     rustix::process::kill_process_group(group, rustix::process::Signal::TERM).unwrap();
     assert!(!child.wait().await.unwrap().success());
     assert_eq!(fixture.removed_image().await, "empty");
+}
+
+impl Fixture {
+    /// Creates a fixture with a node for each of the machine types, whose builds have the requested platform.
+    fn with_nodes(services: &str, machines: &[&str], has_multi_platform: bool) -> Fixture {
+        let node = |(index, machine): (usize, &&str)| {
+            json!({
+                "ID": format!("{index:025}"),
+                "Spec": {"Role": "worker", "Availability": "active"},
+                "Description": {"Platform": {"OS": "linux", "Architecture": machine}},
+            })
+        };
+        let nodes: Vec<serde_json::Value> = machines.iter().enumerate().map(node).collect();
+        let mut daemon = FakeDaemon::start().on("GET /nodes", Reply::json(json!(nodes)));
+        if has_multi_platform {
+            daemon = daemon.on("GET /swarmlite/images/multi-platform", Reply::json(json!({})));
+        }
+        let fixture = Fixture::with_daemon(services, daemon);
+        std::fs::write(fixture.dir.path().join("platforms"), "").unwrap();
+        fixture
+    }
+
+    /// Returns one line for each `docker build`.
+    fn builds(&self) -> Vec<String> {
+        std::fs::read_to_string(self.dir.path().join("platforms")).unwrap().lines().map(String::from).collect()
+    }
+}
+
+// Promise: image-platforms
+#[tokio::test]
+async fn builds_follow_the_eligible_nodes() {
+    let on_arm = "{build: ., deploy: {placement: {constraints: [node.platform.arch==aarch64]}}}";
+    for (service, has_multi_platform, expected) in [
+        ("{build: .}", true, vec!["amd64", "arm64"]),
+        (on_arm, true, vec!["arm64"]),
+        ("{build: {platforms: [linux/arm64, linux/riscv64]}}", true, vec!["arm64", "riscv64"]),
+        // A manager of 0.2.0 accepts only one platform.
+        ("{build: .}", false, vec!["amd64"]),
+    ] {
+        let fixture = Fixture::with_nodes(&format!("{{web: {service}}}"), &["x86_64", "aarch64"], has_multi_platform);
+        let run = fixture.deploy().await;
+        assert_eq!(fixture.builds().len(), expected.len(), "{}", run.stderr);
+        let sent = fixture.daemon.body_of("POST /v1.52/swarmlite/validate");
+        let platforms = sent["Services"][0]["TaskTemplate"]["Placement"]["Platforms"].as_array().unwrap();
+        let architectures: Vec<&str> = platforms.iter().map(|p| p["Architecture"].as_str().unwrap()).collect();
+        assert_eq!(architectures, expected, "{service}");
+        assert_eq!(run.stderr.contains("gets only one platform"), !has_multi_platform, "{}", run.stderr);
+    }
+}
+
+#[tokio::test]
+async fn platform_errors_say_what_to_do_and_deploy_nothing() {
+    for (service, machine, error) in [
+        ("{build: ., platform: linux/arm64}", "x86_64", "build it for linux/amd64"),
+        ("{build: .}", "s390x", "your Docker cannot emulate linux/s390x: install QEMU"),
+    ] {
+        let fixture = Fixture::with_nodes(&format!("{{web: {service}}}"), &[machine], true);
+        let run = fixture.deploy().await;
+        assert!(run.code == Some(1) && run.stderr.contains(error), "{}", run.stderr);
+        assert!(!fixture.has_sent("/create") && !fixture.has_sent("missing-chunks"));
+    }
+}
+
+// Promise: image-build-secrets
+#[tokio::test]
+async fn build_gets_its_dockerfile_secret_and_base_for_each_platform() {
+    let services = "
+  web: {build: {dockerfile_inline: FROM os, secrets: [token], additional_contexts: [os=service:base]}}
+  base: {build: ., platform: linux/amd64}
+secrets: {token: {environment: TOKEN}}";
+    let fixture = Fixture::with_nodes(services, &["x86_64", "aarch64"], true);
+    let mut command = fixture.command("stack deploy --build -c compose.yml shop");
+    command.env("TOKEN", "t0ken");
+    let run = finish(command).await;
+    let builds = fixture.builds();
+    assert_eq!(builds.len(), 4, "{}", run.stderr);
+    for (base, web) in builds[..2].iter().zip(&builds[2..]) {
+        let words: Vec<&str> = base.split(' ').collect();
+        let context = words[1].replace("--tag=", "--build-context=os=docker-image://");
+        let arguments = web.strip_suffix(" stdin=FROM os secret=t0ken").expect("the Dockerfile and the secret");
+        assert!(arguments.contains(&context) && arguments.contains(words[2]) && !arguments.contains("t0ken"), "{web}");
+    }
+    assert!(fixture.has_sent("missing-chunks") && !fixture.has_sent("shop_token"), "{}", run.stderr);
 }

@@ -115,6 +115,31 @@ fn images_run_on_their_platforms_only() {
     assert_eq!(err(&world, &c), "no suitable node (unsupported platform on 2 nodes)");
 }
 
+// Promise: image-platforms
+#[test]
+fn pushed_image_runs_only_on_nodes_that_can_load_a_variant() {
+    let mut world = World::with_nodes(4);
+    let nodes = world.node_ids();
+    for (id, (architecture, format)) in nodes.iter().zip([("x86_64", 4), ("aarch64", 4), ("s390x", 4), ("x86_64", 3)]) {
+        world.change_node(id, |node| {
+            let description = node.description.as_mut().unwrap();
+            (description.platform.architecture, description.reads_format) = (architecture.into(), format);
+        });
+    }
+    let id: Digest = format!("sha256:{}", "a".repeat(64)).parse().unwrap();
+    let mut task = image(&format!("web:1@{id}"));
+    task.container_mut().unwrap().is_image_pushed = true;
+    let [platform, arm] = ["amd64", "arm64"].map(|name| Platform { architecture: name.into(), os: "linux".into() });
+    let (meta, tags, size, pushed_at) = Default::default();
+    let record = Image { manifest: id.clone(), id, meta, tags, platform, other_platforms: vec![arm], size, pushed_at };
+    world.commit(|tx| _ = tx.create(record));
+    let web = world.create_service("web", 4, task);
+    world.run();
+    let running = world.running(&web);
+    let tasks_on = |id: &NodeId| running.iter().filter(|task| task.node_id.as_ref() == Some(id)).count();
+    assert_eq!(nodes.iter().map(tasks_on).collect::<Vec<_>>(), [2, 2, 0, 0]);
+}
+
 // Promise: place-spread
 #[test]
 fn service_spread_outranks_total_load() {

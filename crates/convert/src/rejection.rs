@@ -49,6 +49,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::Autoscaling { service, reason } => {
             Failure::invalid(format_args!("cannot autoscale service {service}: {reason}"))
         }
+        Rejection::Platform(reason) => Failure::invalid(reason),
         Rejection::Canary(reason) => Failure::invalid(reason),
         Rejection::ModeChange => Failure::mode_change(),
         Rejection::Rename => Failure::rename(),

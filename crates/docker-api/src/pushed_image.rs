@@ -10,7 +10,7 @@ bodies! {
         "ID" id: String;
         /// The names that refer to the image.
         "RepoTags" tags: Vec<String>;
-        /// The platform, such as `linux/amd64`.
+        /// The platform, such as `linux/amd64`. Several platforms are separated by commas.
         "Platform" platform: String;
         /// The compressed size in bytes.
         "Size" size: u64;

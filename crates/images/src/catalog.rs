@@ -1,5 +1,6 @@
 //! A cache of parsed manifests. Images often share large layers, so each layer is kept and visited only once.
 
+use crate::claims::claim_id;
 use crate::manifest::{Layer, Manifest};
 use model::Digest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,11 @@ use std::sync::Arc;
 pub(crate) struct Entry {
     /// The digest of the manifest itself.
     pub(crate) digest: Digest,
-    pub(crate) config: Digest,
+    /// The configuration of each platform.
+    pub(crate) configs: Vec<Digest>,
+    /// For each platform, the ID of the claim that a lookup of its layers creates.
+    pub(crate) lookups: Vec<Digest>,
+    /// The layers of all platforms.
     pub(crate) layers: Vec<Arc<Layer>>,
 }
 
@@ -42,8 +47,11 @@ impl Catalog {
                 layer
             }
         };
-        let layers = manifest.layers.into_iter().map(share).collect();
-        let entry = Arc::new(Entry { digest: digest.clone(), config: manifest.config, layers });
+        let variants = manifest.per_platform();
+        let layers = variants.iter().flat_map(|variant| &variant.layers).cloned().map(share).collect();
+        let configs = variants.iter().map(|variant| variant.config.clone()).collect();
+        let lookups = variants.iter().map(|variant| claim_id(variant.layers.iter().map(|l| &l.diff_id))).collect();
+        let entry = Arc::new(Entry { digest: digest.clone(), configs, lookups, layers });
         self.entries.insert(digest.clone(), Arc::clone(&entry));
         entry
     }
@@ -62,7 +70,7 @@ impl SeenLayers {
     pub(crate) fn other_chunks<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = &'a Digest> {
         let is_seen = |layer: &Arc<Layer>| self.0.get(&layer.blob.digest).is_some_and(|seen| Arc::ptr_eq(seen, layer));
         let layers = entry.layers.iter().filter(move |layer| !is_seen(layer));
-        [&entry.digest, &entry.config].into_iter().chain(layers.flat_map(|layer| &layer.blob.chunks))
+        std::iter::once(&entry.digest).chain(&entry.configs).chain(layers.flat_map(|layer| &layer.blob.chunks))
     }
 
     /// Adds the layers of an image.

@@ -132,12 +132,14 @@ impl Claims {
         })
     }
 
-    /// Ends the claims of one client whose image has been recorded. `lookup` is the ID for the image's layers, and
-    /// `chunks` includes its manifest, so the upload of a different image never matches.
-    pub(crate) fn finish(&mut self, lookup: &Digest, chunks: &BTreeSet<Digest>, now: Instant) {
+    /// Ends the claims of one client whose image has been recorded. `lookups` has the ID for the layers of each of the
+    /// image's platforms, and `chunks` includes its manifest, so the upload of a different image never matches.
+    pub(crate) fn finish(&mut self, lookups: &[Digest], chunks: &BTreeSet<Digest>, now: Instant) {
         for (id, claim) in &mut self.by_id {
-            if id == lookup || claim.kind == Kind::Upload && claim.chunks.is_subset(chunks) {
-                (claim.clients, claim.is_finished) = (claim.clients.saturating_sub(1), true);
+            let is_upload = claim.kind == Kind::Upload && claim.chunks.is_subset(chunks);
+            let requests = lookups.iter().filter(|lookup| *lookup == id).count().max(usize::from(is_upload));
+            if requests > 0 {
+                (claim.clients, claim.is_finished) = (claim.clients.saturating_sub(requests), true);
             }
         }
         self.account_for(chunks);

@@ -1,7 +1,7 @@
 //! The manifest of a pushed image, and the parts of an OCI image configuration that Swarmlite reads.
 
 use crate::error::ImageError;
-use model::Digest;
+use model::{Digest, Platform};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
@@ -9,15 +9,21 @@ use serde::{Deserialize, Serialize};
 pub const CHUNK_BYTES: usize = 2 << 20;
 /// The maximum compressed size of an image, chosen so that its manifest fits in one chunk.
 const MAX_IMAGE_BYTES: u64 = 50 << 30;
+/// The maximum number of platforms of an image.
+const MAX_PLATFORMS: usize = 16;
 
 /// The list of an image's data. Managers store it as JSON, so the field names must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Manifest {
-    /// The digest of the chunk with the OCI image configuration. This is also the image's ID.
+    /// The digest of the chunk with the OCI image configuration. This is also the image's ID. A multi-platform
+    /// image has no configuration of its own, so its ID names no chunk.
     pub config: Digest,
     /// The layers, starting with the base layer.
     pub layers: Vec<Layer>,
+    /// The manifests of a multi-platform image, one for each platform. Such an image has no layers of its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub variants: Vec<Manifest>,
 }
 
 /// A layer of an image.
@@ -87,9 +93,32 @@ fn format_digest(digest: ring::digest::Digest) -> Digest {
     format!("sha256:{hex}").parse().expect("a SHA-256 digest has 64 digits")
 }
 
+/// Returns the ID of a multi-platform image. The hashed text is not JSON, so no configuration has the same digest.
+fn combined_id(variants: &[Manifest]) -> Digest {
+    let ids: Vec<&str> = variants.iter().map(|variant| variant.config.as_str()).collect();
+    digest_of(ids.join("\n").as_bytes())
+}
+
 // === impl Manifest ===
 
 impl Manifest {
+    /// Returns the manifest of an image with these variants. A single variant is returned unchanged.
+    pub fn combine(mut variants: Vec<Manifest>) -> Manifest {
+        if variants.len() == 1 {
+            return variants.remove(0);
+        }
+        Manifest { config: combined_id(&variants), layers: Vec::new(), variants }
+    }
+
+    /// Returns the manifest of each platform: the variants, or else this manifest itself.
+    pub fn per_platform(&self) -> &[Manifest] {
+        if self.variants.is_empty() { std::slice::from_ref(self) } else { &self.variants }
+    }
+
+    fn all_layers(&self) -> impl Iterator<Item = &Layer> {
+        self.per_platform().iter().flat_map(|variant| &variant.layers)
+    }
+
     /// Parses and validates a manifest.
     pub fn decode(json: &[u8]) -> Result<Manifest, ImageError> {
         let manifest: Manifest =
@@ -105,24 +134,35 @@ impl Manifest {
     }
 
     fn validate(&self) -> Result<(), ImageError> {
+        if self.variants.len() > MAX_PLATFORMS {
+            return Err(ImageError::Invalid(format!("it has more than {MAX_PLATFORMS} platforms")));
+        }
+        let is_consistent = || {
+            let is_flat = self.layers.is_empty() && self.variants.iter().all(|variant| variant.variants.is_empty());
+            is_flat && self.variants.len() > 1 && self.config == combined_id(&self.variants)
+        };
+        if !self.variants.is_empty() && !is_consistent() {
+            return Err(ImageError::Invalid("its variants do not match its manifest".into()));
+        }
         if self.size() > MAX_IMAGE_BYTES {
             return Err(ImageError::Invalid(format!("its size exceeds the limit of {} GiB", MAX_IMAGE_BYTES >> 30)));
         }
         let has_wrong_count = |blob: &Blob| blob.size.div_ceil(CHUNK_BYTES as u64) != blob.chunks.len() as u64;
-        match self.layers.iter().find(|layer| has_wrong_count(&layer.blob)) {
+        match self.all_layers().find(|layer| has_wrong_count(&layer.blob)) {
             Some(layer) => Err(layer.wrong_size()),
             None => Ok(()),
         }
     }
 
-    /// Returns the total compressed size of the layers.
+    /// Returns the total compressed size of the layers of all platforms.
     pub fn size(&self) -> u64 {
-        self.layers.iter().fold(0, |total, layer| total.saturating_add(layer.blob.size))
+        self.all_layers().fold(0, |total, layer| total.saturating_add(layer.blob.size))
     }
 
-    /// Returns the digests of the chunks of the configuration and of all layers.
+    /// Returns the digests of the chunks of all configurations and layers.
     pub fn chunks(&self) -> impl Iterator<Item = &Digest> {
-        std::iter::once(&self.config).chain(self.layers.iter().flat_map(|layer| &layer.blob.chunks))
+        let configs = self.per_platform().iter().map(|variant| &variant.config);
+        configs.chain(self.all_layers().flat_map(|layer| &layer.blob.chunks))
     }
 }
 
@@ -176,6 +216,11 @@ impl ImageConfig {
     /// Parses a configuration.
     pub fn decode(json: &[u8]) -> Result<ImageConfig, ImageError> {
         serde_json::from_slice(json).map_err(|e| ImageError::Invalid(format!("malformed configuration: {e}")))
+    }
+
+    /// Returns the platform that the image was built for.
+    pub fn platform(&self) -> Platform {
+        Platform { os: self.os.clone(), architecture: self.architecture.clone() }
     }
 
     /// Returns the digests of the uncompressed layers, starting with the base layer.

@@ -1,10 +1,10 @@
 //! The interface to a manager's images, and a downloader that fails over between managers.
 
 use crate::error::ImageError;
-use crate::manifest::{Manifest, digest_of};
+use crate::manifest::{ImageConfig, Manifest, digest_of};
 use async_trait::async_trait;
 use bytes::Bytes;
-use model::Digest;
+use model::{Digest, Platform};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +80,17 @@ impl Downloader {
             Ok(manifest)
         })
         .await
+    }
+
+    /// Returns the variant of a multi-platform image that runs on a node with this platform.
+    pub async fn variant(&mut self, manifest: &Manifest, node: &Platform) -> Result<Manifest, ImageError> {
+        for variant in manifest.per_platform() {
+            if ImageConfig::decode(&self.chunk(&variant.config).await?)?.platform().allows(node) {
+                return Ok(variant.clone());
+            }
+        }
+        let platform = node.image_platform();
+        Err(ImageError::Invalid(format!("it has no variant for {platform}: build it for that platform too")))
     }
 
     /// Returns a chunk.

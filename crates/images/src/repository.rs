@@ -19,7 +19,7 @@ use futures::FutureExt as _;
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::stream::FuturesUnordered;
-use model::{Digest, NodeId};
+use model::{Digest, NodeId, Platform};
 use parking_lot::Mutex;
 use seams::Disk;
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,11 +151,20 @@ impl Repository {
     /// Validates an uploaded image, and waits until a majority of the managers have it on disk and hold it. The caller
     /// then commits the image's record, and calls [`Repository::confirm`] if that succeeds. Otherwise, the record may
     /// still appear, so the holds stay until they time out.
-    pub async fn finish_upload(&self, hold: &Hold) -> Result<(Manifest, ImageConfig), ImageError> {
+    ///
+    /// Returns the image's manifest and its platforms, of which there is at least one.
+    pub async fn finish_upload(&self, hold: &Hold) -> Result<(Manifest, Vec<Platform>), ImageError> {
         let manifest = Manifest::decode(&self.chunks.get(&hold.manifest).await?)?;
-        let config = ImageConfig::decode(&self.chunks.get(&manifest.config).await?)?;
-        if !config.diff_ids().iter().eq(manifest.layers.iter().map(|layer| &layer.diff_id)) {
-            return Err(ImageError::Invalid("the manifest and the configuration list different layers".into()));
+        let mut platforms = Vec::new();
+        for variant in manifest.per_platform() {
+            let config = ImageConfig::decode(&self.chunks.get(&variant.config).await?)?;
+            if !config.diff_ids().iter().eq(variant.layers.iter().map(|layer| &layer.diff_id)) {
+                return Err(ImageError::Invalid("the manifest and the configuration list different layers".into()));
+            }
+            if platforms.contains(&config.platform()) {
+                return Err(ImageError::Invalid("two of its variants have the same platform".into()));
+            }
+            platforms.push(config.platform());
         }
         let index = self.chunks.index().await?;
         index.lock().holds.insert(hold.clone(), Instant::now());
@@ -183,7 +192,7 @@ impl Repository {
             }
         }
         undo.disarm();
-        Ok((manifest, config))
+        Ok((manifest, platforms))
     }
 
     /// Ends a push whose record is committed. From now on, only the record keeps the image's data.
@@ -191,8 +200,7 @@ impl Repository {
         let _ = self.ended.unbounded_send((hold.clone(), true));
         if let (Ok(index), Ok(Some(entry))) = (self.chunks.index().await, self.entry(&hold.manifest).await) {
             let chunks = SeenLayers::default().other_chunks(&entry).cloned().collect();
-            let lookup = claim_id(entry.layers.iter().map(|layer| &layer.diff_id));
-            index.lock().claims.finish(&lookup, &chunks, Instant::now());
+            index.lock().claims.finish(&entry.lookups, &chunks, Instant::now());
         }
         if let Err(error) = self.release(hold, true).await {
             tracing::warn!("failed to clean up after a push: {error}");

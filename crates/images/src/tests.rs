@@ -1,6 +1,7 @@
 //! Tests uploads, replication, garbage collection and downloads with three in-memory managers, in virtual time.
 
 mod downloads;
+mod platforms;
 mod space;
 
 use crate::*;
@@ -104,7 +105,7 @@ impl TestImage {
         let diff_ids: Vec<_> = layers.iter().map(|layer| layer.diff_id.clone()).collect();
         let config = serde_json::json!({ "os": "linux", "architecture": "amd64", "rootfs": { "diff_ids": diff_ids } });
         let id = add(config.to_string().as_bytes());
-        let manifest = add(&Manifest { config: id.clone(), layers }.encode().unwrap());
+        let manifest = add(&Manifest { config: id.clone(), layers, variants: Vec::new() }.encode().unwrap());
         TestImage { id, manifest, diff_ids, chunks }
     }
 }
@@ -196,7 +197,7 @@ impl Swarm {
     async fn record(&self, image: &TestImage, hold: &Hold) {
         let (meta, tags, platform, size, pushed_at) = Default::default();
         let (id, manifest) = (image.id.clone(), image.manifest.clone());
-        let image = Image { id, meta, tags, manifest, platform, size, pushed_at };
+        let image = Image { id, meta, tags, manifest, platform, other_platforms: Vec::new(), size, pushed_at };
         self.propose(Transaction::new(Timestamp(0)).create(image).clone()).await.unwrap();
         self.manager(0).confirm(hold).await;
         // Let the manager tell the others.

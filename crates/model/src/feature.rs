@@ -54,6 +54,7 @@ features! {
     KeptTasks: 4, "keeping the tasks of a node that returns";
     KeyedCookies: 4, "keyed cookies for sticky sessions";
     MoveReturns: 4, "returning a moved volume to its source";
+    MultiPlatformImages: 4, "pushed images with several platforms";
     NewerAlerts: 4, "heartbeats and the newer kinds of alerts";
     ProtectedFields: 4, "the stored fields that protect data and ports";
     ProxyPortConflicts: 4, "tracking services that publish a port of the proxy";

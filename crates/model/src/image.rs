@@ -1,7 +1,7 @@
 //! Records of images that were pushed to the swarm, and normalization of image references for comparison.
 
 use crate::text::checked_text;
-use crate::{ContainerSpec, Meta, Platform, Timestamp};
+use crate::{ContainerSpec, Feature, Meta, Node, Platform, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -25,6 +25,7 @@ pub struct InvalidDigest(String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
     /// The digest of the image's configuration. It depends on the content of all layers, but not on their compression.
+    /// The ID of a multi-platform image is derived from the IDs of its variants.
     pub id: Digest,
     /// The version and timestamps.
     pub meta: Meta,
@@ -34,10 +35,49 @@ pub struct Image {
     pub manifest: Digest,
     /// The platform that the image was built for.
     pub platform: Platform,
+    /// The remaining platforms of a multi-platform image, which has one variant for each platform.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_platforms: Vec<Platform>,
     /// The compressed size in bytes, including layers that other images share.
     pub size: u64,
     /// The time of the latest push.
     pub pushed_at: Timestamp,
+}
+
+/// The error for an image that none of the eligible nodes can run.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "no eligible node can run image {image}, because its platform is {has}: build it for {needs}, with `docker build \
+     --platform` or in the Compose file"
+)]
+pub struct UnsupportedPlatform {
+    image: String,
+    has: String,
+    needs: String,
+}
+
+// === impl Image ===
+
+impl Image {
+    /// Returns all platforms of the image.
+    pub fn platforms(&self) -> impl Iterator<Item = &Platform> {
+        std::iter::once(&self.platform).chain(&self.other_platforms)
+    }
+
+    /// Returns true if the image has more than one platform.
+    pub fn is_multi_platform(&self) -> bool {
+        !self.other_platforms.is_empty()
+    }
+
+    /// Returns true if the image has the node's platform.
+    pub fn has_platform_of(&self, node: &Node) -> bool {
+        node.description.as_ref().is_some_and(|d| self.platforms().any(|platform| platform.allows(&d.platform)))
+    }
+
+    /// Returns true if the image has the node's platform, and the node's release can load it.
+    pub fn runs_on(&self, node: &Node) -> bool {
+        self.has_platform_of(node) && (!self.is_multi_platform() || node.supports(Feature::MultiPlatformImages))
+    }
 }
 
 // === impl Digest ===
@@ -86,6 +126,23 @@ impl ContainerSpec {
         let engine_name = format!("{PUSHED_IMAGE_PREFIX}{short_name}:{}", id.hex());
         Some((id, engine_name))
     }
+}
+
+/// Checks that one of the nodes can run an image with these platforms. Nodes that have not reported their platform are
+/// ignored. Without any other node, the check passes.
+///
+/// # Errors
+/// Fails if every node needs a platform that the image lacks.
+pub fn check_platforms(image: &str, platforms: &[Platform], nodes: &[&Node]) -> Result<(), UnsupportedPlatform> {
+    let reported = nodes.iter().filter_map(|node| node.description.as_ref()).map(|d| &d.platform);
+    let reported: Vec<&Platform> = reported.filter(|platform| !platform.architecture.is_empty()).collect();
+    if reported.is_empty() || reported.iter().any(|node| platforms.iter().any(|platform| platform.allows(node))) {
+        return Ok(());
+    }
+    let has: Vec<String> = platforms.iter().map(Platform::image_platform).collect();
+    let needs: BTreeSet<String> = reported.into_iter().map(Platform::image_platform).collect();
+    let needs = Vec::from_iter(needs).join(" or ");
+    Err(UnsupportedPlatform { image: image.to_owned(), has: has.join(" and "), needs })
 }
 
 /// Returns a key that is the same for all spellings of an image reference. If the reference has a digest or image ID,
@@ -144,5 +201,24 @@ mod tests {
         ] {
             assert_eq!(familiar_name(image), expected);
         }
+    }
+
+    #[test]
+    fn image_needs_the_platform_of_one_node() {
+        let platform = |architecture: &str| Platform { architecture: architecture.into(), os: "linux".into() };
+        for (image, machine, expected) in [
+            ("amd64", "x86_64", true),
+            ("arm64", "aarch64", true),
+            ("arm", "armv7l", true),
+            ("386", "i686", true),
+            ("arm", "aarch64", false),
+            ("arm64", "", true),
+        ] {
+            let mut node = crate::testing::node("a");
+            node.description.as_mut().unwrap().platform = platform(machine);
+            assert_eq!(check_platforms("web", &[platform(image)], &[&node]).is_ok(), expected, "{image} {machine}");
+        }
+        let error = check_platforms("web", &[platform("arm64")], &[&crate::testing::node("a")]).unwrap_err();
+        assert!(error.to_string().contains("its platform is linux/arm64: build it for linux/amd64"), "{error}");
     }
 }

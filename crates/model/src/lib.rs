@@ -92,7 +92,9 @@ pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };
-pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, familiar_name, image_key};
+pub use image::{
+    Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, familiar_name, image_key,
+};
 pub use listeners::{Listeners, most_common_route_port};
 pub use local_data::{AnonymousVolumes, Parked};
 pub use meta::{Meta, STACK_LABEL, Timestamp};

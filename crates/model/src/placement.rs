@@ -73,6 +73,16 @@ impl Placement {
         self.platforms.is_empty()
             || platform.is_some_and(|p| self.platforms.iter().any(|supported| supported.allows(p)))
     }
+
+    /// Returns the nodes that an image must suit: those that satisfy the constraints, whatever their state. The listed
+    /// platforms narrow the result only if a node remains, because clients copy that list from the image.
+    pub fn eligible<'a>(&self, nodes: impl IntoIterator<Item = &'a Node>) -> Vec<&'a Node> {
+        let mut nodes: Vec<&Node> = nodes.into_iter().filter(|node| self.is_met_by(node)).collect();
+        if nodes.iter().any(|node| self.allows_platform_of(node)) {
+            nodes.retain(|node| self.allows_platform_of(node));
+        }
+        nodes
+    }
 }
 
 // === impl Preference ===
@@ -97,15 +107,25 @@ impl Platform {
     pub fn allows(&self, node: &Platform) -> bool {
         let os = self.os.is_empty() || self.os == node.os;
         os && (self.architecture.is_empty()
-            || normalize_architecture(&self.architecture) == normalize_architecture(&node.architecture))
+            || image_architecture(&self.architecture) == image_architecture(&node.architecture)
+            || image_architecture(&node.architecture).split('/').next() == Some(self.architecture.as_str()))
+    }
+
+    /// Returns the platform as `docker build --platform` names it, such as `linux/amd64` or `linux/arm/v7`.
+    pub fn image_platform(&self) -> String {
+        format!("{}/{}", self.os, image_architecture(&self.architecture))
     }
 }
 
-/// Maps an engine's architecture name (`x86_64`) to the one in image manifests (`amd64`).
-fn normalize_architecture(architecture: &str) -> &str {
+/// Maps an engine's architecture name (`x86_64`) to the one in image manifests (`amd64`), with its variant if it needs
+/// one.
+fn image_architecture(architecture: &str) -> &str {
     match architecture {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
+        "armv6l" => "arm/v6",
+        "armv7l" | "armv8l" => "arm/v7",
+        "i386" | "i686" => "386",
         other => other,
     }
 }

@@ -51,7 +51,7 @@ pub(crate) fn client(addr: SocketAddr, channels: &Channels, runtime: &DedicatedR
     Arc::new(ImageClient { addr, channels: channels.clone(), runtime: runtime.clone(), channel: Arc::default() })
 }
 
-/// Asks all managers at once for the ID and platform of the pushed image with this name, and returns the first answer.
+/// Asks all managers at once for the ID and platforms of the pushed image with this name, and returns the first answer.
 ///
 /// Managers of earlier releases refuse the call. If only such managers respond, the name counts as not pushed, so that
 /// clients can still resolve a registry's images during an upgrade.
@@ -59,7 +59,7 @@ pub(crate) async fn find(
     managers: Vec<SocketAddr>,
     channels: &Channels,
     name: &str,
-) -> Result<Option<(Digest, Platform)>, ImageError> {
+) -> Result<Option<(Digest, Vec<Platform>)>, ImageError> {
     let ask = |addr: SocketAddr| {
         let client = ImageClient {
             addr,
@@ -70,11 +70,14 @@ pub(crate) async fn find(
         let request = pb::FindRequest { name: name.to_owned() };
         async move {
             let call = client.call(LOOKUP_TIMEOUT, |mut client| async move {
-                let pb::FindResponse { id, os, architecture } = match client.find(request).await {
+                let pb::FindResponse { id, os, architecture, other_platforms } = match client.find(request).await {
                     Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
                     response => response?.into_inner(),
                 };
-                Ok(Some(id.as_ref().map(decode).transpose()?.map(|id| (id, Platform { os, architecture }))))
+                let mut platforms = vec![Platform { os, architecture }];
+                platforms
+                    .extend(other_platforms.into_iter().map(|p| Platform { os: p.os, architecture: p.architecture }));
+                Ok(Some(id.as_ref().map(decode).transpose()?.map(|id| (id, platforms))))
             });
             call.await
         }
@@ -97,6 +100,10 @@ fn encode(digest: &Digest) -> pb::Digest {
 
 fn decode(digest: &pb::Digest) -> Result<Digest, Status> {
     digest.value.parse().map_err(|error: model::InvalidDigest| Status::invalid_argument(error.to_string()))
+}
+
+fn encode_platform(platform: &Platform) -> pb::Platform {
+    pb::Platform { os: platform.os.clone(), architecture: platform.architecture.clone() }
 }
 
 fn encode_hold(hold: &Hold) -> pb::Hold {
@@ -161,6 +168,7 @@ impl ImageData for ImageService {
             id: Some(encode(&image.id)),
             os: image.platform.os.clone(),
             architecture: image.platform.architecture.clone(),
+            other_platforms: image.other_platforms.iter().map(encode_platform).collect(),
         });
         Ok(Response::new(found.unwrap_or_default()))
     }

@@ -23,7 +23,9 @@ async fn push(manager: &Host, name: &str) -> [Digest; 3] {
     let layer = Layer { diff_id: digest_of(name.as_bytes()), compression: Compression::Gzip, blob: hasher.finish() };
     let config = serde_json::json!({"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": [layer.diff_id]}});
     let config = config.to_string().into_bytes();
-    let manifest = Manifest { config: digest_of(&config), layers: vec![layer] }.encode().expect("a valid manifest");
+    let manifest = Manifest { config: digest_of(&config), layers: vec![layer], variants: Vec::new() }
+        .encode()
+        .expect("a valid manifest");
     let chunks = [config, name.as_bytes().to_vec(), manifest];
     for chunk in &chunks {
         repository.upload(&digest_of(chunk), chunk.clone().into()).await.expect("uploaded");
@@ -33,7 +35,16 @@ async fn push(manager: &Host, name: &str) -> [Digest; 3] {
     let (meta, size, pushed_at) = Default::default();
     let platform = Platform { os: "linux".into(), architecture: "amd64".into() };
     let mut tx = Transaction::new(Timestamp(1));
-    tx.create(Image { id, meta, tags: [name.to_owned()].into(), manifest, platform, size, pushed_at });
+    tx.create(Image {
+        id,
+        meta,
+        tags: [name.to_owned()].into(),
+        manifest,
+        platform,
+        other_platforms: Vec::new(),
+        size,
+        pushed_at,
+    });
     manager.store().propose(tx).await.expect("recorded");
     digests
 }
@@ -97,7 +108,7 @@ async fn worker_asks_the_managers_for_pushed_names() {
     let mut hosts = cluster(1, 1).await;
     let [id, ..] = push(&hosts[0], "web:latest").await;
     let found = hosts[1].node().find_pushed_image("docker.io/library/web").await.expect("an answer");
-    assert_eq!(found, Some((id, Platform { os: "linux".into(), architecture: "amd64".into() })));
+    assert_eq!(found, Some((id, vec![Platform { os: "linux".into(), architecture: "amd64".into() }])));
     assert_eq!(hosts[1].node().find_pushed_image("web:2").await, Ok(None));
     hosts[0].halt().await;
     assert!(hosts[1].node().find_pushed_image("web").await.is_err());

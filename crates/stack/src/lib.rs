@@ -26,6 +26,7 @@ mod merge;
 mod normalize;
 mod paths;
 mod scalar;
+mod secret_use;
 mod settings;
 mod syntax_error;
 mod tree;

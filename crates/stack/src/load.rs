@@ -17,6 +17,7 @@ use crate::key_path::{KeyPath, shortened};
 use crate::loader::Loader;
 use crate::merge::{apply_resets, merge, merge_cost};
 use crate::paths::directory;
+use crate::secret_use::build_only_secrets;
 use crate::tree::{Diagnostic, Location, Node, Value};
 use crate::{document, environment, extends, settings};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,8 +105,9 @@ pub fn load_with(
     Ok(LoadedProject { tree, notes: loader.notes, first_file, defaults: loader.variables.defaults })
 }
 
-/// Removes the services whose profiles are not enabled.
+/// Removes the services whose profiles are not enabled, and the secrets that only their builds use.
 fn apply_profiles(tree: &mut Node, profiles: &BTreeSet<String>) {
+    let of_all_builds = build_only_secrets(tree);
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     services.retain_mut(|service| {
         let own = match service.node.take("profiles").map(|node| node.value) {
@@ -114,6 +116,10 @@ fn apply_profiles(tree: &mut Node, profiles: &BTreeSet<String>) {
         };
         own.is_empty() || profiles.contains("*") || own.iter().any(|profile| profiles.contains(profile))
     });
+    let unused = &of_all_builds - &build_only_secrets(tree);
+    if let Some(Value::Map(secrets)) = tree.get_mut("secrets").map(|node| &mut node.value) {
+        secrets.retain(|secret| !unused.contains(&secret.key));
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 /// Keys that accept a list of `name=value` or a map.
 const PAIRS: &[&str] = &[
     "services.*.annotations",
+    "services.*.build.additional_contexts",
     "services.*.build.args",
     "services.*.build.labels",
     "services.*.deploy.labels",

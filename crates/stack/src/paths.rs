@@ -71,6 +71,12 @@ pub(crate) fn is_remote_context(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
 }
 
+/// Applies `resolve` to a value of `build.additional_contexts`, unless it names an image, a URL or a service.
+pub(crate) fn map_context_path(context: &str, resolve: impl Fn(&str) -> String) -> String {
+    let is_path = !context.is_empty() && !is_remote_context(context) && !context.starts_with("service:");
+    if is_path { resolve(context) } else { context.to_owned() }
+}
+
 /// Adds the default `context` to each `build` section that has none. Call this after merging, because the default must
 /// not override the context from an earlier file.
 pub(crate) fn add_default_contexts(tree: &mut Node, directory: &str) {
@@ -125,6 +131,11 @@ fn relocate_build(build: &mut Node, directory: &str) {
     for Entry { key, node } in entries {
         match (key.as_str(), &mut node.value) {
             ("context", Value::Text(context)) if !is_remote_context(context) => *context = resolve(context),
+            ("additional_contexts", Value::Map(contexts)) => {
+                for context in contexts {
+                    replace_texts(&mut context.node, &|value| map_context_path(value, resolve));
+                }
+            }
             ("ssh", Value::Map(keys)) => {
                 keys.iter_mut().for_each(|key| replace_texts(&mut key.node, &|paths| map_paths(paths, resolve)));
             }

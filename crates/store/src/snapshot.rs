@@ -111,6 +111,7 @@ impl Snapshot {
         self.cluster().is_some_and(|cluster| cluster.backup_damage.is_some())
             || self.services().any(|service| service.spec.restricted_ports().next().is_some())
             || self.volume_operations().any(depends_on_details)
+            || self.images().any(|image| image.is_multi_platform())
             || self.tasks().any(|task| task.parked.is_some())
     }
 

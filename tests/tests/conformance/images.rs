@@ -53,6 +53,32 @@ const LOCAL_STACK: &str = "services:
       placement: {constraints: [node.hostname==manager1]}
       update_config: {monitor: 200ms}
 ";
+/// Only the stage `tool` runs a program, and it has the builder's platform, so the build needs no emulator.
+const MULTI_PLATFORM_STACK: &str = r#"services:
+  web:
+    build:
+      context: app
+      platforms: [linux/amd64, linux/arm64]
+      network: none
+      secrets: [{source: version, target: text}]
+      additional_contexts: {base: "service:base", programs: app}
+      dockerfile_inline: |
+        FROM --platform=$$BUILDPLATFORM scratch AS tool
+        COPY --from=programs busybox /busybox
+        RUN --mount=type=secret,id=text ["/busybox", "cp", "/run/secrets/text", "/version"]
+        FROM base
+        COPY --from=tool /version /version
+    stop_signal: SIGKILL
+    deploy:
+      mode: global
+      placement: {constraints: [node.hostname!=manager1]}
+      update_config: {monitor: 200ms, parallelism: 0}
+  base:
+    build: {context: app, dockerfile: web.Dockerfile, target: release}
+    deploy: {replicas: 0}
+secrets:
+  version: {file: "a,b.txt"}
+"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root and Docker"]
@@ -96,6 +122,11 @@ async fn scenario(cluster: &mut Cluster, laptop_args: &[String], is_mixed: bool)
     redeploy_tag_rebuilt_on_manager(cluster, &laptop).await?;
     let reference = resume_interrupted_push(&cluster.nodes[0], &laptop).await?;
     join_after_power_cut(cluster, &laptop, &worker_token, &reference).await?;
+    // Named contexts need a newer engine than Docker 20.10.
+    if is_mixed {
+        deploy_several_platforms(cluster, &mut laptop).await?;
+        combine_platforms(cluster, &laptop).await?;
+    }
     for node in &cluster.nodes {
         if let Some(line) = node.log().lines().find(|line| line.contains("retrying with all layers")) {
             return Err(format!("{} did not reuse its layers: {line}", node.name()));
@@ -234,6 +265,43 @@ async fn join_after_power_cut(cluster: &mut Cluster, laptop: &Laptop, token: &st
     let service = cluster.nodes[leader].api().get("/services/late").await?;
     check_contains(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"].to_string(), reference)?;
     wait_version(&cluster.nodes[LATE_NODE], "late", "hello 3").await
+}
+
+async fn deploy_several_platforms(cluster: &mut Cluster, laptop: &mut Laptop) -> Outcome<()> {
+    let buildx = programs::from_conda_forge("docker-buildx", "0.34")?.join("docker-buildx");
+    laptop.copy(&buildx, ".docker/cli-plugins/docker-buildx")?;
+    laptop.write("multi.yml", MULTI_PLATFORM_STACK)?;
+    let (cli, deploy) = (Cli::swarmlite(), "stack deploy --build --wait -c multi.yml multi");
+    for store in ["containerd", "classic"] {
+        log_step(&format!("the {store} store builds two platforms, with a secret, contexts and an inline Dockerfile"));
+        let manager = &cluster.nodes[2];
+        laptop.write("a,b.txt", store)?;
+        laptop.swarmlite(manager, deploy, 0).await?;
+        for node in &cluster.nodes[1..] {
+            wait_version(node, "multi_web", &format!("default {store}")).await?;
+        }
+        let listed = cli.ok(manager, &["image", "ls", "--format", "{{.Name}} {{.Platform}}"]).await?;
+        check_contains(&listed, "multi-web:latest linux/amd64,linux/arm64")?;
+        check_lacks(&cli.ok(manager, &["secret", "ls"]).await?, "multi_version")?;
+        check_lacks(&laptop.swarmlite(manager, deploy, 0).await?.stdout, "Updating service")?;
+        // The second round builds on a node's engine, which has the classic store. The second swap undoes the first.
+        std::mem::swap(&mut laptop.engine, &mut cluster.private_engines[1]);
+    }
+    Ok(())
+}
+
+async fn combine_platforms(cluster: &Cluster, laptop: &Laptop) -> Outcome<()> {
+    log_step("an image for another platform is rejected, unless it is combined with one that the nodes can run");
+    let manager = &cluster.nodes[2];
+    laptop.write("app/version", "combined")?;
+    for platform in ["amd64", "arm64"] {
+        let flags = format!("--platform linux/{platform} --tag part:{platform}");
+        laptop.docker(&format!("build {flags} --target release --file app/web.Dockerfile app")).await?;
+    }
+    check_contains(&laptop.swarmlite(manager, "image push part:arm64", 1).await?.stderr, "build it for linux/amd64")?;
+    laptop.swarmlite(manager, "image push --combine both:1 part:arm64 part:amd64", 0).await?;
+    laptop.swarmlite(manager, "service create --detach --name both --constraint node.role==worker both:1", 0).await?;
+    wait_version(&cluster.nodes[LATE_NODE], "both", "default combined").await
 }
 
 /// Deploys a new version, checks that the base layer is not sent, and returns the command's standard error.

@@ -34,7 +34,8 @@ impl From<LoadError> for EngineError {
     }
 }
 
-/// Loads the image `id` under `name`, and downloads only the layers that the engine lacks.
+/// Loads the image `id` under `name`, and downloads only the layers that the engine lacks. Of a multi-platform
+/// image, it loads the variant for the engine's platform.
 pub(super) async fn load(
     engine: &dyn Engine,
     mut downloader: Downloader,
@@ -42,7 +43,11 @@ pub(super) async fn load(
     id: &Digest,
     name: &str,
 ) -> Result<(), LoadError> {
-    let manifest = downloader.manifest(id).await?;
+    let mut manifest = downloader.manifest(id).await?;
+    if !manifest.variants.is_empty() {
+        let platform = engine.describe().await?.platform;
+        manifest = downloader.variant(&manifest, &platform).await?;
+    }
     let reusable = reusable_layers(engine, &manifest, name).await?;
     match load_archive(engine, &mut downloader, sizes, &manifest, name, reusable).await {
         // Retry with all layers. The omitted layers may have been pruned meanwhile, or the engine's containerd image
@@ -158,7 +163,7 @@ mod tests {
         let (data, mut hasher, id) = (vec![1; 1 << 20], BlobHasher::default(), digest_of(b"{}"));
         hasher.add(&data);
         let layer = Layer { diff_id: digest_of(&data), compression: Compression::Gzip, blob: hasher.finish() };
-        let manifest = Manifest { config: id.clone(), layers: vec![layer] }.encode().unwrap();
+        let manifest = Manifest { config: id.clone(), layers: vec![layer], variants: Vec::new() }.encode().unwrap();
         let manager: Arc<dyn ImagePeer> = Arc::new(Manager(vec![manifest, data, b"{}".to_vec()]));
         let env = seams::real::env();
         let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());

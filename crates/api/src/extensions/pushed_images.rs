@@ -32,7 +32,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let images = state.images().map(|image| PushedImage {
         id: image.id.to_string(),
         tags: image.tags.iter().cloned().collect(),
-        platform: format!("{}/{}", image.platform.os, image.platform.architecture),
+        platform: image.platforms().map(|p| format!("{}/{}", p.os, p.architecture)).collect::<Vec<_>>().join(","),
         size: image.size,
         pushed_at: convert::time(image.pushed_at),
         services: services.remove(&image.id).unwrap_or_default(),
@@ -69,6 +69,13 @@ pub(crate) async fn known_layers(api: &Api, mut request: Request) -> Result<Repl
     Ok(json(&repository(api)?.known_layers(&diff_ids).await.map_err(failed)?))
 }
 
+/// `GET /swarmlite/images/multi-platform`: succeeds if the swarm accepts images with several platforms. Clients ask
+/// before they build.
+pub(crate) async fn multi_platform(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    image::check_multi_platform_supported(&api.read(request).await?).map_err(rejected)?;
+    Ok(json(&serde_json::json!({})))
+}
+
 /// `POST /swarmlite/images/missing-chunks`
 pub(crate) async fn missing_chunks(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let chunks = digests(&mut request).await?;
@@ -96,13 +103,15 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     let digest: Digest = sent.manifest.parse().map_err(Failure::bad_request)?;
     let (repository, hold) =
         (repository(api)?, Hold { manifest: digest.clone(), push: api.deps().env.rand.next_u64() });
-    let (manifest, config) = repository.finish_upload(&hold).await.map_err(failed)?;
+    let (manifest, platforms) = repository.finish_upload(&hold).await.map_err(failed)?;
+    let mut platforms = platforms.into_iter();
     let pushed = Image {
         id: manifest.config.clone(),
         meta: Meta::default(),
         tags: [tag].into(),
         manifest: digest,
-        platform: Platform { os: config.os, architecture: config.architecture },
+        platform: platforms.next().unwrap_or_default(),
+        other_platforms: platforms.collect(),
         size: manifest.size(),
         pushed_at: api.now(),
     };
@@ -146,20 +155,22 @@ async fn abandon_push(api: &Api, name: &str, force: bool) -> Result<bool, Failur
 /// `GET /distribution/{name}/json`, with which clients pin a tag to a digest. A pushed image takes precedence over a
 /// registry's image of the same name, on every node.
 pub(crate) async fn resolve(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
-    let Some((id, platform)) = find(api, name).await? else { return api.proxy(&mut request).await };
+    let Some((id, platforms)) = find(api, name).await? else { return api.proxy(&mut request).await };
+    let platforms: Vec<serde_json::Value> =
+        platforms.iter().map(|p| serde_json::json!({ "os": p.os, "architecture": p.architecture })).collect();
     Ok(json(&serde_json::json!({
         "Descriptor": { "mediaType": "application/vnd.oci.image.config.v1+json", "digest": id, "size": 0 },
-        "Platforms": [{ "os": platform.os, "architecture": platform.architecture }],
+        "Platforms": platforms,
     })))
 }
 
-/// Returns the ID and platform of the pushed image with this name. Fails if the swarm's current state is unavailable,
+/// Returns the ID and platforms of the pushed image with this name. Fails if the swarm's current state is unavailable,
 /// because a stale answer or a registry's answer would make the client deploy another image.
-async fn find(api: &Api, name: &str) -> Result<Option<(Digest, Platform)>, Failure> {
+async fn find(api: &Api, name: &str) -> Result<Option<(Digest, Vec<Platform>)>, Failure> {
     match api.deps().swarm.store() {
         Ok(_) => {
             let state = api.current_fail_fast().await?;
-            Ok(image::find(&state, name).map(|image| (image.id.clone(), image.platform.clone())))
+            Ok(image::find(&state, name).map(|image| (image.id.clone(), image.platforms().cloned().collect())))
         }
         Err(NotManager::NoSwarm) => Ok(None),
         Err(_) if !docker_api::is_reference(name) => Ok(None),

@@ -109,7 +109,7 @@ pub struct FakeSwarm {
     pub start_obstacles: Mutex<Vec<String>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
     /// The managers' answer to `find_pushed_image`.
-    pub pushed_image: Mutex<Result<Option<(model::Digest, model::Platform)>, String>>,
+    pub pushed_image: Mutex<Result<Option<(model::Digest, Vec<model::Platform>)>, String>>,
 }
 
 fn exec_error(e: EngineError) -> ExecError {
@@ -146,7 +146,7 @@ impl Swarm for FakeSwarm {
     fn store(&self) -> Result<Arc<dyn StoreClient>, NotManager> {
         self.store.lock().clone()
     }
-    async fn find_pushed_image(&self, _name: &str) -> Result<Option<(model::Digest, model::Platform)>, String> {
+    async fn find_pushed_image(&self, _name: &str) -> Result<Option<(model::Digest, Vec<model::Platform>)>, String> {
         self.pushed_image.lock().clone()
     }
     fn raft(&self) -> Option<RaftView> {

@@ -2,7 +2,10 @@
 //! itself instead of in a registry.
 
 use crate::images::needed_with_tasks;
-use model::{ContainerSpec, Feature, Image, NodeState, TaskSpec, Timestamp, UpgradeRequired, image_key};
+use model::{
+    ContainerSpec, Feature, Image, Node, NodeState, Platform, TaskSpec, Timestamp, UnsupportedPlatform,
+    UpgradeRequired, check_platforms, image_key,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,9 @@ pub enum ImageRejection {
     /// A node cannot store or download pushed images.
     #[error(transparent)]
     UpgradeRequired(UpgradeRequired),
+    /// No node can run the image.
+    #[error(transparent)]
+    Platform(UnsupportedPlatform),
     /// There are too many images or tags.
     #[error("the limit of {0} {1} has been reached: remove some with `swarmlite image rm`")]
     Limit(usize, &'static str),
@@ -80,10 +86,43 @@ pub fn check_supported(state: &Snapshot) -> Result<(), ImageRejection> {
     old.map_or(Ok(()), |old| Err(ImageRejection::UpgradeRequired(Feature::PushedImages.missing_on(old))))
 }
 
+/// Checks that all managers, and all workers that are not down, support images with several platforms. An older manager
+/// would delete the data of such an image.
+pub fn check_multi_platform_supported(state: &Snapshot) -> Result<(), ImageRejection> {
+    let feature = Feature::MultiPlatformImages;
+    let worker = || state.nodes().find(|node| node.status.state != NodeState::Down && node.is_known_to_lack(feature));
+    let old = state.manager_without(feature).or_else(worker);
+    old.map_or(Ok(()), |old| Err(ImageRejection::UpgradeRequired(feature.missing_on(old))))
+}
+
+/// Rejects a task spec with a pushed image that none of its eligible nodes can run. An update that changes neither the
+/// image nor the placement of the `old` spec passes, so that the service can still be scaled, for example.
+pub(super) fn check_runnable(
+    state: &Snapshot,
+    task: &TaskSpec,
+    old: Option<&TaskSpec>,
+) -> Result<(), UnsupportedPlatform> {
+    if old.is_some_and(|old| old.image_reference() == task.image_reference() && old.placement == task.placement) {
+        return Ok(());
+    }
+    let id = task.container().and_then(ContainerSpec::pushed_image).map(|(id, _)| id);
+    let Some(image) = id.as_ref().and_then(|id| state.image(id)) else { return Ok(()) };
+    let nodes = task.placement.clone().unwrap_or_default().eligible(state.nodes().map(|node| &**node));
+    let platforms: Vec<Platform> = image.platforms().cloned().collect();
+    check_platforms(task.image_reference().split('@').next().unwrap_or_default(), &platforms, &nodes)
+}
+
 /// Records a pushed image. Any other image that has one of its tags loses that tag. Also removes untagged images that
 /// nothing needs.
 pub fn push(state: &Snapshot, mut image: Image, now: Timestamp) -> Result<Transaction, ImageRejection> {
     check_supported(state)?;
+    if image.is_multi_platform() {
+        check_multi_platform_supported(state)?;
+    }
+    let nodes: Vec<&Node> = state.nodes().map(|node| &**node).collect();
+    let platforms: Vec<Platform> = image.platforms().cloned().collect();
+    let name = image.tags.first().map_or(image.id.as_str(), String::as_str);
+    check_platforms(name, &platforms, &nodes).map_err(ImageRejection::Platform)?;
     let (mut tx, needed, mut kept) = (Transaction::new(now), needed(state), 0);
     for other in state.images().filter(|other| other.id != image.id) {
         let tags = &other.tags - &image.tags;
@@ -158,7 +197,9 @@ fn needed(state: &Snapshot) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use model::{Digest, Meta, Platform, testing};
+    use crate::change::testing::{NOW, after, state};
+    use crate::change::{Rejection, service};
+    use model::{Digest, Meta, Placement, testing};
     use store::Store;
 
     fn id(n: u8) -> Digest {
@@ -172,7 +213,16 @@ mod tests {
     fn push_at(store: &Store, n: u8, tag: &str, hour: u32) {
         let pushed_at = Timestamp(0).plus(DEPLOY_GRACE_PERIOD * hour);
         let (meta, platform) = (Meta::default(), Platform::default());
-        let image = Image { id: id(n), meta, tags: [tag.into()].into(), manifest: id(0), platform, size: 1, pushed_at };
+        let image = Image {
+            id: id(n),
+            meta,
+            tags: [tag.into()].into(),
+            manifest: id(0),
+            platform,
+            other_platforms: Vec::new(),
+            size: 1,
+            pushed_at,
+        };
         apply(store, &push(&store.snapshot(), image, pushed_at).unwrap());
     }
 
@@ -253,5 +303,55 @@ mod tests {
         assert_eq!(rm("020202020202", false), Ok(()));
         assert_eq!(ids(&store), [id(1)]);
         assert_eq!(find(&store.snapshot(), "web:1"), None);
+    }
+
+    fn image_for(architectures: &[&str]) -> Image {
+        let mut platforms =
+            architectures.iter().map(|name| Platform { os: "linux".into(), architecture: (*name).into() });
+        let (platform, other_platforms) = (platforms.next().unwrap(), platforms.collect());
+        let (meta, tags) = (Meta::default(), ["web:1".into()].into());
+        Image { id: id(1), meta, tags, manifest: id(0), platform, other_platforms, size: 1, pushed_at: NOW }
+    }
+
+    fn node(name: &str, architecture: &str, reads_format: u32) -> Node {
+        let mut node = testing::node(name);
+        let description = node.description.as_mut().unwrap();
+        (description.platform.architecture, description.reads_format) = (architecture.into(), reads_format);
+        node
+    }
+
+    #[test]
+    fn push_needs_a_suitable_node_and_several_platforms_need_upgraded_nodes() {
+        let [old, new] = [3, 4].map(|format| state([node("a", "x86_64", format).into()]));
+        assert!(matches!(push(&new, image_for(&["arm64"]), NOW), Err(ImageRejection::Platform(_))));
+        assert!(matches!(push(&old, image_for(&["amd64", "arm64"]), NOW), Err(ImageRejection::UpgradeRequired(_))));
+        for (state, architectures) in [(&old, vec!["amd64"]), (&new, vec!["amd64", "arm64"])] {
+            let pushed = after(state, &push(state, image_for(&architectures), NOW).unwrap()).unwrap();
+            assert_eq!(pushed.needs_format_4(), architectures.len() > 1);
+        }
+    }
+
+    // Promise: image-platforms
+    #[test]
+    fn service_needs_an_eligible_node_for_its_pushed_image() {
+        let (a, b) = (node("a", "x86_64", 4), node("b", "aarch64", 4));
+        let state = state([a.into(), b.into(), image_for(&["arm64"]).into()]);
+        let on = |host: &str| {
+            let mut spec = testing::service("web").spec;
+            let task = Arc::make_mut(&mut spec.task);
+            task.container_mut().unwrap().image = "web:1".into();
+            pin(&state, task.container_mut().unwrap());
+            let constraints = vec![format!("node.hostname=={host}").parse().unwrap()];
+            task.placement = Some(Placement { constraints, ..Placement::default() });
+            spec
+        };
+        let create = |host: &str| service::create(&state, testing::id(1), on(host), NOW);
+        assert!(matches!(create("a"), Err(Rejection::Platform(_))));
+        assert!(create("absent").is_ok());
+        let created = after(&state, &create("b").unwrap()).unwrap();
+        let web = created.services().next().unwrap();
+        let update = service::ServiceUpdate { version: web.meta.version, spec: on("a"), rollback: false };
+        assert!(matches!(service::update(&created, web, update, NOW), Err(Rejection::Platform(_))));
+        assert_eq!(check_runnable(&state, &on("a").task, Some(&*on("a").task)), Ok(()));
     }
 }

@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use model::{
     DependencySpec, HostAccessDenied, NetworkId, NetworkName, NodeId, ReservedHost, ServiceId, ServiceName,
-    UpgradeRequired, limits,
+    UnsupportedPlatform, UpgradeRequired, limits,
 };
 use store::{Kind, ObjectId};
 
@@ -32,6 +32,8 @@ pub enum Rejection {
     HostAccess(HostAccessDenied),
     /// A service has a route for a host name that is reserved for other services.
     HostReserved(ReservedHost),
+    /// None of a service's eligible nodes can run its pushed image.
+    Platform(UnsupportedPlatform),
     /// A service's autoscaling settings are invalid, or do not suit the service.
     Autoscaling {
         /// The service's name.

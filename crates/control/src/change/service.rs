@@ -1,6 +1,6 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
-use super::{PortTaken, Rejection, allow_from, host_ip, names, network};
+use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network};
 use crate::autoscale;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
@@ -76,6 +76,7 @@ pub(super) fn build(
     host_ip::check_supported(state, &spec, None)?;
     allow_from::check_supported(state, &spec, None)?;
     validate_spec(state, &spec, &mut tx)?;
+    image::check_runnable(state, &spec.task, None).map_err(Rejection::Platform)?;
     if state.service_named(&spec.name).is_some() {
         return Err(Rejection::NameTaken { kind: Kind::Service, name });
     }
@@ -224,6 +225,9 @@ fn build_update(
         allow_from::check_supported(state, &new.spec, Some(&service.spec))?;
     }
     validate_spec(state, &new.spec, &mut tx)?;
+    if !rollback {
+        image::check_runnable(state, &new.spec.task, Some(&*service.spec.task)).map_err(Rejection::Platform)?;
+    }
     let is_forced = new.spec.task.force_update > service.spec.task.force_update;
     let cluster = state.cluster().filter(|_| is_forced);
     if let Some(cluster) = cluster.and_then(|cluster| reset_failed_orders(cluster, &new.spec)) {

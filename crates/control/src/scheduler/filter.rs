@@ -3,7 +3,7 @@
 
 use super::request::{TaskDistribution, TaskRequirements};
 use super::{Filter, HeldResources};
-use model::{GenericRequest, GenericResource, Node, NodeUsage, Resources};
+use model::{GenericRequest, GenericResource, Image, Node, NodeUsage, Resources};
 use std::sync::Arc;
 
 /// A node and its resource usage. `usage` points to the store's value, and is copied when the scheduler first changes
@@ -29,10 +29,12 @@ impl NodeView {
 // === Filters ===
 
 /// Returns the first filter that rejects the node. If the task replaces older tasks on this node, `held` contains their
-/// resources. The caller has already subtracted those resources from the node's usage.
+/// resources. The caller has already subtracted those resources from the node's usage. `image` is the record of
+/// the task's pushed image.
 pub(super) fn first_obstacle(
     node: &NodeView,
     request: &TaskRequirements<'_>,
+    image: Option<&Image>,
     spread: &TaskDistribution,
     held: Option<&HeldResources>,
 ) -> Option<Filter> {
@@ -45,7 +47,9 @@ pub(super) fn first_obstacle(
         Some(Filter::Plugins)
     } else if placement.is_some_and(|p| !p.is_met_by(&node.node)) {
         Some(Filter::Constraints)
-    } else if placement.is_some_and(|p| !p.allows_platform_of(&node.node)) {
+    } else if placement.is_some_and(|p| !p.allows_platform_of(&node.node))
+        || image.is_some_and(|i| !i.runs_on(&node.node))
+    {
         Some(Filter::Platform)
     } else if request.ports.iter().any(|p| node.usage.has_port(p)) {
         Some(Filter::HostPorts)

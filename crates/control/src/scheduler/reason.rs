@@ -4,7 +4,7 @@ use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obst
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::{ClusterView, Filter};
 use crate::plural::pluralize;
-use model::{Availability, Constraint, Node, NodeId, NodeState, Platform};
+use model::{Availability, Constraint, Image, Node, NodeId, NodeState, Platform};
 
 /// A node that cannot take a task, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl ClusterView {
             let filter = self.obstacle_for_successor(i, request, spread, old).filter(|f| f.applies(only.is_some()))?;
             let held = old.iter().find(|h| h.node == view.node.id);
             let hostname = view.node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
-            let reason = reason(filter, view, request, spread, held);
+            let reason = reason(filter, view, request, self.pushed_image(request), spread, held);
             Some(NodeRejection { node: view.node.id.clone(), hostname, filter, reason })
         });
         let rejected = rejected.collect();
@@ -68,6 +68,7 @@ fn reason(
     filter: Filter,
     view: &NodeView,
     request: &TaskRequirements<'_>,
+    image: Option<&Image>,
     spread: &TaskDistribution,
     held: Option<&HeldResources>,
 ) -> String {
@@ -88,9 +89,15 @@ fn reason(
                 request.placement.into_iter().flat_map(|p| p.unmet(node)).map(|c| unmet(c, node)).collect();
             unmet.join(", ")
         }
+        Filter::Platform if image.is_some_and(|i| i.has_platform_of(node) && !i.runs_on(node)) => {
+            "runs an earlier release that cannot load an image with several platforms".into()
+        }
         Filter::Platform => {
             let platforms = request.placement.map_or(&[][..], |p| &p.platforms);
-            let supported: Vec<String> = platforms.iter().map(platform).collect();
+            let supported: Vec<String> = match image.filter(|image| !image.has_platform_of(node)) {
+                Some(image) => image.platforms().map(platform).collect(),
+                None => platforms.iter().map(platform).collect(),
+            };
             let has = node.description.as_ref().map_or_else(|| "unknown".into(), |d| platform(&d.platform));
             format!("platform is {has}, but the image supports only {}", supported.join(", "))
         }

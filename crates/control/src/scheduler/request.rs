@@ -2,8 +2,8 @@
 //! hold, and the distribution of its service's tasks.
 
 use model::{
-    GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage, Task,
-    TaskSpec, TaskState, Timestamp, limits,
+    Digest, GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage,
+    Task, TaskSpec, TaskState, Timestamp, limits,
 };
 use std::collections::BTreeMap;
 
@@ -16,6 +16,8 @@ pub struct TaskRequirements<'a> {
     /// unschedulable.
     pub(super) named: &'a [GenericResource],
     pub(super) placement: Option<&'a Placement>,
+    /// The ID of the task's image, if that was pushed to the swarm.
+    pub(super) pushed_image: Option<Digest>,
     /// The required volume plugins.
     pub(super) volume_drivers: Vec<&'a str>,
     pub(super) log_driver: Option<&'a str>,
@@ -60,6 +62,7 @@ impl<'a> TaskRequirements<'a> {
             generic: spec.resources.as_ref().map_or(&[][..], |r| &r.generic),
             named: spec.resources.as_ref().map_or(&[][..], |r| &r.named),
             placement: spec.placement.as_ref(),
+            pushed_image: container.and_then(|c| c.pushed_image()).map(|(id, _)| id),
             volume_drivers: drivers.collect(),
             // `none` is not a driver, and an empty name means the engine's default driver with custom options.
             log_driver: log_driver.filter(|d| !d.is_empty() && *d != "none"),

@@ -6,7 +6,7 @@ use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::tree::{DecisionTree, Leaf, Rank};
 use super::{Filter, NodeAssignment};
 use crate::node_fault;
-use model::{GenericResource, Node, NodeId, NodeUsage, Preference};
+use model::{GenericResource, Image, Node, NodeId, NodeUsage, Preference};
 use std::sync::{Arc, LazyLock};
 use store::Snapshot;
 
@@ -15,6 +15,8 @@ use store::Snapshot;
 pub struct ClusterView {
     /// Sorted by node ID.
     nodes: Vec<NodeView>,
+    /// Supplies the records of pushed images.
+    snapshot: Snapshot,
 }
 
 /// An empty usage record. Nodes that have no tasks share it.
@@ -31,7 +33,12 @@ impl ClusterView {
             is_failing: node_fault::is_avoided(snapshot, node),
             usage: snapshot.usage_of(&node.id).unwrap_or(&EMPTY_USAGE).clone(),
         };
-        ClusterView { nodes: snapshot.nodes().map(view).collect() }
+        ClusterView { nodes: snapshot.nodes().map(view).collect(), snapshot: snapshot.clone() }
+    }
+
+    /// Returns the record of the task's image, if that was pushed to the swarm.
+    pub(super) fn pushed_image(&self, request: &TaskRequirements<'_>) -> Option<&Image> {
+        self.snapshot.image(request.pushed_image.as_ref()?).map(|image| &**image)
     }
 
     pub(super) fn nodes(&self) -> &[NodeView] {
@@ -66,7 +73,7 @@ impl ClusterView {
         request: &TaskRequirements<'_>,
         spread: &TaskDistribution,
     ) -> Option<Filter> {
-        first_obstacle(&self.nodes[i], request, spread, None)
+        first_obstacle(&self.nodes[i], request, self.pushed_image(request), spread, None)
     }
 
     /// Returns the first filter that rejects a replacement task on node `i`. The task can reuse the resources (`old`)
@@ -79,7 +86,7 @@ impl ClusterView {
         old: &[HeldResources],
     ) -> Option<Filter> {
         let held = old.iter().find(|h| h.node == self.nodes[i].node.id);
-        first_obstacle(&self.nodes[i], request, spread, held)
+        first_obstacle(&self.nodes[i], request, self.pushed_image(request), spread, held)
     }
 
     pub(super) fn rank(&self, i: usize, spread: &TaskDistribution) -> Rank {

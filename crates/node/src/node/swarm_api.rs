@@ -218,7 +218,7 @@ impl Swarm for Node {
         Some(self.member()?.manager()?.images.clone())
     }
 
-    async fn find_pushed_image(&self, name: &str) -> Result<Option<(model::Digest, model::Platform)>, String> {
+    async fn find_pushed_image(&self, name: &str) -> Result<Option<(model::Digest, Vec<model::Platform>)>, String> {
         let member = self.member().ok_or("this node is locked or has not finished joining the swarm")?;
         let managers = member.membership().managers.iter().map(|manager| manager.addr).collect();
         crate::image_rpc::find(managers, member.channels(), name).await.map_err(|error| error.to_string())

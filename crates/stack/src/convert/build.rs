@@ -1,17 +1,19 @@
 //! Converts a service's `build` section to the arguments of `docker build`.
 
 use super::StackScope;
+use super::build_secrets::{self, SecretDefinitions};
 use super::reader::{Field, Section};
 use crate::file_source::Variables;
-use crate::paths::{ProjectDirectory, is_remote_context, join, map_cache_path, map_ssh_paths};
+use crate::paths::{ProjectDirectory, is_remote_context, join, map_cache_path, map_context_path, map_ssh_paths};
+use docker_api::Data;
+use std::collections::BTreeMap;
 
 /// Keys that map to a flag of `docker build`. If a key has a list of values, the flag is repeated for each value.
 const VALUE_FLAGS: &[(&str, &str)] = &[("network", "--network"), ("shm_size", "--shm-size"), ("target", "--target")];
 /// Like [`VALUE_FLAGS`], but a value may contain a directory.
 const CACHE_FLAGS: &[(&str, &str)] = &[("cache_from", "--cache-from"), ("cache_to", "--cache-to")];
 /// Keys that are rejected, because ignoring them could produce a different image.
-const UNSUPPORTED_KEYS: &[&str] =
-    &["additional_contexts", "dockerfile_inline", "entitlements", "extra_hosts", "privileged", "secrets", "ulimits"];
+const UNSUPPORTED_KEYS: &[&str] = &["entitlements", "extra_hosts", "privileged", "ulimits"];
 /// Keys that do not affect the deployed image, each with the reason.
 const IGNORED_KEYS: &[(&str, &str)] = &[
     ("isolation", "it applies only to Windows"),
@@ -38,12 +40,19 @@ pub struct ImageBuild {
     pub context: String,
     /// The flags for `docker build`, each as one argument.
     pub flags: Vec<String>,
-    /// The platform to build for. An empty string selects the platform of the swarm's nodes.
-    pub platform: String,
+    /// The platforms to build for. An empty list selects the platforms of the nodes that can run the service.
+    pub platforms: Vec<String>,
+    /// The text of the Dockerfile, if the Compose file contains it.
+    pub inline_dockerfile: Option<String>,
+    /// The environment variables from which `docker build` reads secrets.
+    pub secret_variables: BTreeMap<String, Data>,
+    /// The additional contexts that are images of other services: each context's name, and the service's full name.
+    pub service_contexts: BTreeMap<String, String>,
 }
 
 impl ImageBuild {
-    /// Returns the path of the Dockerfile. The result is meaningful only for a local context.
+    /// Returns the path of the Dockerfile. The result is meaningful only for a local context, and without
+    /// an inline Dockerfile.
     pub fn dockerfile(&self) -> String {
         join(&self.context, self.flags.iter().find_map(|flag| flag.strip_prefix("--file=")).unwrap_or("Dockerfile"))
     }
@@ -55,7 +64,13 @@ pub(super) fn default_image_name(stack: &str, service: &str) -> String {
 }
 
 /// Converts `build`. `platform` is the value of the service's `platform` key.
-pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, variables: &Variables<'_>) -> ImageBuild {
+pub(super) fn build(
+    scope: StackScope<'_>,
+    field: &Field<'_>,
+    platform: &str,
+    secrets: &SecretDefinitions<'_>,
+    variables: &Variables<'_>,
+) -> ImageBuild {
     let mut section = if field.scalar().is_some() { field.empty_section() } else { field.section() };
     let context = field.scalar().unwrap_or_else(|| section.text_or("context", "."));
     let is_remote = is_remote_context(&context);
@@ -69,10 +84,23 @@ pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, va
         // remote context, so join the paths here if the context is local.
         flags.push(format!("--file={}", if is_remote { dockerfile } else { join(&context, &dockerfile) }));
     }
-    let platform = match section.texts("platforms").as_slice() {
-        [only] if platform.is_empty() => only.clone(),
-        _ => platform.to_owned(),
-    };
+    let inline = section.take("dockerfile_inline");
+    if let Some(inline) = inline.as_ref().filter(|_| flags.iter().any(|flag| flag.starts_with("--file="))) {
+        inline.error("conflicts with `dockerfile`: remove one of them");
+    }
+    let inline_dockerfile = inline.and_then(|inline| inline.text());
+    let (secret_flags, secret_variables) = section
+        .take("secrets")
+        .map(|field| build_secrets::convert(&field, secrets, variables, scope.directory))
+        .unwrap_or_default();
+    flags.extend(secret_flags);
+    let contexts = section.take("additional_contexts");
+    let service_contexts = contexts.map(|field| add_contexts(scope, &field, &mut flags)).unwrap_or_default();
+    let mut platforms = section.texts("platforms");
+    platforms.retain(|listed| !listed.is_empty());
+    if !platform.is_empty() {
+        platforms = vec![platform.to_owned()];
+    }
     for unsupported in UNSUPPORTED_KEYS.iter().filter_map(|key| section.take(key)) {
         unsupported.error(
             "is not supported by --build: set `image`, run `docker compose build` and `swarmlite image push`, and deploy without --build",
@@ -80,7 +108,27 @@ pub(super) fn build(scope: StackScope<'_>, field: &Field<'_>, platform: &str, va
     }
     section.ignore(IGNORED_KEYS);
     section.end();
-    ImageBuild { context, flags, platform }
+    ImageBuild { context, flags, platforms, inline_dockerfile, secret_variables, service_contexts }
+}
+
+/// Adds a flag for each entry of `additional_contexts`. The entries that name a service are returned instead, because
+/// that service's image does not exist yet.
+fn add_contexts(scope: StackScope<'_>, field: &Field<'_>, flags: &mut Vec<String>) -> BTreeMap<String, String> {
+    let mut services = BTreeMap::new();
+    for (name, value) in field.labels() {
+        if name.is_empty() || name.contains('=') || value.is_empty() {
+            field.error(format_args!(
+                "invalid context `{name}`: expected NAME=VALUE, with a path, a URL, `docker-image://IMAGE` or \
+                 `service:NAME` as the value"
+            ));
+        } else if let Some(service) = value.strip_prefix("service:") {
+            services.insert(name, scope.name(service));
+        } else {
+            let value = map_context_path(&value, |path| scope.directory.absolute(path));
+            flags.push(format!("--build-context={name}={value}"));
+        }
+    }
+    services
 }
 
 fn flags(section: &mut Section<'_>, variables: &Variables<'_>, directory: &ProjectDirectory) -> Vec<String> {

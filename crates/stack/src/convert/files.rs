@@ -5,17 +5,18 @@ use super::reader::{Field, Section, last_per_target};
 use super::{Definitions, StackScope};
 use crate::file_source::Variables;
 use docker_api::{ConfigReference, Data, Driver, FileTarget, SecretOrConfigSpec, SecretReference};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The default file mode.
 const DEFAULT_MODE: u32 = 0o444;
 
 /// Converts the top-level secrets or configs, and returns a map from each key in the Compose file to the object's name
-/// in the swarm. Objects that are not external are added to `to_create`.
+/// in the swarm. Objects that are not external are added to `to_create`, unless their key is in `build_only`.
 pub(super) fn objects(
     scope: StackScope<'_>,
     kind: &str,
     field: Option<Field<'_>>,
+    build_only: &BTreeSet<String>,
     variables: &Variables<'_>,
     to_create: &mut Vec<SecretOrConfigSpec>,
 ) -> BTreeMap<String, String> {
@@ -25,6 +26,11 @@ pub(super) fn objects(
         let (name, is_external) = resolve_name(scope, &mut object, key);
         if is_external {
             object.end_external();
+        } else if build_only.contains(key) {
+            // The build reads the source. The other keys apply only to an object in the swarm.
+            let keys = ["file", "content", "environment", "labels", "driver", "driver_opts", "template_driver"];
+            let _ = keys.map(|key| object.take(key));
+            object.end();
         } else {
             field.defines(kind, &name);
             let driver = object.take("driver").and_then(|driver| driver.text());

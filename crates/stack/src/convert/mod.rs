@@ -1,6 +1,8 @@
 //! Converts loaded Compose files to the API objects that `docker stack deploy` would request.
 
 mod build;
+mod build_order;
+mod build_secrets;
 mod container;
 mod deploy;
 mod files;
@@ -17,6 +19,7 @@ mod words;
 pub use build::{BuildMode, ImageBuild};
 
 use crate::file_source::Variables;
+use crate::secret_use::build_only_secrets;
 use crate::{Diagnostic, FileSource, LoadedProject, Location, ProjectDirectory};
 use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
@@ -119,19 +122,21 @@ pub fn convert_with(
     // The loader has already handled these keys. Consume them, so that they are not reported as unknown.
     let _ = (top.take("version"), top.take("name"));
     let mut stack = Stack::default();
+    let (build_only, build_secrets) = (build_only_secrets(tree), build_secrets::definitions(tree));
     let definitions = Definitions {
         networks: networks::definitions(scope, top.take("networks")),
         volumes: mounts::volumes(scope, top.take("volumes")),
-        secrets: files::objects(scope, "secret", top.take("secrets"), &variables, &mut stack.secrets),
-        configs: files::objects(scope, "config", top.take("configs"), &variables, &mut stack.configs),
+        secrets: files::objects(scope, "secret", top.take("secrets"), &build_only, &variables, &mut stack.secrets),
+        configs: files::objects(scope, "config", top.take("configs"), &BTreeSet::new(), &variables, &mut stack.configs),
     };
     match top.take("services").map(|services| (services.entries(), services)) {
         Some((entries, services)) if !entries.is_empty() => {
-            let all = entries
-                .iter()
-                .map(|(name, field)| service::service(scope, name, field, &definitions, builds, &variables));
+            let all = entries.iter().map(|(name, field)| {
+                service::service(scope, name, field, &definitions, builds, &build_secrets, &variables)
+            });
             let mut all: Vec<StackService> = all.collect();
             check_dependencies(scope, &mut all, &entries);
+            build_order::check(scope, &all, &entries);
             one_shot::convert_to_jobs(&mut all, &entries);
             check_ports(scope, &all, &entries);
             stack.services = sort_by_dependencies(scope, all, |cycle| services.error(cycle));

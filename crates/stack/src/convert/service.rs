@@ -1,6 +1,7 @@
 //! Converts one service of a Compose file to a Docker API service spec.
 
 use super::build::{self, BuildMode};
+use super::build_secrets::SecretDefinitions;
 use super::deploy::{self, LegacyResources};
 use super::reader::{Field, Section};
 use super::{Definitions, DependencyCondition, IMAGE_LABEL, StackScope, StackService, container, networks, ports};
@@ -57,6 +58,7 @@ pub(super) fn service(
     field: &Field<'_>,
     definitions: &Definitions,
     builds: BuildMode,
+    build_secrets: &SecretDefinitions<'_>,
     variables: &Variables<'_>,
 ) -> StackService {
     field.defines("service", &scope.name(name));
@@ -86,7 +88,7 @@ pub(super) fn service(
         match (builds, has_image) {
             (BuildMode::Never, false) => field.error("the service has no `image`: deploy with --build to build it"),
             (BuildMode::Never | BuildMode::IfNoImage, true) => field.note("is ignored unless you deploy with --build"),
-            _ => return Some(build::build(scope, &field, &platform, variables)),
+            _ => return Some(build::build(scope, &field, &platform, build_secrets, variables)),
         }
         None
     });

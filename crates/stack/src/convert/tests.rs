@@ -379,7 +379,7 @@ fn build_sections_are_merged_and_become_docker_flags() {
     .unwrap();
     assert_eq!(service.spec.task_template.container_spec.unwrap().image, "shop-web");
     let build = service.build.unwrap();
-    assert_eq!((build.context.as_str(), build.platform.as_str()), ("/srv/shop/app", "linux/arm64"));
+    assert_eq!((build.context.as_str(), build.platforms), ("/srv/shop/app", vec!["linux/arm64".to_owned()]));
     assert_eq!(
         build.flags,
         ["--build-arg=A=2 $(x)", "--build-arg=TOKEN=t0ken", "--target=run", "--file=/srv/shop/app/prod/Dockerfile"]
@@ -407,6 +407,10 @@ fn build_paths_are_relative_to_their_file() {
         ("cache_to: ['dest=~/cache,type=local,mode=max']", "--cache-to=dest=/root/cache,type=local,mode=max"),
         ("cache_from: ['type=registry,ref=team/cache']", "--cache-from=type=registry,ref=team/cache"),
         ("cache_from: [team/cache]", "--cache-from=team/cache"),
+        ("additional_contexts: [lib=lib]", "--build-context=lib=DIR/lib"),
+        ("additional_contexts: {lib: ~/lib}", "--build-context=lib=/root/lib"),
+        ("additional_contexts: {os: 'docker-image://alpine:3'}", "--build-context=os=docker-image://alpine:3"),
+        ("additional_contexts: ['a=https://example.org/a.git']", "--build-context=a=https://example.org/a.git"),
         ("dockerfile: ~/Dockerfile", "--file=/root/Dockerfile"),
     ] {
         let text = web(&format!("build: {{context: app, {keys}}}"));
@@ -424,11 +428,79 @@ fn build_paths_are_relative_to_their_file() {
 
 #[test]
 fn build_is_validated_only_when_it_is_used() {
-    let file = web("build: {secrets: [token]}");
-    assert!(built(&[&file]).unwrap_err().contains("build.secrets: is not supported by --build"));
+    let file = web("build: {privileged: true}");
+    assert!(built(&[&file]).unwrap_err().contains("build.privileged: is not supported by --build"));
     assert_eq!(read(&file).services[0].build, None);
     assert_eq!(
         errors_of("services: {web: {build: .}}"),
         ["shop.yml:1: services.web.build: the service has no `image`: deploy with --build to build it"]
     );
+}
+
+// Promise: image-build-secrets
+#[test]
+fn build_secrets_stay_out_of_flags_and_of_the_swarm() {
+    let file = r#"
+services:
+  web: {image: web, secrets: [page], build: {secrets: [token, page, {source: key, target: 'a,b'}]}}
+  tool: {profiles: [tools], build: {secrets: [unset]}}
+secrets:
+  token: {environment: TOKEN}
+  page: {file: page.html}
+  key: {file: 'my "key"'}
+  unset: {environment: UNSET}
+"#;
+    let build = built(&[file]).unwrap().build.unwrap();
+    assert_eq!(
+        build.flags,
+        [
+            "--secret=id=token,env=SWARMLITE_BUILD_SECRET_0",
+            "--secret=id=page,src=/srv/shop/page.html",
+            r#"--secret="id=a,b","src=/srv/shop/my ""key""""#,
+        ]
+    );
+    assert_eq!(build.secret_variables["SWARMLITE_BUILD_SECRET_0"].0, b"t0ken");
+    assert!(!format!("{build:?}").contains("t0ken"));
+    let created: Vec<String> = read(file).secrets.into_iter().map(|secret| secret.name).collect();
+    assert_eq!(created, ["shop_page"]);
+}
+
+#[test]
+fn invalid_build_inputs_are_reported() {
+    for (keys, expected) in [
+        ("secrets: [absent]", "undefined secret `absent`"),
+        ("secrets: [unset]", "the environment variable UNSET is not set"),
+        ("secrets: [outside]", "a build cannot read secrets from the swarm"),
+        ("dockerfile: D, dockerfile_inline: FROM scratch", "conflicts with `dockerfile`"),
+        ("additional_contexts: [lib]", "invalid context `lib`"),
+        ("additional_contexts: ['a=service:absent']", "names service `absent`"),
+        ("additional_contexts: ['a=service:db']", "names service `db`"),
+        ("additional_contexts: ['a=service:web']", "circular `build.additional_contexts`"),
+        ("additional_contexts: ['a=service:tool']", "circular `build.additional_contexts`"),
+    ] {
+        let secret = if keys.contains("unset") { "unset: {environment: UNSET}" } else { "outside: {external: true}" };
+        let others = "db: {image: db}, tool: {build: {additional_contexts: {web: 'service:web'}}}";
+        let file = format!("services: {{web: {{build: {{{keys}}}}}, {others}}}\nsecrets: {{{secret}}}");
+        let error = built(&[&file]).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn service_contexts_are_built_first() {
+    let text = "services:
+  web: {build: {additional_contexts: [base=service:base], dockerfile_inline: FROM base}}
+  job: {build: ., depends_on: [web]}
+  base: {build: {platforms: [linux/amd64, linux/arm64]}}
+";
+    let loaded = load(&[Source { name: "shop.yml".into(), text: text.into() }], &[], &FakeFiles).unwrap();
+    let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
+    let (stack, _) = super::convert_with("shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always).unwrap();
+    let order = stack.build_order();
+    let names: Vec<&str> = order.iter().map(|service| service.spec.name.as_str()).collect();
+    assert_eq!(names, ["shop_base", "shop_web", "shop_job"]);
+    let [base, web] = [0, 1].map(|at: usize| order[at].build.clone().unwrap());
+    assert_eq!(base.platforms, ["linux/amd64", "linux/arm64"]);
+    assert_eq!(web.service_contexts["base"], "shop_base");
+    assert_eq!(web.inline_dockerfile.as_deref(), Some("FROM base"));
 }

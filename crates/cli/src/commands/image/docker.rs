@@ -2,7 +2,9 @@
 
 use seams::RandExt as _;
 use stack::ImageBuild;
-use std::io;
+use std::ffi::OsStr;
+use std::io::{self, Seek as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 use std::time::Duration;
@@ -20,7 +22,9 @@ fn command() -> Command {
 fn cannot_run(error: io::Error) -> io::Error {
     let advice = match error.kind() {
         io::ErrorKind::NotFound => "; install Docker on this machine",
-        io::ErrorKind::ArgumentListTooLong => "; a build argument or label must be shorter than 128 KiB",
+        io::ErrorKind::ArgumentListTooLong => {
+            "; a build argument, label or secret variable must be shorter than 128 KiB"
+        }
         _ => "",
     };
     io::Error::other(format!("cannot run `docker`: {error}{advice}"))
@@ -103,6 +107,10 @@ pub(crate) struct ImageBuilder {
     /// Whether `docker build` accepts `--load`. Only buildx has this flag. Without it, a remote buildx builder would
     /// not copy its result to the engine, and the tag would not exist there.
     has_load_flag: bool,
+    /// The flags that need buildx, and that `docker build` does not accept.
+    missing_flags: Vec<&'static str>,
+    /// The engine's architecture, such as `arm64`. Empty if it is unknown.
+    architecture: String,
 }
 
 impl ImageBuilder {
@@ -111,21 +119,69 @@ impl ImageBuilder {
         let (version, help) = futures::future::try_join(output(&["--version"]), output(&["build", "--help"])).await?;
         let is_chosen = std::env::var_os("DOCKER_BUILDKIT").is_some();
         let requests_buildkit = !is_chosen && version.starts_with("Docker version 20.");
-        Ok(ImageBuilder { requests_buildkit, has_load_flag: help.contains("--load") })
+        let mut missing_flags = vec!["--build-context", "--secret"];
+        // Docker 20.10 lists `--secret` only if BuildKit is enabled.
+        missing_flags.retain(|flag| !(help.contains(*flag) || (requests_buildkit && *flag == "--secret")));
+        let architecture = output(&["version", "--format", "{{.Server.Arch}}"]).await.unwrap_or_default();
+        let architecture = architecture.trim().to_owned();
+        Ok(ImageBuilder { requests_buildkit, has_load_flag: help.contains("--load"), missing_flags, architecture })
     }
 
-    /// Builds an image, and returns its only tag. Docker's progress goes to standard error.
+    /// Returns whether the engine needs an emulator to run the programs of this platform.
+    pub(crate) fn is_foreign(&self, platform: &str) -> bool {
+        let own = model::Platform { os: "linux".to_owned(), architecture: self.architecture.clone() };
+        !own.architecture.is_empty() && !super::platform::parse(platform).allows(&own)
+    }
+
+    /// Builds an image for one platform, and returns its only tag. `contexts` has the flags for the images of other
+    /// services. Docker's progress goes to standard error.
     ///
     /// `--iidfile` cannot replace the tag: some versions of buildx write a digest to it that the containerd image store
     /// does not accept as an image ID.
-    pub(crate) async fn build(&self, build: &ImageBuild, quiet: bool) -> io::Result<PrivateTag> {
+    pub(crate) async fn build(
+        &self,
+        build: &ImageBuild,
+        platform: &str,
+        contexts: &[String],
+        quiet: bool,
+    ) -> io::Result<PrivateTag> {
+        let flags = || build.flags.iter().chain(contexts);
+        if let Some(flag) = self.missing_flags.iter().find(|missing| flags().any(|flag| flag.starts_with(**missing))) {
+            return Err(io::Error::other(format!(
+                "your `docker build` has no {flag} flag; install Docker's buildx plugin, and unset DOCKER_BUILDKIT"
+            )));
+        }
         let (tag, mut command) = (PrivateTag::new()?, command());
         command.envs(self.requests_buildkit.then_some(("DOCKER_BUILDKIT", "1")));
-        command.arg("build").arg(format!("--tag={}", tag.as_str())).arg(format!("--platform={}", build.platform));
+        command.envs(build.secret_variables.iter().map(|(name, value)| (name, OsStr::from_bytes(&value.0))));
+        command.arg("build").arg(format!("--tag={}", tag.as_str())).arg(format!("--platform={platform}"));
         command.args(self.has_load_flag.then_some("--load"));
-        command.args(quiet.then_some("--quiet")).args(&build.flags).arg("--").arg(&build.context);
+        if let Some(text) = &build.inline_dockerfile {
+            let mut file = super::spool::temporary_file()?;
+            io::Write::write_all(&mut file, text.as_bytes()).map_err(super::spool::cannot_write)?;
+            file.rewind()?;
+            command.arg("--file=-").stdin(file);
+        }
+        command.args(quiet.then_some("--quiet")).args(flags()).arg("--").arg(&build.context);
         command.stdout(if quiet { Stdio::null() } else { io::stderr().into() });
-        let status = command.status().await.map_err(cannot_run)?;
-        if status.success() { Ok(tag) } else { Err(io::Error::other("`docker build` failed with the error above")) }
+        if command.status().await.map_err(cannot_run)?.success() {
+            return Ok(tag);
+        }
+        // Docker writes to the terminal itself, so the cause is not known here.
+        let mut message = "`docker build` failed with the error above".to_owned();
+        if self.is_foreign(platform) {
+            message.push_str(&format!(
+                ". If that is `exec format error`, your Docker cannot emulate {platform}: install QEMU on its host \
+                 (the package qemu-user-static), use a builder of that platform, or exclude it with a placement \
+                 constraint or `build.platforms`"
+            ));
+        }
+        if !contexts.is_empty() {
+            message.push_str(
+                ". If Docker tried to pull localhost/swarmlite-temporary, it cannot see the image of a `service:` \
+                 context: use a builder with the `docker` driver (see `docker buildx ls`), and do not set `build.pull`",
+            );
+        }
+        Err(io::Error::other(message))
     }
 }

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use docker_api::DigestList;
 use images::{Compression, Digest, ImageConfig, Layer, Manifest, familiar_name};
+use model::Platform;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,42 +24,77 @@ use std::net::Ipv4Addr;
 pub(crate) struct ExportedImage {
     /// The name with its tag.
     pub(crate) name: String,
-    pub(crate) config: ImageConfig,
+    /// The platform of each variant, in the order of the manifest.
+    pub(crate) platforms: Vec<Platform>,
     pub(super) manifest: Manifest,
-    /// The configuration, and the layers that the swarm lacks.
+    /// The configurations, and the layers that the swarm lacks.
     pub(super) files: Vec<SpooledBlob>,
 }
 
-/// The layers that the swarm has, by their uncompressed digests.
-type KnownLayers = BTreeMap<Digest, Layer>;
+/// The part of an image for one platform.
+pub(crate) struct Variant {
+    pub(crate) platform: Platform,
+    manifest: Manifest,
+    config_file: SpooledBlob,
+    layers: KnownLayers,
+}
+
+/// Layers by their uncompressed digests. Those that the swarm lacks come with their data.
+#[derive(Clone, Default)]
+pub(crate) struct KnownLayers(BTreeMap<Digest, (Layer, Option<SpooledBlob>)>);
+
+// === impl ExportedImage ===
 
 impl ExportedImage {
+    /// Combines variants into one image. Of several variants with the same platform, it keeps the first. Their order
+    /// does not affect the image's ID.
+    pub(crate) fn new(name: &str, mut variants: Vec<Variant>) -> ExportedImage {
+        variants.sort_by_key(|variant| variant.platform.image_platform());
+        variants.dedup_by(|later, earlier| later.platform == earlier.platform);
+        let (mut platforms, mut manifests, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        for variant in variants {
+            platforms.push(variant.platform);
+            manifests.push(variant.manifest);
+            files.push(variant.config_file);
+            files.extend(variant.layers.0.into_values().filter_map(|(_, file)| file));
+        }
+        ExportedImage { name: name.to_owned(), platforms, manifest: Manifest::combine(manifests), files }
+    }
+
     /// Returns the reference that pins this image.
     pub(crate) fn reference(&self) -> String {
         format!("{}@{}", self.name, self.manifest.config)
     }
+}
 
-    /// Assembles an image from its configuration. `read_layer` is called with the index of each layer that is not in
+// === impl Variant ===
+
+impl Variant {
+    /// Assembles a variant from its configuration. `read_layer` is called with the index of each layer that is not in
     /// `known`.
     fn assemble(
-        name: &str,
         config_file: SpooledBlob,
         known: &KnownLayers,
         read_layer: impl Fn(usize) -> io::Result<SpooledBlob>,
-    ) -> io::Result<ExportedImage> {
+    ) -> io::Result<Variant> {
         let config: ImageConfig = config_file.json()?;
-        let mut manifest = Manifest { config: config_file.blob.digest.clone(), layers: Vec::new() };
-        let (mut files, mut known) = (vec![config_file], known.clone());
+        let mut manifest =
+            Manifest { config: config_file.blob.digest.clone(), layers: Vec::new(), variants: Vec::new() };
+        let mut layers = KnownLayers::default();
         for (index, diff_id) in config.diff_ids().iter().enumerate() {
-            if !known.contains_key(diff_id) {
-                let file = read_layer(index)?;
-                let compression = Compression::detect(&file.chunk(0)?).ok_or_else(|| missing("a compressed layer"))?;
-                known.insert(diff_id.clone(), Layer { diff_id: diff_id.clone(), compression, blob: file.blob.clone() });
-                files.push(file);
-            }
-            manifest.layers.push(known[diff_id].clone());
+            let (layer, file) = match layers.0.get(diff_id).or(known.0.get(diff_id)) {
+                Some(found) => found.clone(),
+                None => {
+                    let file = read_layer(index)?;
+                    let compression =
+                        Compression::detect(&file.chunk(0)?).ok_or_else(|| missing("a compressed layer"))?;
+                    (Layer { diff_id: diff_id.clone(), compression, blob: file.blob.clone() }, Some(file))
+                }
+            };
+            manifest.layers.push(layer.clone());
+            layers.0.insert(diff_id.clone(), (layer, file));
         }
-        Ok(ExportedImage { name: name.to_owned(), config, manifest, files })
+        Ok(Variant { platform: config.platform(), manifest, config_file, layers })
     }
 }
 
@@ -81,7 +117,12 @@ fn cannot_prepare(name: &str, error: &io::Error) -> CliError {
 }
 
 /// Exports the image that has the name `given` now, even if the name moves to another image during the export.
-pub(super) async fn export_named(ctx: &Context, given: &str, platform: &str) -> Result<ExportedImage, CliError> {
+pub(super) async fn export_named(
+    ctx: &Context,
+    given: &str,
+    platforms: &[String],
+    earlier: &mut KnownLayers,
+) -> Result<Vec<Variant>, CliError> {
     let name = checked_name(given)?;
     let failed = |error: io::Error| cannot_prepare(&name, &error);
     let inspected = docker::inspect(given).await.map_err(failed)?;
@@ -90,32 +131,34 @@ pub(super) async fn export_named(ctx: &Context, given: &str, platform: &str) -> 
     if !has_name && id.trim_start_matches("sha256:").starts_with(given) {
         return Err(unnamed(given));
     }
-    let tag = PrivateTag::new().map_err(failed)?;
+    let mut tag = PrivateTag::new().map_err(failed)?;
     docker::output(&["tag", id, tag.as_str()]).await.map_err(failed)?;
-    export(ctx, &name, tag, &inspected, platform, &[]).await
+    export(ctx, &name, &mut tag, &inspected, platforms, earlier).await
 }
 
-/// Exports the image with the tag `source` under the name `name`. `inspected` is its [`docker::inspect`] result. If the
-/// image has several platforms, `platform` is preferred.
+/// Exports the image with the tag `source` under the name `name`. `inspected` is its [`docker::inspect`] result.
+/// Returns the image's variants for `platforms`, in that order. If it has none of them, returns another variant.
 ///
-/// The layers of the `earlier` images are not read again, so the caller must push those images first.
+/// The layers in `earlier` are not read again, and the image's layers are added to them.
 pub(crate) async fn export(
     ctx: &Context,
     name: &str,
-    mut source: PrivateTag,
+    source: &mut PrivateTag,
     inspected: &Value,
-    platform: &str,
-    earlier: &[ExportedImage],
-) -> Result<ExportedImage, CliError> {
+    platforms: &[String],
+    earlier: &mut KnownLayers,
+) -> Result<Vec<Variant>, CliError> {
     let mut known = known_layers(ctx, strings(&inspected["RootFS"]["Layers"])).await?;
-    for layer in earlier.iter().flat_map(|image| &image.manifest.layers) {
-        known.insert(layer.diff_id.clone(), layer.clone());
-    }
-    if let Ok(image) = export_with_push(name, &mut source, platform, &known).await {
-        return Ok(image);
-    }
-    ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
-    export_with_save(name, source.as_str(), platform, &known).await.map_err(|error| cannot_prepare(name, &error))
+    known.0.extend(earlier.0.clone());
+    let variants = match export_with_push(source, platforms, &known).await {
+        Ok(variants) => variants,
+        Err(_) => {
+            ctx.note(format_args!("Reading all layers of {name} with `docker save`"));
+            export_with_save(source.as_str(), platforms, &known).await.map_err(|error| cannot_prepare(name, &error))?
+        }
+    };
+    earlier.0.extend(variants.iter().flat_map(|variant| variant.layers.0.clone()));
+    Ok(variants)
 }
 
 async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers, CliError> {
@@ -126,18 +169,17 @@ async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers
         }
         response => decode(path, &response?)?,
     };
-    Ok(layers.into_iter().map(|layer| (layer.diff_id.clone(), layer)).collect())
+    Ok(KnownLayers(layers.into_iter().map(|layer| (layer.diff_id.clone(), (layer, None))).collect()))
 }
 
 /// Exports an image with `docker push`.
 async fn export_with_push(
-    name: &str,
     source: &mut PrivateTag,
-    platform: &str,
+    platforms: &[String],
     known: &KnownLayers,
-) -> io::Result<ExportedImage> {
+) -> io::Result<Vec<Variant>> {
     let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
-    let sizes = known.values().map(|layer| (layer.blob.digest.clone(), layer.blob.size)).collect();
+    let sizes = known.0.values().map(|(layer, _)| (layer.blob.digest.clone(), layer.blob.size)).collect();
     let registry = LoopbackRegistry::new(Spool::new()?, sizes);
     let target = source.add_alias(&format!("{}/{REPOSITORY}", listener.local_addr()?)).await?;
     let push = ["push", &target];
@@ -148,32 +190,65 @@ async fn export_with_push(
     };
     let digest = pushed.split_once(": digest: ").and_then(|(_, rest)| rest.split(' ').next());
     let received = |digest: Option<&str>| digest.and_then(|d| registry.get(d)).ok_or_else(|| missing("a blob"));
-    let mut manifest: Value = received(digest)?.json()?;
-    if let Some(index) = manifest["manifests"].as_array() {
-        // The entries for attestations have the operating system "unknown".
-        let images = index.iter().filter(|entry| entry["platform"]["os"] != "unknown");
-        let best = images.min_by_key(|entry| entry["platform"]["architecture"] != platform::architecture(platform));
-        manifest = received(best.and_then(|entry| entry["digest"].as_str()))?.json()?;
+    let assemble = |digest: Option<&str>| -> io::Result<Variant> {
+        let manifest: Value = received(digest)?.json()?;
+        let config = received(manifest["config"]["digest"].as_str())?;
+        Variant::assemble(config, known, |index| received(manifest["layers"][index]["digest"].as_str()))
+    };
+    let top: Value = received(digest)?.json()?;
+    match top["manifests"].as_array() {
+        Some(index) => {
+            select_entries(index, platforms).into_iter().map(|entry| assemble(entry["digest"].as_str())).collect()
+        }
+        None => Ok(vec![assemble(digest)?]),
     }
-    let config = received(manifest["config"]["digest"].as_str())?;
-    ExportedImage::assemble(name, config, known, |index| received(manifest["layers"][index]["digest"].as_str()))
+}
+
+/// Returns the entries of an OCI index for these platforms. If there are none, returns the first image, or else a null
+/// entry.
+fn select_entries<'a>(index: &'a [Value], platforms: &[String]) -> Vec<&'a Value> {
+    // The entries for attestations have the operating system "unknown".
+    let images = || index.iter().filter(|entry| entry["platform"]["os"] != "unknown");
+    let field = |entry: &Value, key: &str| entry["platform"][key].as_str().unwrap_or_default().to_owned();
+    let mut selected = Vec::new();
+    for wanted in platforms {
+        let (allowed, variant) = (platform::parse(wanted), wanted.split('/').nth(2).unwrap_or_default());
+        let matching = images().filter(|entry| {
+            allowed.allows(&Platform { os: field(entry, "os"), architecture: field(entry, "architecture") })
+        });
+        selected.extend(matching.min_by_key(|entry| field(entry, "variant") != variant));
+    }
+    if selected.is_empty() {
+        selected.push(images().next().unwrap_or(&Value::Null));
+    }
+    selected
 }
 
 /// Exports an image with `docker save`.
-async fn export_with_save(name: &str, source: &str, platform: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
-    let mut archive = temporary_file()?;
-    // `--platform` fails if Docker is older than version 28 or the image lacks that platform. Then retry without it.
-    if docker::run(&["save", "--platform", platform, source], archive.try_clone()?.into()).await.is_err() {
-        archive = temporary_file()?;
-        docker::run(&["save", source], archive.try_clone()?.into()).await?;
+async fn export_with_save(source: &str, platforms: &[String], known: &KnownLayers) -> io::Result<Vec<Variant>> {
+    let mut variants = Vec::new();
+    for platform in platforms {
+        let archive = temporary_file()?;
+        // `--platform` fails if Docker is older than version 28 or the image lacks that platform.
+        if docker::run(&["save", "--platform", platform.as_str(), source], archive.try_clone()?.into()).await.is_ok() {
+            variants.push(read_in_background(archive, known.clone()).await?);
+        }
     }
-    let (name, known) = (name.to_owned(), known.clone());
-    // Compress on a separate thread. This can take minutes, and the main thread must keep the connection to the swarm
-    // alive.
-    seams::DedicatedRuntime::new("compression", 1).run(async move { read_archive(&archive, &name, &known) }).await
+    if variants.is_empty() {
+        let archive = temporary_file()?;
+        docker::run(&["save", source], archive.try_clone()?.into()).await?;
+        variants.push(read_in_background(archive, known.clone()).await?);
+    }
+    Ok(variants)
 }
 
-fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Result<ExportedImage> {
+/// Reads an archive on a separate thread. Compressing can take minutes, and the main thread must keep the connection to
+/// the swarm alive.
+async fn read_in_background(archive: File, known: KnownLayers) -> io::Result<Variant> {
+    seams::DedicatedRuntime::new("compression", 1).run(async move { read_archive(&archive, &known) }).await
+}
+
+fn read_archive(mut archive: &File, known: &KnownLayers) -> io::Result<Variant> {
     archive.rewind()?;
     // Skip symbolic links. Docker 20.10 writes a link only when a layer repeats an earlier one, and `assemble` reads
     // only the first occurrence of each layer.
@@ -192,7 +267,7 @@ fn read_archive(mut archive: &File, name: &str, known: &KnownLayers) -> io::Resu
     let spool = Spool::new()?;
     let manifest: Value = spool.copy_from(open(Some("manifest.json"))?)?.json()?;
     let config = spool.copy_from(open(manifest[0]["Config"].as_str())?)?;
-    ExportedImage::assemble(name, config, known, |index| {
+    Variant::assemble(config, known, |index| {
         let mut layer = open(manifest[0]["Layers"][index].as_str())?;
         match Compression::detect(layer.fill_buf()?) {
             Some(_) => spool.copy_from(layer),
@@ -207,4 +282,21 @@ fn strings(list: &Value) -> Vec<String> {
 
 fn missing(part: &str) -> io::Error {
     io::Error::other(format!("the archive from `docker save` does not contain {part}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::select_entries;
+    use serde_json::json;
+
+    #[test]
+    fn index_entries_are_selected_by_platform() {
+        let index =
+            [("unknown", "unknown", ""), ("linux", "amd64", ""), ("linux", "arm", "v6"), ("linux", "arm", "v7")].map(
+                |(os, arch, variant)| json!({ "platform": { "os": os, "architecture": arch, "variant": variant } }),
+            );
+        let select = |platforms: [&str; 2]| select_entries(&index, &platforms.map(String::from));
+        assert_eq!(select(["linux/arm/v7", "linux/amd64"]), [&index[3], &index[1]]);
+        assert_eq!(select(["linux/arm64", "linux/s390x"]), [&index[1]]);
+    }
 }

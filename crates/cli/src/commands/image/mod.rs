@@ -14,6 +14,8 @@ use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use export::{ExportedImage, KnownLayers, Variant, checked_name, export_named};
+use platform::Nodes;
 
 /// Subcommands of `image`.
 #[derive(Subcommand, Debug)]
@@ -32,6 +34,9 @@ pub(crate) enum ImageCommand {
 /// Arguments of `image push`.
 #[derive(Args, Debug)]
 pub(crate) struct PushArgs {
+    /// Push the images as one image with this name; each must have a different platform
+    #[arg(long, value_name = "NAME")]
+    combine: Option<String>,
     /// Only print each image's name and digest
     #[arg(short, long)]
     quiet: bool,
@@ -56,12 +61,17 @@ pub(crate) async fn run(ctx: &Context, command: ImageCommand) -> Result<(), CliE
     match command {
         ImageCommand::Ls(args) => list::ls(ctx, &args).await,
         ImageCommand::Push(args) => {
-            let nodes = platform::NodePlatforms::read(ctx).await?;
-            each!(ctx, &args.images, async |name: &String| {
-                let image = export::export_named(ctx, name, nodes.most_common()).await?;
-                nodes.warn_about_mismatch(ctx, &image.name, &image.config.architecture);
-                push::push(ctx, &image, args.quiet).await?;
-                ctx.line(image.reference())
+            let nodes = Nodes::read(ctx).await?;
+            if let Some(name) = &args.combine {
+                let name = checked_name(name)?;
+                let variants = export_all(ctx, &name, &args.images, &nodes).await?;
+                return push_variants(ctx, &name, variants, &nodes, args.quiet).await;
+            }
+            each!(ctx, &args.images, async |given: &String| {
+                let name = checked_name(given)?;
+                let mut variants = export_named(ctx, given, &nodes.platforms(), &mut KnownLayers::default()).await?;
+                platform::limit_to_supported(ctx, &name, &mut variants).await?;
+                push_variants(ctx, &name, variants, &nodes, args.quiet).await
             })
         }
         ImageCommand::Rm(args) => each!(ctx, &args.images, async |name: &String| {
@@ -70,4 +80,42 @@ pub(crate) async fn run(ctx: &Context, command: ImageCommand) -> Result<(), CliE
             ctx.line(name)
         }),
     }
+}
+
+/// Exports the images that `--combine` makes the variants of the image `name`.
+async fn export_all(ctx: &Context, name: &str, images: &[String], nodes: &Nodes) -> Result<Vec<Variant>, CliError> {
+    let failed = |reason: &str| CliError::text(format!("cannot combine the images into {name}: {reason}"));
+    let (mut variants, mut layers) = (Vec::<Variant>::new(), KnownLayers::default());
+    for image in images {
+        for variant in export_named(ctx, image, &nodes.platforms(), &mut layers).await? {
+            if variants.iter().any(|other| other.platform == variant.platform) {
+                let platform = variant.platform.image_platform();
+                return Err(failed(&format!(
+                    "{image} has the platform {platform}, like an earlier image; build each with its own `--platform`"
+                )));
+            }
+            variants.push(variant);
+        }
+    }
+    if variants.len() > 1
+        && let Some(reason) = platform::multi_platform_obstacle(ctx).await?
+    {
+        return Err(failed(&reason));
+    }
+    Ok(variants)
+}
+
+/// Pushes the variants as one image, unless no node can run it, and prints its reference.
+async fn push_variants(
+    ctx: &Context,
+    name: &str,
+    variants: Vec<Variant>,
+    nodes: &Nodes,
+    quiet: bool,
+) -> Result<(), CliError> {
+    let (image, nodes) = (ExportedImage::new(name, variants), nodes.all());
+    model::check_platforms(name, &image.platforms, &nodes).map_err(|error| CliError::text(error.to_string()))?;
+    platform::warn_about_mismatch(ctx, &image, &nodes);
+    push::push(ctx, &image, quiet).await?;
+    ctx.line(image.reference())
 }

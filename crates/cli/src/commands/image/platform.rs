@@ -1,62 +1,194 @@
-//! Compares the platform of an image with those of the nodes.
+//! Chooses the platforms to build and push, and compares the platforms of an image with those of the nodes.
 
+use super::export::ExportedImage;
+use crate::client::ClientError;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::count;
-use docker_api::Node;
+use docker_api::ServiceSpec;
+use model::{Availability, EngineDescription, Node, NodeDescription, NodeStatus, Placement, Platform};
 use std::collections::BTreeMap;
 
-/// The number of nodes with each platform, such as `linux/arm/v7`.
-pub(crate) struct NodePlatforms(BTreeMap<String, usize>);
+/// The swarm's nodes, with the attributes that placement constraints can refer to. Nodes that are down count too, so
+/// that an outage does not change the platforms that images are built for.
+pub(crate) struct Nodes(Vec<Node>);
 
-/// Returns the architecture in a platform, without its variant.
-pub(super) fn architecture(platform: &str) -> &str {
-    platform.split('/').nth(1).unwrap_or_default()
+/// Parses a platform such as `linux/arm/v7`, without its variant. Text without an architecture allows any platform.
+pub(crate) fn parse(platform: &str) -> Platform {
+    let Some((os, rest)) = platform.split_once('/') else { return Platform::default() };
+    Platform { os: os.to_owned(), architecture: rest.split('/').next().unwrap_or_default().to_owned() }
 }
 
-/// Converts the architecture that a node reports (`x86_64`) to an image platform (`linux/amd64`).
-fn image_platform(machine: &str) -> String {
-    let architecture = match machine {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "armv6l" => "arm/v6",
-        "armv7l" | "armv8l" => "arm/v7",
-        "i386" | "i686" => "386",
-        other => other,
+/// Converts a platform of Docker's API.
+pub(crate) fn from_api(platform: &docker_api::Platform) -> Platform {
+    Platform { os: platform.os.clone(), architecture: platform.architecture.clone() }
+}
+
+fn platform_of(node: &Node) -> Option<&Platform> {
+    node.description.as_ref().map(|d| &d.platform).filter(|platform| !platform.architecture.is_empty())
+}
+
+/// Counts the nodes of each platform.
+fn count_platforms<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for platform in nodes.into_iter().filter_map(platform_of) {
+        *counts.entry(platform.image_platform()).or_default() += 1;
+    }
+    counts
+}
+
+/// Returns the platforms of the nodes, the most common first, and alphabetically in a tie. An image has one variant for
+/// each architecture, so `linux/arm/v6` also stands for `linux/arm/v7`, whose nodes can run it.
+fn by_frequency<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
+    let mut counts = Vec::from_iter(count_platforms(nodes));
+    counts.dedup_by_key(|(platform, _)| parse(platform));
+    counts.sort_by_key(|(_, nodes)| std::cmp::Reverse(*nodes));
+    counts.into_iter().map(|(platform, _)| platform).collect()
+}
+
+/// Returns the reason why the swarm does not accept images with several platforms, if there is one.
+pub(crate) async fn multi_platform_obstacle(ctx: &Context) -> Result<Option<String>, CliError> {
+    match ctx.client.get::<serde_json::Value>("/swarmlite/images/multi-platform", &[]).await {
+        Ok(_) => Ok(None),
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(Some(
+            "the manager runs an earlier release that does not support pushed images with several platforms; upgrade \
+             it first"
+                .to_owned(),
+        )),
+        Err(ClientError::Daemon { status: 409, message, .. }) => Ok(Some(message)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Keeps only the first of an image's platforms or variants, with a warning, if the swarm does not accept several.
+pub(crate) async fn limit_to_supported<T>(ctx: &Context, image: &str, variants: &mut Vec<T>) -> Result<(), CliError> {
+    if variants.len() > 1
+        && let Some(reason) = multi_platform_obstacle(ctx).await?
+    {
+        ctx.note(format_args!("Warning: image {image} gets only one platform: {reason}"));
+        variants.truncate(1);
+    }
+    Ok(())
+}
+
+/// Prints a warning for each platform whose nodes cannot run an image.
+pub(crate) fn warn_about_mismatch(ctx: &Context, image: &ExportedImage, nodes: &[&Node]) {
+    let architectures: Vec<&str> = image.platforms.iter().map(|platform| platform.architecture.as_str()).collect();
+    let can_run = |node: &Node| platform_of(node).is_some_and(|own| image.platforms.iter().any(|p| p.allows(own)));
+    for (platform, nodes) in count_platforms(nodes.iter().copied().filter(|node| !can_run(node))) {
+        ctx.note(format_args!(
+            "Warning: image {} was built for {}, so it cannot run on {} with the platform {platform}",
+            image.name,
+            architectures.join(" and "),
+            count(nodes, "node")
+        ));
+    }
+}
+
+fn node_in(node: docker_api::Node) -> Option<Node> {
+    let description = NodeDescription {
+        platform: from_api(&node.description.platform),
+        hostname: node.description.hostname,
+        engine: EngineDescription { labels: node.description.engine.labels, ..EngineDescription::default() },
+        ..NodeDescription::default()
     };
-    format!("linux/{architecture}")
+    Some(Node {
+        id: node.id.parse().ok()?,
+        meta: model::Meta::default(),
+        spec: convert::node_spec(node.spec).ok()?,
+        description: Some(description),
+        status: NodeStatus { addr: node.status.addr, ..NodeStatus::default() },
+        manager: None,
+    })
 }
 
-impl NodePlatforms {
-    /// Counts the nodes of each platform. Nodes that are down count too, so that an outage does not change the platform
-    /// that images are built for.
-    pub(crate) async fn read(ctx: &Context) -> Result<NodePlatforms, CliError> {
-        let mut counts = BTreeMap::new();
-        for node in ctx.client.get::<Vec<Node>>("/nodes", &[]).await? {
-            if !node.description.platform.architecture.is_empty() {
-                *counts.entry(image_platform(&node.description.platform.architecture)).or_default() += 1;
+// === impl Nodes ===
+
+impl Nodes {
+    pub(crate) async fn read(ctx: &Context) -> Result<Nodes, CliError> {
+        let nodes: Vec<docker_api::Node> = ctx.client.get("/nodes", &[]).await?;
+        Ok(Nodes(nodes.into_iter().filter_map(node_in).collect()))
+    }
+
+    pub(super) fn all(&self) -> Vec<&Node> {
+        self.0.iter().collect()
+    }
+
+    /// Returns the platforms of all nodes, the most common first. The list is never empty.
+    pub(super) fn platforms(&self) -> Vec<String> {
+        let platforms = by_frequency(&self.0);
+        if platforms.is_empty() { vec!["linux".to_owned()] } else { platforms }
+    }
+
+    /// Returns the nodes that are eligible for at least one of the services. An invalid constraint is ignored here,
+    /// because the deployment rejects it later.
+    pub(crate) fn eligible<'s>(&self, services: impl IntoIterator<Item = &'s ServiceSpec>) -> Vec<&Node> {
+        let mut found = BTreeMap::new();
+        for service in services {
+            let sent = service.task_template.placement.clone().unwrap_or_default();
+            let placement = Placement {
+                constraints: sent.constraints.iter().filter_map(|text| text.parse().ok()).collect(),
+                platforms: sent.platforms.iter().map(from_api).collect(),
+                ..Placement::default()
+            };
+            for node in placement.eligible(&self.0) {
+                found.insert(&node.id, node);
             }
         }
-        Ok(NodePlatforms(counts))
+        found.into_values().collect()
     }
 
-    /// Returns the most common platform among the nodes. In a tie, the alphabetically first platform wins.
-    pub(crate) fn most_common(&self) -> &str {
-        self.0.iter().rev().max_by_key(|(_, nodes)| **nodes).map_or("linux", |(platform, _)| platform)
+    /// Returns the platforms to build for the `eligible` nodes, the most important first. The list is never empty.
+    ///
+    /// A drained node counts only if the image is already `deployed` for its platform. A node that never runs tasks
+    /// then needs no build, and draining a node for maintenance does not change the image.
+    pub(crate) fn platforms_for(&self, eligible: &[&Node], deployed: &[Platform]) -> Vec<String> {
+        let is_deployed = |platform: &Platform| deployed.iter().any(|other| other.allows(platform));
+        let counts =
+            |node: &&Node| node.spec.availability != Availability::Drain || platform_of(node).is_some_and(is_deployed);
+        let mut platforms = by_frequency(eligible.iter().copied().filter(counts));
+        if platforms.is_empty() {
+            platforms = by_frequency(eligible.iter().copied());
+        }
+        let is_guess = platforms.is_empty();
+        if is_guess {
+            platforms = self.platforms();
+        }
+        platforms.sort_by_key(|platform| !is_deployed(&parse(platform)));
+        if is_guess {
+            platforms.truncate(1);
+        }
+        platforms
     }
+}
 
-    /// Returns the platform of the nodes with this architecture, if there are any.
-    pub(crate) fn find(&self, wanted: &str) -> Option<&str> {
-        self.0.keys().map(String::as_str).find(|platform| architecture(platform) == wanted)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Prints a warning for each platform whose nodes cannot run an image.
-    pub(crate) fn warn_about_mismatch(&self, ctx: &Context, image: &str, image_architecture: &str) {
-        for (platform, nodes) in self.0.iter().filter(|(platform, _)| architecture(platform) != image_architecture) {
-            ctx.note(format_args!(
-                "Warning: image {image} was built for {image_architecture}, so it cannot run on {} with the platform {platform}",
-                count(*nodes, "node")
-            ));
+    #[test]
+    fn platforms_follow_the_eligible_nodes() {
+        let node = |(name, machine): (&str, &str)| {
+            let mut node = model::testing::node(name);
+            node.description.as_mut().unwrap().platform.architecture = machine.into();
+            node.spec.availability = if name == "drained" { Availability::Drain } else { Availability::Active };
+            node
+        };
+        let nodes =
+            Nodes([("a", "x86_64"), ("b", "aarch64"), ("c", "aarch64"), ("drained", "armv7l")].map(node).into());
+        for (constraint, deployed, expected) in [
+            ("node.role==worker", None, "linux/arm64 linux/amd64"),
+            ("node.role==worker", Some("linux/arm"), "linux/arm/v7 linux/arm64 linux/amd64"),
+            ("node.platform.arch==x86_64", None, "linux/amd64"),
+            ("node.hostname==drained", None, "linux/arm/v7"),
+            ("node.hostname==absent", None, "linux/arm64"),
+            ("node.hostname==absent", Some("linux/amd64"), "linux/amd64"),
+        ] {
+            let mut service = ServiceSpec::default();
+            service.task_template.placement.get_or_insert_default().constraints.push(constraint.into());
+            let deployed = Vec::from_iter(deployed.map(parse));
+            let platforms = nodes.platforms_for(&nodes.eligible([&service]), &deployed);
+            assert_eq!(platforms.join(" "), expected, "{constraint}");
         }
     }
 }

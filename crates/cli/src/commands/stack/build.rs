@@ -1,78 +1,217 @@
 //! Builds the images for `stack deploy --build`.
 
-use crate::commands::image::docker::{self, ImageBuilder};
-use crate::commands::image::export::{ExportedImage, checked_name, export};
-use crate::commands::image::platform::NodePlatforms;
+use crate::commands::image::docker::{self, ImageBuilder, PrivateTag};
+use crate::commands::image::export::{ExportedImage, KnownLayers, checked_name, export};
+use crate::commands::image::platform::{self, Nodes, parse};
 use crate::context::Context;
 use crate::error::CliError;
 use deploy::resolve;
-use docker_api::Service;
+use docker_api::{Service, ServiceSpec};
 use images::familiar_name;
+use model::Platform;
 use serde_json::Value;
 use stack::{ImageBuild, Stack};
+use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
-/// Builds the stack's images and pins each service to the digest of its image. Returns the images. Push them in order,
-/// because a later image may reuse the layers of an earlier one.
+/// An image that the deployment builds. Its bases are positions in the list of images, and come before it.
+#[derive(Default)]
+struct PlannedImage {
+    name: String,
+    build: ImageBuild,
+    /// The platforms that are pushed.
+    platforms: Vec<String>,
+    /// Further platforms, which are built only because another image is based on this one.
+    base_platforms: Vec<String>,
+    /// The bases that are additional contexts, by the name of the context.
+    contexts: BTreeMap<String, usize>,
+    /// The bases that the Dockerfile may refer to by their names.
+    named_bases: Vec<usize>,
+    /// The finished builds.
+    builds: Vec<Built>,
+}
+
+/// The result of one `docker build`.
+struct Built {
+    platform: String,
+    tag: PrivateTag,
+    /// The result of [`docker::inspect`].
+    inspected: Value,
+}
+
+impl PlannedImage {
+    fn all_platforms(&self) -> Vec<String> {
+        self.platforms.iter().chain(&self.base_platforms).cloned().collect()
+    }
+
+    /// Returns the build for a platform, or else the latest build.
+    fn build_for(&self, platform: &str) -> Option<&Built> {
+        self.builds.iter().find(|built| is_same(&built.platform, platform)).or(self.builds.last())
+    }
+}
+
+fn is_same(platform: &str, other: &str) -> bool {
+    parse(platform).allows(&parse(other))
+}
+
+/// Builds the stack's images and pins each service to the digest of its image. Returns the images.
+///
+/// Each platform has its own `docker build`, because the classic image store cannot hold a multi-platform image.
 pub(super) async fn build_images(
     ctx: &Context,
     stack: &mut Stack,
     quiet: bool,
 ) -> Result<Vec<ExportedImage>, CliError> {
-    let (builds, mut images) = (distinct_builds(stack)?, Vec::new());
-    if builds.is_empty() {
+    let (mut planned, mut images) = (distinct_builds(stack)?, Vec::new());
+    if planned.is_empty() {
         return Ok(images);
     }
-    let nodes = NodePlatforms::read(ctx).await?;
-    let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
+    let nodes = Nodes::read(ctx).await?;
+    choose_platforms(ctx, stack, &nodes, &mut planned).await?;
+    find_bases(ctx, &mut planned).await;
     let builder = ImageBuilder::detect().await.map_err(|error| CliError::text(error.to_string()))?;
-    let mut earlier: Vec<(String, Value)> = Vec::new();
-    for (name, mut build) in builds {
-        if build.platform.is_empty() {
-            // Prefer the platform that the image is already deployed for. Otherwise, adding nodes of another
-            // architecture could change the platform of a running service.
-            let deployed = services.iter().find_map(|service| nodes.find(deployed_architecture(service, &name)?));
-            build.platform = deployed.unwrap_or(nodes.most_common()).to_owned();
+    let (mut earlier, mut layers) = (Vec::new(), KnownLayers::default());
+    for mut plan in planned {
+        let (mut platforms, mut variants, mut unexpected) = (plan.all_platforms(), Vec::new(), Vec::new());
+        // The engine's own platform comes last, so that its build keeps the image's name on that engine.
+        platforms.sort_by_key(|platform| !builder.is_foreign(platform));
+        for platform in &platforms {
+            let name = &plan.name;
+            if !quiet {
+                ctx.note(format_args!("Building {name} for {platform}"));
+            }
+            let mut built = build_one(ctx, &builder, &plan, platform, &earlier, quiet).await.map_err(|error| {
+                CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed."))
+            })?;
+            if plan.platforms.contains(platform) {
+                let wanted = std::slice::from_ref(platform);
+                for variant in export(ctx, name, &mut built.tag, &built.inspected, wanted, &mut layers).await? {
+                    if parse(platform).allows(&variant.platform) {
+                        variants.push(variant);
+                    } else {
+                        ctx.note(format_args!(
+                            "Warning: Docker built image {name} for {} instead of {platform}: check `FROM --platform` \
+                             in the Dockerfile, and that Docker's buildx plugin is installed",
+                            variant.platform.image_platform()
+                        ));
+                        unexpected.push(variant);
+                    }
+                }
+            }
+            plan.builds.push(built);
         }
-        if !quiet {
-            ctx.note(format_args!("Building {name} for {}", build.platform));
-        }
-        let failed = |error: std::io::Error| {
-            CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed."))
-        };
-        let tag = builder.build(&build, quiet).await.map_err(failed)?;
-        check_base_images(ctx, &build, &earlier).await.map_err(failed)?;
-        let inspected = docker::inspect(tag.as_str()).await.map_err(failed)?;
-        // The name serves the user and later builds. The export does not depend on it.
-        if let Err(error) = docker::output(&["tag", tag.as_str(), &name]).await {
-            ctx.note(format_args!("Warning: the new image does not have the name {name} on your engine: {error}"));
-        }
-        let image = export(ctx, &name, tag, &inspected, &build.platform, &images).await?;
-        nodes.warn_about_mismatch(ctx, &name, &image.config.architecture);
+        variants.extend(unexpected);
+        let image = ExportedImage::new(&plan.name, variants);
+        check_runnable(stack, &nodes, &image.name, &image.platforms)?;
+        platform::warn_about_mismatch(ctx, &image, &nodes.eligible(services_of(stack, &image.name)));
         pin(stack, &image);
         images.push(image);
-        earlier.push((name, inspected));
+        earlier.push(plan);
     }
     Ok(images)
 }
 
-/// Fails if a finished build may have used another command's image in place of one that this command built. A
-/// Dockerfile can refer to such an image only by its name, which all users of the engine share. `earlier` has the name
-/// and the [`docker::inspect`] result of each image that this command built before.
-async fn check_base_images(ctx: &Context, build: &ImageBuild, earlier: &[(String, Value)]) -> std::io::Result<()> {
-    if earlier.is_empty() {
-        return Ok(());
+/// Builds an image for one platform. `earlier` has the images that this command built before.
+async fn build_one(
+    ctx: &Context,
+    builder: &ImageBuilder,
+    plan: &PlannedImage,
+    platform: &str,
+    earlier: &[PlannedImage],
+    quiet: bool,
+) -> io::Result<Built> {
+    let mut contexts = Vec::new();
+    for (name, at) in &plan.contexts {
+        let base = earlier[*at].build_for(platform);
+        contexts.extend(base.map(|base| format!("--build-context={name}=docker-image://{}", base.tag.as_str())));
     }
-    // The Dockerfile of a remote context cannot be read, and may refer to any image.
-    let dockerfile = ctx.read_text(Path::new(&build.dockerfile())).await.ok();
-    for (name, built) in earlier {
-        if dockerfile.as_ref().is_some_and(|text| !may_refer_to(text, &build.flags, name)) {
-            continue;
+    let mut bases = Vec::new();
+    for base in plan.named_bases.iter().map(|at| &earlier[*at]) {
+        let Some(built) = base.build_for(platform) else { continue };
+        // On the engine, a name refers to one platform at a time.
+        if base.builds.len() > 1 {
+            docker::output(&["tag", built.tag.as_str(), &base.name]).await?;
         }
+        bases.push((base.name.as_str(), &built.inspected));
+    }
+    let tag = builder.build(&plan.build, platform, &contexts, quiet).await?;
+    check_base_images(&bases).await?;
+    let (name, inspected) = (&plan.name, docker::inspect(tag.as_str()).await?);
+    // The name serves the user and later builds. The export does not depend on it.
+    if let Err(error) = docker::output(&["tag", tag.as_str(), name.as_str()]).await {
+        ctx.note(format_args!("Warning: the new image does not have the name {name} on your engine: {error}"));
+    }
+    Ok(Built { platform: platform.to_owned(), tag, inspected })
+}
+
+/// Sets each image's platforms: those that the file names, or else those of the nodes that can run its services.
+async fn choose_platforms(
+    ctx: &Context,
+    stack: &Stack,
+    nodes: &Nodes,
+    planned: &mut [PlannedImage],
+) -> Result<(), CliError> {
+    let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
+    for plan in planned {
+        let deployed: Vec<Platform> = services.iter().flat_map(|s| deployed_platforms(s, &plan.name)).collect();
+        let of_nodes = nodes.platforms_for(&nodes.eligible(services_of(stack, &plan.name)), &deployed);
+        plan.platforms = if plan.build.platforms.is_empty() { of_nodes.clone() } else { plan.build.platforms.clone() };
+        // The first platform is the one that remains if the swarm accepts only one.
+        plan.platforms.sort_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
+        platform::limit_to_supported(ctx, &plan.name, &mut plan.platforms).await?;
+        let parsed: Vec<Platform> = plan.platforms.iter().map(|platform| parse(platform)).collect();
+        check_runnable(stack, nodes, &plan.name, &parsed)?;
+    }
+    Ok(())
+}
+
+/// Fails if a service of the image `name` has eligible nodes, but none with one of these platforms.
+fn check_runnable(stack: &Stack, nodes: &Nodes, name: &str, platforms: &[Platform]) -> Result<(), CliError> {
+    for service in services_of(stack, name) {
+        model::check_platforms(name, platforms, &nodes.eligible([service])).map_err(|error| {
+            CliError::text(format!("cannot deploy service {}: {error}. Nothing was deployed.", service.name))
+        })?;
+    }
+    Ok(())
+}
+
+/// Finds the images that each Dockerfile may name, and makes sure that every base is built for the platforms of the
+/// images that are based on it.
+async fn find_bases(ctx: &Context, planned: &mut [PlannedImage]) {
+    for at in (1..planned.len()).rev() {
+        let (earlier, rest) = planned.split_at_mut(at);
+        let plan = &mut rest[0];
+        // The Dockerfile of a remote context cannot be read, and may refer to any image.
+        let dockerfile = match &plan.build.inline_dockerfile {
+            Some(text) => Some(text.clone()),
+            None => ctx.read_text(Path::new(&plan.build.dockerfile())).await.ok(),
+        };
+        for (position, base) in earlier.iter_mut().enumerate() {
+            let is_named = dockerfile.as_ref().map(|text| may_refer_to(text, &plan.build.flags, &base.name));
+            if is_named != Some(false) {
+                plan.named_bases.push(position);
+            }
+            // A name is only a guess, so it does not extend the platforms that the file gives the base.
+            let is_base = is_named == Some(true) && base.build.platforms.is_empty();
+            if is_base || plan.contexts.values().any(|context| *context == position) {
+                let (built, mut needed) = (base.all_platforms(), plan.all_platforms());
+                needed.retain(|platform| !built.iter().any(|other| is_same(other, platform)));
+                base.base_platforms.extend(needed);
+            }
+        }
+    }
+}
+
+/// Fails if a finished build may have used another command's image in place of one that this command built. A
+/// Dockerfile can refer to such an image only by its name, which all users of the engine share. `bases` has the name
+/// and the [`docker::inspect`] result of each image that this command built before, and that the build may refer to.
+async fn check_base_images(bases: &[(&str, &Value)]) -> io::Result<()> {
+    for (name, built) in bases {
         // Compare the content, because the containerd image store gives even a fully cached build a new ID.
         let current = docker::inspect(name).await?;
         if ["RootFS", "Config"].into_iter().any(|field| current[field] != built[field]) {
-            return Err(std::io::Error::other(format!(
+            return Err(io::Error::other(format!(
                 "it may be based on the wrong image, because another command gave the name {name} to a different image \
                  in the meantime; deploy again, or use different image names for deployments that run at the same time"
             )));
@@ -88,42 +227,61 @@ fn may_refer_to(dockerfile: &str, flags: &[String], name: &str) -> bool {
     let dockerfile = dockerfile.to_lowercase().replace("\\\r\n", " ").replace("\\\n", " ");
     let can_name_image =
         |line: &&str| matches!(line.split_whitespace().next(), Some("from" | "arg")) || line.contains("from=");
-    let arguments = flags.iter().filter_map(|flag| flag.strip_prefix("--build-arg="));
+    let arguments = flags.iter().filter_map(|flag| {
+        flag.strip_prefix("--build-arg=").or_else(|| flag.split_once("=docker-image://").map(|(_, image)| image))
+    });
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
     let mut words =
         dockerfile.lines().filter(can_name_image).chain(arguments).flat_map(|text| text.split(is_separator));
     words.any(|word| word.trim_start_matches('-') == component)
 }
 
-/// Returns the name and build instructions of each image. A service's dependencies (`depends_on`) come first, because
-/// its build may use a dependency's image as the base image.
-fn distinct_builds(stack: &Stack) -> Result<Vec<(String, ImageBuild)>, CliError> {
-    let mut builds: Vec<(String, ImageBuild)> = Vec::new();
-    for service in &stack.services {
+/// Returns each image with its name, build instructions and contexts, in the order in which they must be built.
+fn distinct_builds(stack: &Stack) -> Result<Vec<PlannedImage>, CliError> {
+    let mut planned: Vec<PlannedImage> = Vec::new();
+    // The position of each service's image.
+    let mut positions: BTreeMap<&String, usize> = BTreeMap::new();
+    for service in stack.build_order() {
         let (Some(build), Some(container)) = (&service.build, &service.spec.task_template.container_spec) else {
             continue;
         };
         let name = checked_name(&container.image)?;
-        match builds.iter().find(|(other, _)| *other == name) {
-            None => builds.push((name, build.clone())),
-            Some((_, other)) if other == build => {}
-            Some(_) => {
-                return Err(CliError::text(format!(
-                    "service {} builds image {name} differently from another service: give each build its own `image`",
-                    service.spec.name
-                )));
+        let at = planned.iter().position(|other| other.name == name).unwrap_or(planned.len());
+        if at == planned.len() {
+            let mut contexts = BTreeMap::new();
+            for (context, base) in &build.service_contexts {
+                let position = positions.get(base).ok_or_else(|| {
+                    CliError::text(format!("service {base} is a context of image {name}: give it a `build` section"))
+                })?;
+                contexts.insert(context.clone(), *position);
             }
+            planned.push(PlannedImage { name, build: build.clone(), contexts, ..PlannedImage::default() });
+        } else if planned[at].build != *build {
+            return Err(CliError::text(format!(
+                "service {} builds image {name} differently from another service: give each build its own `image`",
+                service.spec.name
+            )));
         }
+        positions.insert(&service.spec.name, at);
     }
-    Ok(builds)
+    Ok(planned)
 }
 
-/// Returns the architecture of a deployed service. Returns `None` unless the service's image is `name@<digest>` and its
-/// placement lists exactly one platform.
-fn deployed_architecture<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+/// Returns the services that name an image, including those that have no `build` section of their own.
+fn services_of<'a>(stack: &'a Stack, name: &str) -> Vec<&'a ServiceSpec> {
+    let has_image = |spec: &&ServiceSpec| {
+        spec.task_template.container_spec.as_ref().is_some_and(|container| familiar_name(&container.image) == name)
+    };
+    stack.services.iter().map(|service| &service.spec).filter(has_image).collect()
+}
+
+/// Returns the platforms in the placement of a deployed service, if its image is `name@<digest>`.
+fn deployed_platforms(service: &Service, name: &str) -> Vec<Platform> {
     let task = &service.spec.task_template;
-    let [platform] = task.placement.as_ref()?.platforms.as_slice() else { return None };
-    (task.container_spec.as_ref()?.image.split_once('@')?.0 == name).then_some(&platform.architecture)
+    let image = task.container_spec.as_ref().and_then(|container| container.image.split_once('@'));
+    let placement = task.placement.as_ref().filter(|_| image.is_some_and(|(tag, _)| tag == name));
+    let platforms = placement.into_iter().flat_map(|placement| &placement.platforms);
+    platforms.filter(|listed| !listed.architecture.is_empty()).map(platform::from_api).collect()
 }
 
 /// Pins every service that names the image, including services that have no `build` section of their own.
@@ -135,7 +293,7 @@ fn pin(stack: &mut Stack, image: &ExportedImage) {
         container.image = image.reference();
         let platforms = &mut task.placement.get_or_insert_default().platforms;
         if platforms.is_empty() {
-            platforms.push(resolve::platform(image.config.os.clone(), image.config.architecture.clone()));
+            platforms.extend(image.platforms.iter().map(|p| resolve::platform(p.os.clone(), p.architecture.clone())));
         }
     }
 }
@@ -153,6 +311,7 @@ mod tests {
             ("FROM ${BASE:-base}", "", true),
             ("ARG BASE\nFROM $BASE", "--build-arg=BASE=team/base:1", true),
             ("FROM scratch\nCOPY --from=team/base:1 /a /a", "", true),
+            ("FROM os", "--build-context=os=docker-image://team/base:1", true),
             ("FROM database\nWORKDIR /base", "--target=base", false),
         ] {
             assert_eq!(may_refer_to(dockerfile, &[flag.to_owned()], "team/base:1"), expected, "{dockerfile}");
