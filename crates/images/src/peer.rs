@@ -82,15 +82,22 @@ impl Downloader {
         .await
     }
 
-    /// Returns the variant of a multi-platform image that runs on a node with this platform.
+    /// Returns the variant of a multi-platform image that runs on a node with this platform. The node's own
+    /// architecture is preferred.
     pub async fn variant(&mut self, manifest: &Manifest, node: &Platform) -> Result<Manifest, ImageError> {
+        let mut compatible = None;
         for variant in manifest.per_platform() {
-            if ImageConfig::decode(&self.chunk(&variant.config).await?)?.platform().allows(node) {
+            let platform = ImageConfig::decode(&self.chunk(&variant.config).await?)?.platform();
+            if platform.allows(node) {
                 return Ok(variant.clone());
+            }
+            if platform.runs_on(node) {
+                compatible = Some(variant);
             }
         }
         let platform = node.image_platform();
-        Err(ImageError::Invalid(format!("it has no variant for {platform}: build it for that platform too")))
+        let message = format!("it has no variant for {platform}: build it for that platform too");
+        compatible.cloned().ok_or(ImageError::Invalid(message))
     }
 
     /// Returns a chunk.

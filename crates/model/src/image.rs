@@ -69,9 +69,9 @@ impl Image {
         !self.other_platforms.is_empty()
     }
 
-    /// Returns true if the image has the node's platform.
+    /// Returns true if the image has a platform that the node can run.
     pub fn has_platform_of(&self, node: &Node) -> bool {
-        node.description.as_ref().is_some_and(|d| self.platforms().any(|platform| platform.allows(&d.platform)))
+        node.description.as_ref().is_some_and(|d| self.platforms().any(|platform| platform.runs_on(&d.platform)))
     }
 
     /// Returns true if the image has the node's platform, and the node's release can load it.
@@ -136,7 +136,7 @@ impl ContainerSpec {
 pub fn check_platforms(image: &str, platforms: &[Platform], nodes: &[&Node]) -> Result<(), UnsupportedPlatform> {
     let reported = nodes.iter().filter_map(|node| node.description.as_ref()).map(|d| &d.platform);
     let reported: Vec<&Platform> = reported.filter(|platform| !platform.architecture.is_empty()).collect();
-    if reported.is_empty() || reported.iter().any(|node| platforms.iter().any(|platform| platform.allows(node))) {
+    if reported.is_empty() || reported.iter().any(|node| platforms.iter().any(|platform| platform.runs_on(node))) {
         return Ok(());
     }
     let has: Vec<String> = platforms.iter().map(Platform::image_platform).collect();
@@ -211,7 +211,10 @@ mod tests {
             ("arm64", "aarch64", true),
             ("arm", "armv7l", true),
             ("386", "i686", true),
-            ("arm", "aarch64", false),
+            ("arm", "aarch64", true),
+            ("386", "x86_64", true),
+            ("arm64", "armv7l", false),
+            ("arm", "x86_64", false),
             ("arm64", "", true),
         ] {
             let mut node = crate::testing::node("a");

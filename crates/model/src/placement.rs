@@ -111,6 +111,13 @@ impl Platform {
             || image_architecture(&node.architecture).split('/').next() == Some(self.architecture.as_str()))
     }
 
+    /// Like [`Self::allows`], but also accepts a 32-bit image on a 64-bit node of its family, as Docker Engine does. A
+    /// 32-bit system with a 64-bit kernel reports the kernel's architecture.
+    pub fn runs_on(&self, node: &Platform) -> bool {
+        let pair = (self.architecture.as_str(), image_architecture(&node.architecture));
+        self.allows(node) || (self.os == node.os && matches!(pair, ("arm", "arm64") | ("386", "amd64")))
+    }
+
     /// Returns the platform as `docker build --platform` names it, such as `linux/amd64` or `linux/arm/v7`.
     pub fn image_platform(&self) -> String {
         format!("{}/{}", self.os, image_architecture(&self.architecture))

@@ -47,6 +47,19 @@ async fn every_variant_is_copied_kept_delivered_and_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn variant_with_32_bits_is_the_second_choice() {
+    let swarm = Swarm::new();
+    let id = swarm.push_image(&image_for(&["386", "amd64", "arm"])).await.unwrap();
+    let mut downloader = Downloader::new(vec![swarm.peer(0)]);
+    let manifest = downloader.manifest(&id).await.unwrap();
+    for (machine, expected) in [("x86_64", "amd64"), ("aarch64", "arm")] {
+        let platform = Platform { os: "linux".into(), architecture: machine.into() };
+        let variant = downloader.variant(&manifest, &platform).await.unwrap();
+        assert_eq!(variant.layers[0].diff_id, digest_of(expected.as_bytes()), "{machine}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn inconsistent_variants_are_rejected() {
     let twice = Swarm::new().push_image(&image_for(&["amd64", "amd64"])).await;
     assert!(matches!(twice, Err(ImageError::Invalid(_))), "{twice:?}");

@@ -74,7 +74,7 @@ pub(crate) async fn limit_to_supported<T>(ctx: &Context, image: &str, variants: 
 /// Prints a warning for each platform whose nodes cannot run an image.
 pub(crate) fn warn_about_mismatch(ctx: &Context, image: &ExportedImage, nodes: &[&Node]) {
     let architectures: Vec<&str> = image.platforms.iter().map(|platform| platform.architecture.as_str()).collect();
-    let can_run = |node: &Node| platform_of(node).is_some_and(|own| image.platforms.iter().any(|p| p.allows(own)));
+    let can_run = |node: &Node| platform_of(node).is_some_and(|own| image.platforms.iter().any(|p| p.runs_on(own)));
     for (platform, nodes) in count_platforms(nodes.iter().copied().filter(|node| !can_run(node))) {
         ctx.note(format_args!(
             "Warning: image {} was built for {}, so it cannot run on {} with the platform {platform}",
