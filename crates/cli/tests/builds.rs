@@ -194,6 +194,8 @@ async fn builds_follow_the_eligible_nodes() {
         ("{build: .}", true, vec!["amd64", "arm64"]),
         (on_arm, true, vec!["arm64"]),
         ("{build: {platforms: [linux/arm64, linux/riscv64]}}", true, vec!["arm64", "riscv64"]),
+        ("{build: {platforms: [linux/arm64/v9, linux/arm64]}}", true, vec!["arm64"]),
+        ("{build: {dockerfile_inline: FROM --platform=linux/arm64 os}}", true, vec!["arm64"]),
         // A manager of 0.2.0 accepts only one platform.
         ("{build: .}", false, vec!["amd64"]),
     ] {
@@ -218,6 +220,38 @@ async fn platform_errors_say_what_to_do_and_deploy_nothing() {
         let run = fixture.deploy().await;
         assert!(run.code == Some(1) && run.stderr.contains(error), "{}", run.stderr);
         assert!(!fixture.has_sent("/create") && !fixture.has_sent("missing-chunks"));
+    }
+}
+
+// Release 0.2.0 builds only one platform, so it needs no emulator for the others.
+#[tokio::test]
+async fn further_platform_is_skipped_unless_the_file_requests_it() {
+    let with_base = "{web: {build: {additional_contexts: [os=service:base]}}, base: {build: .}}";
+    for (services, builds, is_deployed) in [
+        ("{web: {build: .}}", 2, true),
+        (with_base, 3, true),
+        ("{web: {build: {platforms: [linux/amd64, linux/s390x]}}}", 1, false),
+    ] {
+        let fixture = Fixture::with_nodes(services, &["x86_64", "s390x"], true);
+        let run = fixture.deploy().await;
+        assert_eq!(
+            (fixture.builds().len(), fixture.has_sent("missing-chunks")),
+            (builds, is_deployed),
+            "{}",
+            run.stderr
+        );
+        assert_eq!(run.stderr.contains("skipping the platform linux/s390x"), is_deployed, "{}", run.stderr);
+        assert!(!fixture.has_sent("s390x"), "{services}");
+    }
+}
+
+#[tokio::test]
+async fn last_stage_of_another_platform_causes_a_warning() {
+    for platform in ["linux/amd64", "$$BUILDPLATFORM"] {
+        let services = format!("{{web: {{build: {{dockerfile_inline: 'FROM --platform={platform} os'}}}}}}");
+        let fixture = Fixture::with_nodes(&services, &["aarch64"], true);
+        let run = fixture.deploy().await;
+        assert!(run.stderr.contains("may not run on linux/arm64"), "{}", run.stderr);
     }
 }
 

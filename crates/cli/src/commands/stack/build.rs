@@ -15,13 +15,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+/// The result of [`final_platform`] for a stage that has the builder's platform.
+const BUILD_PLATFORM: &str = "$BUILDPLATFORM";
+
 /// An image that the deployment builds. Its bases are positions in the list of images, and come before it.
 #[derive(Default)]
 struct PlannedImage {
     name: String,
     build: ImageBuild,
+    /// The text of the Dockerfile. That of a remote context cannot be read.
+    dockerfile: Option<String>,
+    /// The result of [`final_platform`].
+    final_platform: Option<String>,
     /// The platforms that are pushed.
     platforms: Vec<String>,
+    /// The platforms without which the deployment fails. Any other is skipped if its emulated build fails.
+    required: Vec<String>,
+    /// The platforms that were skipped.
+    skipped: Vec<String>,
     /// Further platforms, which are built only because another image is based on this one.
     base_platforms: Vec<String>,
     /// The bases that are additional contexts, by the name of the context.
@@ -43,6 +54,20 @@ struct Built {
 impl PlannedImage {
     fn all_platforms(&self) -> Vec<String> {
         self.platforms.iter().chain(&self.base_platforms).cloned().collect()
+    }
+
+    /// Warns if the Dockerfile's last stage has another platform than the build. BuildKit labels the result with the
+    /// build's platform regardless, so the image itself does not show the mismatch.
+    fn warn_about_final_stage(&self, ctx: &Context, builder: &ImageBuilder, platform: &str) {
+        let Some(own) = &self.final_platform else { return };
+        let differs = if own == BUILD_PLATFORM { builder.is_foreign(platform) } else { !is_same(own, platform) };
+        if differs {
+            ctx.note(format_args!(
+                "Warning: image {} may not run on {platform}, because its last stage has `FROM --platform={own}`: \
+                 remove that flag from the Dockerfile",
+                self.name
+            ));
+        }
     }
 
     /// Returns the build for a platform, or else the latest build.
@@ -67,9 +92,16 @@ pub(super) async fn build_images(
     if planned.is_empty() {
         return Ok(images);
     }
+    for plan in &mut planned {
+        plan.dockerfile = match &plan.build.inline_dockerfile {
+            Some(text) => Some(text.clone()),
+            None => ctx.read_text(Path::new(&plan.build.dockerfile())).await.ok(),
+        };
+        plan.final_platform = plan.dockerfile.as_ref().and_then(|text| final_platform(text, &plan.build.flags));
+    }
     let nodes = Nodes::read(ctx).await?;
     choose_platforms(ctx, stack, &nodes, &mut planned).await?;
-    find_bases(ctx, &mut planned).await;
+    find_bases(&mut planned);
     let builder = ImageBuilder::detect().await.map_err(|error| CliError::text(error.to_string()))?;
     let (mut earlier, mut layers) = (Vec::new(), KnownLayers::default());
     for mut plan in planned {
@@ -81,9 +113,20 @@ pub(super) async fn build_images(
             if !quiet {
                 ctx.note(format_args!("Building {name} for {platform}"));
             }
-            let mut built = build_one(ctx, &builder, &plan, platform, &earlier, quiet).await.map_err(|error| {
-                CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed."))
-            })?;
+            let result = build_one(ctx, &builder, &plan, platform, &earlier, quiet).await;
+            let mut built = match result {
+                Ok(built) => built,
+                Err(error) if builder.is_foreign(platform) && !plan.required.contains(platform) => {
+                    ctx.note(format_args!("Warning: skipping the platform {platform} of image {name}: {error}"));
+                    plan.skipped.push(platform.clone());
+                    continue;
+                }
+                Err(error) => {
+                    let message = format!("failed to build image {name}: {error}. Nothing was deployed.");
+                    return Err(CliError::text(message));
+                }
+            };
+            plan.warn_about_final_stage(ctx, &builder, platform);
             if plan.platforms.contains(platform) {
                 let wanted = std::slice::from_ref(platform);
                 for variant in export(ctx, name, &mut built.tag, &built.inspected, wanted, &mut layers).await? {
@@ -121,6 +164,11 @@ async fn build_one(
     earlier: &[PlannedImage],
     quiet: bool,
 ) -> io::Result<Built> {
+    for base in plan.contexts.values().chain(&plan.named_bases).map(|at| &earlier[*at]) {
+        if base.skipped.iter().any(|skipped| is_same(skipped, platform)) {
+            return Err(io::Error::other(format!("the build of its base {} for {platform} failed", base.name)));
+        }
+    }
     let mut contexts = Vec::new();
     for (name, at) in &plan.contexts {
         let base = earlier[*at].build_for(platform);
@@ -153,15 +201,34 @@ async fn choose_platforms(
     planned: &mut [PlannedImage],
 ) -> Result<(), CliError> {
     let services: Vec<Service> = ctx.client.get("/services", &[]).await?;
+    let existing: Vec<&ServiceSpec> = services.iter().map(|service| &service.spec).collect();
     for plan in planned {
-        let deployed: Vec<Platform> = services.iter().flat_map(|s| deployed_platforms(s, &plan.name)).collect();
-        let of_nodes = nodes.platforms_for(&nodes.eligible(services_of(stack, &plan.name)), &deployed);
-        plan.platforms = if plan.build.platforms.is_empty() { of_nodes.clone() } else { plan.build.platforms.clone() };
+        let users = services_of(stack, &plan.name);
+        let deployed = deployed_platforms(&existing, &plan.name, &[]);
+        let of_nodes = nodes.platforms_for(&nodes.eligible(users.iter().copied()), &deployed);
+        let suits_stage = |platform: &&String| plan.final_platform.as_ref().is_none_or(|own| is_same(own, platform));
+        let suitable: Vec<String> = of_nodes.iter().filter(suits_stage).cloned().collect();
+        let is_listed = !plan.build.platforms.is_empty();
+        if is_listed {
+            plan.platforms.clone_from(&plan.build.platforms);
+            // An image has one variant for each architecture. The lowest runs on all its nodes.
+            plan.platforms.sort();
+            plan.platforms.dedup_by(|later, earlier| parse(later) == parse(earlier));
+        } else {
+            plan.platforms = if suitable.is_empty() { of_nodes.clone() } else { suitable };
+        }
         // The first platform is the one that remains if the swarm accepts only one.
         plan.platforms.sort_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
         platform::limit_to_supported(ctx, &plan.name, &mut plan.platforms).await?;
         let parsed: Vec<Platform> = plan.platforms.iter().map(|platform| parse(platform)).collect();
         check_runnable(stack, nodes, &plan.name, &parsed)?;
+        let in_use = deployed_platforms(&existing, &plan.name, &users);
+        for (position, platform) in plan.platforms.iter().enumerate() {
+            let is_requested = is_listed && of_nodes.iter().any(|other| is_same(platform, other));
+            if position == 0 || is_requested || in_use.iter().any(|used| used.allows(&parse(platform))) {
+                plan.required.push(platform.clone());
+            }
+        }
     }
     Ok(())
 }
@@ -178,17 +245,13 @@ fn check_runnable(stack: &Stack, nodes: &Nodes, name: &str, platforms: &[Platfor
 
 /// Finds the images that each Dockerfile may name, and makes sure that every base is built for the platforms of the
 /// images that are based on it.
-async fn find_bases(ctx: &Context, planned: &mut [PlannedImage]) {
+fn find_bases(planned: &mut [PlannedImage]) {
     for at in (1..planned.len()).rev() {
         let (earlier, rest) = planned.split_at_mut(at);
         let plan = &mut rest[0];
-        // The Dockerfile of a remote context cannot be read, and may refer to any image.
-        let dockerfile = match &plan.build.inline_dockerfile {
-            Some(text) => Some(text.clone()),
-            None => ctx.read_text(Path::new(&plan.build.dockerfile())).await.ok(),
-        };
         for (position, base) in earlier.iter_mut().enumerate() {
-            let is_named = dockerfile.as_ref().map(|text| may_refer_to(text, &plan.build.flags, &base.name));
+            // A Dockerfile that cannot be read may refer to any image.
+            let is_named = plan.dockerfile.as_ref().map(|text| may_refer_to(text, &plan.build.flags, &base.name));
             if is_named != Some(false) {
                 plan.named_bases.push(position);
             }
@@ -236,6 +299,34 @@ fn may_refer_to(dockerfile: &str, flags: &[String], name: &str) -> bool {
     words.any(|word| word.trim_start_matches('-') == component)
 }
 
+/// Returns the platform that `FROM --platform` gives to the base image of the last stage, or of the build's target.
+/// Returns `None` if that image is empty, or if its platform depends on a variable other than [`BUILD_PLATFORM`].
+fn final_platform(dockerfile: &str, flags: &[String]) -> Option<String> {
+    let dockerfile = dockerfile.to_lowercase().replace("\\\r\n", " ").replace("\\\n", " ");
+    let mut stages: BTreeMap<&str, Option<&str>> = BTreeMap::new();
+    let mut last = None;
+    for line in dockerfile.lines() {
+        let flag = line.split_whitespace().find_map(|word| word.strip_prefix("--platform="));
+        let words: Vec<&str> = line.split_whitespace().filter(|word| !word.starts_with("--")).collect();
+        let (image, name) = match words[..] {
+            ["from", image] => (image, ""),
+            ["from", image, "as", name] => (image, name),
+            _ => continue,
+        };
+        last = stages.get(image).copied().unwrap_or(flag.filter(|_| image != "scratch"));
+        stages.insert(name, last);
+    }
+    if let Some(target) = flags.iter().find_map(|flag| flag.strip_prefix("--target=")) {
+        last = *stages.get(target.to_lowercase().as_str())?;
+    }
+    match last?.trim_matches(['"', '\'']) {
+        "$buildplatform" | "${buildplatform}" => Some(BUILD_PLATFORM.to_owned()),
+        platform if platform.contains('$') || platform == "linux" => None,
+        platform if platform.contains('/') => Some(platform.to_owned()),
+        architecture => Some(format!("linux/{architecture}")),
+    }
+}
+
 /// Returns each image with its name, build instructions and contexts, in the order in which they must be built.
 fn distinct_builds(stack: &Stack) -> Result<Vec<PlannedImage>, CliError> {
     let mut planned: Vec<PlannedImage> = Vec::new();
@@ -275,13 +366,22 @@ fn services_of<'a>(stack: &'a Stack, name: &str) -> Vec<&'a ServiceSpec> {
     stack.services.iter().map(|service| &service.spec).filter(has_image).collect()
 }
 
-/// Returns the platforms in the placement of a deployed service, if its image is `name@<digest>`.
-fn deployed_platforms(service: &Service, name: &str) -> Vec<Platform> {
-    let task = &service.spec.task_template;
-    let image = task.container_spec.as_ref().and_then(|container| container.image.split_once('@'));
-    let placement = task.placement.as_ref().filter(|_| image.is_some_and(|(tag, _)| tag == name));
-    let platforms = placement.into_iter().flat_map(|placement| &placement.platforms);
-    platforms.filter(|listed| !listed.architecture.is_empty()).map(platform::from_api).collect()
+/// Returns the platforms in the placements of the `existing` services whose image is `name@<digest>`, or that one of
+/// the `successors` replaces. The latter matter if each deployment has a new tag.
+fn deployed_platforms(existing: &[&ServiceSpec], name: &str, successors: &[&ServiceSpec]) -> Vec<Platform> {
+    let mut platforms: Vec<Platform> = Vec::new();
+    for service in existing {
+        let task = &service.task_template;
+        let image = task.container_spec.as_ref().and_then(|container| container.image.split_once('@'));
+        if image.is_some_and(|(tag, _)| tag == name) || successors.iter().any(|other| other.name == service.name) {
+            platforms.extend(task.placement.iter().flat_map(|placement| &placement.platforms).map(platform::from_api));
+        }
+    }
+    // `resolve::platform` clears this architecture.
+    for listed in platforms.iter_mut().filter(|listed| listed.architecture.is_empty()) {
+        listed.architecture.push_str("arm");
+    }
+    platforms
 }
 
 /// Pins every service that names the image, including services that have no `build` section of their own.
@@ -300,7 +400,36 @@ fn pin(stack: &mut Stack, image: &ExportedImage) {
 
 #[cfg(test)]
 mod tests {
-    use super::may_refer_to;
+    use super::{ServiceSpec, deployed_platforms, final_platform, may_refer_to, parse, resolve};
+
+    #[test]
+    fn platform_of_the_last_stage_is_found() {
+        let stages = "FROM --platform=linux/amd64 go AS Build\nFROM alpine";
+        for (dockerfile, flag, expected) in [
+            ("FROM --platform=linux/amd64 node", "", Some("linux/amd64")),
+            ("from --platform=\"arm64\" node as a\nFROM a\nRUN <<E\nfrom os import path\nE", "", Some("linux/arm64")),
+            ("FROM --platform=${BUILDPLATFORM} node", "", Some("$BUILDPLATFORM")),
+            ("FROM --platform=linux/$TARGETARCH node", "", None),
+            ("FROM --platform=linux/amd64 scratch", "", None),
+            (stages, "", None),
+            (stages, "--target=build", Some("linux/amd64")),
+            (stages, "--target=absent", None),
+        ] {
+            assert_eq!(final_platform(dockerfile, &[flag.to_owned()]).as_deref(), expected, "{dockerfile}");
+        }
+    }
+
+    #[test]
+    fn deployed_platforms_are_found_by_image_or_service() {
+        let mut web = ServiceSpec::default();
+        web.task_template.container_spec.get_or_insert_default().image = "web:1@sha256:0".into();
+        let listed = ["amd64", "arm"].map(|name| resolve::platform("linux".into(), name.into()));
+        web.task_template.placement.get_or_insert_default().platforms.extend(listed);
+        let expected = ["linux/amd64", "linux/arm"].map(parse);
+        assert_eq!(deployed_platforms(&[&web], "web:1", &[]), expected);
+        assert_eq!(deployed_platforms(&[&web], "web:2", &[&web]), expected);
+        assert!(deployed_platforms(&[&web], "web:2", &[]).is_empty());
+    }
 
     #[test]
     fn references_to_an_image_are_found() {
