@@ -27,6 +27,8 @@ const JOURNAL: &str = "INFO the daemon is ready
 WARN failed to join with SWMTKN-1-marker-token
 WARN POST https://me:marker-user-info@hooks.example.org/marker-path failed
 INFO engine call failed: exec: \"marker-quoted\": executable file not found
+WARN failed to send alerts; retrying reason=\"cannot reach https://hooks.example.org/marker-field in time\"
+3 | password = marker-invalid-line
 ";
 const SETTINGS: &str = "# marker-comment\nlog-level = \"debug\"\npassword = \"marker-setting\"\n";
 
@@ -251,6 +253,7 @@ fn bundle_has_the_log_of_a_daemon_that_is_down() {
     bundle.has("hosts/local/system.txt", "ActiveState=failed");
     bundle.has("hosts/local/daemon.toml", r#"log-level = "debug""#);
     bundle.has("hosts/local/daemon.log", "hooks.example.org");
+    bundle.has("hosts/local/daemon.log", "reason=cannot reach https://hooks.example.org/[redacted] in time");
 
     fixture.write("journal", "");
     fixture.bundle("manager1", "debug bundle").failed("hosts/local/daemon.log", "systemd-journal");

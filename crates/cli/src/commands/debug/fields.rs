@@ -297,6 +297,10 @@ fn select(rule: Rule, value: &Value, visit: &mut dyn FnMut(Rule, &str) -> String
             for (name, field) in fields {
                 let is_scalar = field.is_number() || field.is_boolean();
                 let Some(inner) = rule.of_field(name).or(is_scalar.then_some(Plain)) else { continue };
+                // A port is often also an environment value, and messages need it.
+                if name.ends_with("Port") && field.is_number() {
+                    visit(Plain, &field.to_string());
+                }
                 // Users choose the keys of maps.
                 let name = if matches!(rule, Object(_)) { name.clone() } else { visit(Plain, name.as_str()) };
                 kept.insert(name, select(inner, field, visit));
@@ -311,12 +315,14 @@ fn select(rule: Rule, value: &Value, visit: &mut dyn FnMut(Rule, &str) -> String
 pub(super) fn daemon_settings(file: &str) -> String {
     let mut kept = String::new();
     for (number, line) in (1_usize..).zip(file.lines()) {
-        let line = line.split('#').next().unwrap_or_default().trim();
         match line.split_once('=') {
             Some((key, value)) if lists(SETTINGS, key.trim()) => {
-                kept.push_str(&format!("{} = {}\n", key.trim(), credentials(value.trim())));
+                // The comment is removed last, because the password in a URL can contain `#`.
+                let value = credentials(value);
+                let value = value.split('#').next().unwrap_or_default();
+                kept.push_str(&format!("{} = {}\n", key.trim(), value.trim()));
             }
-            _ if line.is_empty() => {}
+            _ if line.trim().is_empty() || line.trim_start().starts_with('#') => {}
             _ => kept.push_str(&format!("# Line {number} is omitted.\n")),
         }
     }
@@ -363,5 +369,15 @@ mod tests {
     fn only_known_daemon_settings_are_kept() {
         let file = "# a\nlog-level = \"debug\" # b\n\npassword = \"c\"\n";
         assert_eq!(daemon_settings(file), "log-level = \"debug\"\n# Line 4 is omitted.\n");
+        assert_eq!(daemon_settings("docker-host = \"tcp://me:p#w@one\""), "docker-host = \"tcp://[redacted]\n");
+    }
+
+    #[test]
+    fn port_that_is_also_an_environment_value_is_kept() {
+        let task = json!({
+            "Spec": {"ContainerSpec": {"Env": ["PORT=8080", "PIN=4711"]}},
+            "Status": {"Err": "8080 is in use, 4711", "PortStatus": {"Ports": [{"PublishedPort": 8080}]}},
+        });
+        assert_eq!(kept(TASK, &task)["Status"]["Err"], "8080 is in use, [redacted]");
     }
 }

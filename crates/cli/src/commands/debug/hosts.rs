@@ -33,7 +33,9 @@ const FACTS: &str = "uname -a; grep '^PRETTY_NAME=' /etc/os-release | cut -d = -
     systemctl show --property Id,ActiveState,SubState,Result,NRestarts,ActiveEnterTimestamp,DropInPaths \
     swarmlite.service swarmlite.socket swarmlite-network.service docker.service";
 const SETTINGS: &str = r#"cat -- "${SWARMLITE_CONFIG:-/etc/swarmlite/daemon.toml}""#;
-const LOG: &str = "journalctl --unit 'swarmlite*' --lines 5000 --output short-iso --no-pager --quiet";
+/// The units are named, because a pattern would also match the user's own units, whose output can hold anything.
+const LOG: &str = "journalctl --unit swarmlite.service --unit swarmlite.socket --unit swarmlite-network.service \
+    --unit swarmlite-shutdown.service --lines 5000 --output short-iso --no-pager --quiet";
 
 /// Collects from the host of the selected daemon. With `visits_others`, also collects from the nodes in `from_api` that
 /// have an SSH destination.

@@ -6,6 +6,7 @@
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range};
 
 /// The replacement for removed text.
 pub(super) const REDACTED: &str = "[redacted]";
@@ -16,14 +17,19 @@ const MIN_BYTES: usize = 4;
 const DISTINCT_BYTES: usize = 8;
 /// A mix of digits and letters of both cases is taken for an encoded key if it has this length.
 const KEY_BYTES: usize = 32;
+/// How far the name around a hidden value is followed in each direction.
+const MAX_NAME_BYTES: usize = 255;
 /// The amount of text that is removed after the start of a PEM block that has no end.
 const MAX_PEM_BYTES: usize = 8 << 10;
 
 /// The characters, besides white space, that separate the pieces of a hidden value.
 const SEPARATORS: &str = "=:,;&?@/\\'\"`()[]{}<>|";
 /// Frequent values of environment variables, and words that messages need.
-const COMMON_WORDS: [&str; 12] =
-    ["true", "false", "none", "error", "warn", "info", "debug", "trace", "ERROR", "WARN", "INFO", "swarmlite"];
+const COMMON_WORDS: &str = "true false none error warn info debug trace ERROR WARN INFO DEBUG swarmlite docker swarm \
+    container connection default disabled enabled failed localhost network node service task timeout unhealthy";
+/// The fields of the daemon's log lines that hold messages, names or keywords. The format `text` puts them in quotes.
+const LOG_FIELDS: &str = "reason why error err message cause step duty kind trigger phase volumes host addr record \
+    container network image plugin service task method path caller signal version from until expires";
 /// The beginnings of the commands that messages suggest in backticks.
 const SUGGESTIONS: [&str; 5] = ["swarmlite ", "ssh ", "systemctl ", "journalctl ", "timedatectl "];
 /// The prefixes of join tokens, unlock keys, backup keys and dashboard logins.
@@ -39,7 +45,7 @@ const BACKUP_COMMAND_ERROR: &str = "the backup command in task ";
 #[derive(Default)]
 pub(super) struct Redactor {
     /// The hidden values, by their first bytes.
-    hidden: BTreeMap<[u8; MIN_BYTES], BTreeSet<String>>,
+    hidden: BTreeMap<[u8; MIN_BYTES], BTreeSet<Vec<u8>>>,
     /// The values that the bundle contains anyway, such as names.
     allowed: BTreeSet<String>,
 }
@@ -51,17 +57,23 @@ impl Redactor {
     /// URL, so the pieces are recorded too, except for short words.
     pub(super) fn hide(&mut self, value: &str) {
         let is_distinct = |piece: &&str| piece.len() >= DISTINCT_BYTES || !piece.chars().all(char::is_alphabetic);
-        let pieces = value.split(|c: char| c.is_whitespace() || SEPARATORS.contains(c)).filter(is_distinct);
+        let pieces = value.split(is_separator).filter(is_distinct);
         for piece in pieces.chain([value.trim()]) {
             if let Some(start) = piece.as_bytes().first_chunk::<MIN_BYTES>() {
-                self.hidden.entry(*start).or_default().insert(piece.to_owned());
+                self.hidden.entry(*start).or_default().insert(piece.as_bytes().to_vec());
             }
         }
     }
 
-    /// Records a value that the bundle contains. It stays in text even if a hidden value is equal to it.
+    /// Records a value that the bundle contains. It and its pieces stay in text even if they contain a hidden value,
+    /// because a gap in a known name would reveal that value.
     pub(super) fn allow(&mut self, value: &str) {
-        self.allowed.insert(value.to_owned());
+        if self.allowed.contains(value) {
+            return;
+        }
+        let value = credentials(value);
+        let pieces = value.split(is_separator).chain([value.as_str()]);
+        self.allowed.extend(pieces.filter(|piece| !piece.is_empty()).map(str::to_owned));
     }
 
     /// Redacts a message.
@@ -69,28 +81,38 @@ impl Redactor {
         let mut mask = credential_mask(text);
         self.mask_hidden(text, &mut mask);
         let mut start = 0;
-        for line in text.split_inclusive('\n') {
-            let line_mask = &mut mask[start..start + line.trim_end().len()];
-            self.mask_quotations(line.trim_end(), line_mask);
+        for whole in text.split_inclusive('\n') {
+            let line = whole.trim_end();
+            let line_mask = &mut mask[start..start + line.len()];
+            self.mask_quotations(line, line_mask);
             if let Some(at) = line.find(BACKUP_COMMAND_ERROR)
-                && let Some(colon) = line.trim_end()[at..].find(": ")
+                && let Some(colon) = line[at..].find(": ")
             {
                 line_mask[at + colon + 2..].fill(true);
             }
-            start += line.len();
+            // An error in `daemon.toml` shows the line of the file as `NUMBER | TEXT`.
+            if let Some((before, _)) = line.split_once(" | ")
+                && before.ends_with(|c: char| c.is_ascii_digit())
+            {
+                line_mask[before.len() + " | ".len()..].fill(true);
+            }
+            start += whole.len();
         }
         apply(text, &mask)
     }
 
-    /// Redacts a log. A line in the format `json` is converted to plain text, because all its values are quotations.
+    /// Redacts a log. The quotes that the log format adds are removed first, so that the messages in them are kept.
     pub(super) fn log(&self, log: &str) -> String {
         let mut plain = String::new();
         for line in log.lines() {
             let (prefix, rest) = line.split_at(line.find("{\"").unwrap_or(line.len()));
-            plain.push_str(prefix);
             match serde_json::from_str::<Value>(rest) {
-                Ok(record) => flatten("", &record, &mut plain),
-                Err(_) => plain.push_str(rest),
+                // Other JSON is part of a message, and keeps its quotes.
+                Ok(record) if record["fields"].is_object() => {
+                    plain.push_str(prefix);
+                    flatten("", &record, &mut plain);
+                }
+                _ => unquote_fields(line, &mut plain),
             }
             plain.push('\n');
         }
@@ -98,43 +120,109 @@ impl Redactor {
     }
 
     fn is_allowed(&self, value: &str) -> bool {
-        self.allowed.contains(value) || COMMON_WORDS.contains(&value)
+        self.allowed.contains(value) || COMMON_WORDS.split(' ').any(|word| word == value)
+    }
+
+    /// Returns whether a match of a hidden value is an allowed value or a part of one, such as `shop` in `shop_web`.
+    fn is_within_allowed(&self, text: &str, found: Range<usize>) -> bool {
+        let is_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"_-.".contains(byte);
+        let bytes = text.as_bytes();
+        let start = found.start - bytes[..found.start].iter().rev().take(MAX_NAME_BYTES).take_while(is_name).count();
+        let after = bytes[found.end..].iter().take(MAX_NAME_BYTES).take_while(is_name).count();
+        // A dot may end the sentence, or the service's name in the name of a task.
+        let to_dot = bytes[found.end..found.end + after].iter().take_while(|byte| **byte != b'.').count();
+        let names = [start..found.end + after, start..found.end + to_dot, found];
+        names.into_iter().any(|name| self.is_allowed(text[name].trim_end_matches('.')))
     }
 
     fn mask_hidden(&self, text: &str, mask: &mut [bool]) {
         let bytes = text.as_bytes();
         for (start, _) in text.char_indices() {
-            let Some(values) = bytes[start..].first_chunk::<MIN_BYTES>().and_then(|key| self.hidden.get(key)) else {
-                continue;
-            };
-            for value in values.iter().filter(|value| bytes[start..].starts_with(value.as_bytes())) {
-                let end = start + value.len();
+            let mut rest = &bytes[start..];
+            let Some(values) = rest.first_chunk::<MIN_BYTES>().and_then(|key| self.hidden.get(key)) else { continue };
+            // Many values can have the same first bytes. A value with which `rest` starts is also a prefix of the last
+            // value that sorts before `rest`, so each step shortens `rest` to what these two have in common.
+            while let Some(value) = values.range::<[u8], _>((Bound::Unbounded, Bound::Included(rest))).next_back() {
+                let common = value.iter().zip(rest).take_while(|(a, b)| a == b).count();
+                if common < value.len() {
+                    rest = &rest[..common];
+                    continue;
+                }
+                let end = start + common;
                 let is_in_word = bytes[..start].last().is_some_and(u8::is_ascii_alphanumeric)
                     || bytes.get(end).is_some_and(u8::is_ascii_alphanumeric);
-                if (value.len() >= DISTINCT_BYTES || !is_in_word) && !self.is_allowed(value) {
+                if (common >= DISTINCT_BYTES || !is_in_word) && !self.is_within_allowed(text, start..end) {
                     mask[start..end].fill(true);
+                    break;
                 }
+                rest = &rest[..common - 1];
             }
         }
     }
 
-    /// Masks the text in double quotes or backticks, unless it is an allowed value or a suggested command. A quotation
-    /// without an end extends to the end of the line.
+    /// Masks the text in quotes, unless it is an allowed value, a suggested command or a misspelled setting.
     fn mask_quotations(&self, line: &str, mask: &mut [bool]) {
-        let bytes = line.as_bytes();
         let mut next = 0;
-        while let Some(offset) = line[next..].find(['"', '`']) {
-            let (quote, start) = (bytes[next + offset], next + offset + 1);
-            let is_end = |at: &usize| bytes[*at] == quote && bytes[*at - 1] != b'\\';
-            let end = (start..bytes.len()).find(is_end).unwrap_or(bytes.len());
-            let quoted = &line[start..end];
-            let is_suggestion = quote == b'`' && SUGGESTIONS.iter().any(|command| quoted.starts_with(*command));
-            if !is_suggestion && !self.is_allowed(quoted) {
-                mask[start..end].fill(true);
+        while let Some(Range { start, end }) = next_quotation(line, next) {
+            next = end + 1;
+            let (before, quoted) = (&line[..start], &line[start..end]);
+            let is_suggestion = before.ends_with('`') && SUGGESTIONS.iter().any(|command| quoted.starts_with(*command));
+            if is_suggestion || before.ends_with("unknown field `") || self.is_allowed(quoted) {
+                continue;
             }
-            next = (end + 1).min(bytes.len());
+            // If text follows directly, the second quote has opened an inner quotation, so the end is unknown.
+            if line.as_bytes().get(next).is_some_and(|byte| !b" ,.:;)]}".contains(byte)) {
+                mask[start..].fill(true);
+                return;
+            }
+            mask[start..end].fill(true);
         }
     }
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || SEPARATORS.contains(c)
+}
+
+/// Returns the text within the first pair of double quotes, single quotes or backticks from the offset `from` on. A
+/// quotation without an end extends to the end of the line.
+fn next_quotation(line: &str, from: usize) -> Option<Range<usize>> {
+    let bytes = line.as_bytes();
+    let open = (from..bytes.len()).find(|at| match bytes[*at] {
+        b'"' | b'`' => true,
+        // An apostrophe follows a word.
+        b'\'' => bytes[..*at].last().is_none_or(|before| b" =([".contains(before)),
+        _ => false,
+    })?;
+    let mut end = open + 1;
+    while end < bytes.len() && bytes[end] != bytes[open] {
+        end += if bytes[end] == b'\\' { 2 } else { 1 };
+    }
+    Some(open + 1..end.min(bytes.len()))
+}
+
+/// Appends a log line in the format `text`, without the quotes and escapes in the values of [`LOG_FIELDS`].
+fn unquote_fields(line: &str, out: &mut String) {
+    let (mut copied, mut next) = (0, 0);
+    while let Some(Range { start, end }) = next_quotation(line, next) {
+        next = end + 1;
+        let Some(before) = line[..start].strip_suffix("=\"") else { continue };
+        if !LOG_FIELDS.split(' ').any(|name| before.strip_suffix(name).is_some_and(|rest| rest.ends_with(' '))) {
+            continue;
+        }
+        out.push_str(&line[copied..start - 1]);
+        let mut is_escaped = false;
+        for c in line[start..end].chars() {
+            match (is_escaped, c) {
+                (false, '\\') => {}
+                (true, 'n' | 'r' | 't') => out.push(' '),
+                _ => out.push(c),
+            }
+            is_escaped = !is_escaped && c == '\\';
+        }
+        copied = next.min(line.len());
+    }
+    out.push_str(&line[copied..]);
 }
 
 /// Appends the values of a JSON log record as `name=value`.
@@ -154,9 +242,12 @@ pub(super) fn credentials(text: &str) -> String {
 /// Returns for each byte of `text` whether it belongs to a credential.
 fn credential_mask(text: &str) -> Vec<bool> {
     let mut mask = vec![false; text.len()];
+    let (mut ends, mut masked) = (text.match_indices("-----END").map(|(at, _)| at).peekable(), 0_usize);
     for (start, _) in text.match_indices("-----BEGIN") {
-        let length = text[start..].find("-----END").unwrap_or(MAX_PEM_BYTES);
-        mask[start..text.len().min(start + length)].fill(true);
+        while ends.next_if(|end| *end < start).is_some() {}
+        let end = ends.peek().copied().unwrap_or(text.len().min(start + MAX_PEM_BYTES));
+        mask[masked.clamp(start, end)..end].fill(true);
+        masked = end;
     }
     let (mut start, mut previous) = (0, "");
     for piece in text.split_inclusive(char::is_whitespace) {
@@ -254,6 +345,11 @@ mod tests {
             ("Bearer pw", "Bearer *"),
             ("local volume: mount //nas/a:/b, data: user=me: denied", "local volume: mount * data: * denied"),
             (r#"exec: "run \"pw\" now": not found"#, r#"exec: "*": not found"#),
+            (r#"copy "a\\" to "pw" failed"#, r#"copy "*" to "*" failed"#),
+            ("invalid `Header(`a`,`pw`)`", "invalid `*"),
+            ("the node's driver rejects 'pw'", "the node's driver rejects '*'"),
+            ("swarmlite[7]: 3 | token = pw # pw", "swarmlite[7]: 3 | *"),
+            ("-----END a -----BEGIN pw -----BEGIN pw", "-----END a *"),
             ("invalid `pw\nnext line", "invalid `*\nnext line"),
             ("-----BEGIN KEY-----\npw\n-----END KEY-----", "*-----END KEY-----"),
             ("got MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE7Ucus0X.", "got *."),
@@ -269,13 +365,17 @@ mod tests {
     #[test]
     fn useful_text_is_kept() {
         let mut redactor = Redactor::default();
-        redactor.allow("web");
-        for value in ["web", "1", "error", "port"] {
+        for value in ["web", "shop_db", "postgres:16", "10.0.0.12:2377"] {
+            redactor.allow(value);
+        }
+        for value in ["web", "1", "error", "port", "true", "shop", "postgres", "10.0.0.1", "echo container"] {
             redactor.hide(value);
         }
         for text in [
             "service \"web\" has 0/1 replicas: see `swarmlite service why web`",
-            "No such image: example.org:5000/shop:1@sha256:0123456789abcdef0123456789abcdef",
+            "No such image: example.org:5000/app:1@sha256:0123456789abcdef0123456789abcdef",
+            "container shop_db.1.abc of shop_db on 10.0.0.12 needs postgres:16",
+            "unknown field `gosip`",
             "transport error at unix:///run/swarmlite.sock",
         ] {
             assert_eq!(redactor.text(text), text);
@@ -290,6 +390,32 @@ mod tests {
     }
 
     #[test]
+    fn many_hidden_values_can_have_the_same_start() {
+        let mut redactor = Redactor::default();
+        for number in 0..20_000 {
+            redactor.hide(&format!("value-{number}-a"));
+        }
+        redactor.hide("value-77");
+        let text: String = (0..20_000).map(|number| format!("value-{number}-a ")).collect();
+        assert_eq!(redactor.text(&text), "[redacted] ".repeat(20_000));
+        assert_eq!(redactor.text("value-77-b value-8-b"), "[redacted]-b value-8-b");
+    }
+
+    #[test]
+    fn text_logs_keep_their_fields() {
+        for (line, expected) in [
+            (
+                r#"WARN failed reason="cannot run \"pw\":\nnot found" addr="10.0.0.1:2377" other="pw""#,
+                r#"WARN failed reason=cannot run "*": not found addr=10.0.0.1:2377 other="*""#,
+            ),
+            (r#"WARN failed error="run DB=pw" kind="move""#, "WARN failed error=run DB=* kind=move"),
+            (r#"WARN rejected {"data":"pw"}"#, r#"WARN rejected {"*":"*"}"#),
+        ] {
+            assert_eq!(Redactor::default().log(line).trim_end(), expected.replace('*', REDACTED));
+        }
+    }
+
+    #[test]
     fn json_logs_stay_readable() {
         let line = r#"node1 swarmlite[7]: {"fields":{"message":"cannot run \"pw\" here"}}"#;
         assert_eq!(Redactor::default().log(line), "node1 swarmlite[7]: message=cannot run \"[redacted]\" here \n");
@@ -297,9 +423,10 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_accepted(text in "(://|-----BEGIN|SWMKEY-|the backup command in task |[a-cé\u{a0}A1@:/=\"`\\\\{ \n]){0,40}") {
+        fn any_text_is_accepted(text in "(://|-----BEGIN|SWMKEY-|the backup command in task | err=\"|1 \\| |-----END|[a-cé\u{a0}A1@:/=.'\"`\\\\{ \n]){0,40}") {
             let mut redactor = Redactor::default();
             redactor.hide(&text);
+            redactor.allow("abca");
             redactor.text(&text);
             redactor.log(&text);
         }
