@@ -6,6 +6,10 @@ set -eu
 version='@VERSION@'
 release_url='@URL@'
 checksums='@CHECKSUMS@'
+# In a function, zsh sets $0 to the function's name.
+script=$0
+# With CDPATH, `cd` may choose another directory, and prints its name.
+unset CDPATH
 
 usage() {
     cat <<END
@@ -27,6 +31,15 @@ has() {
     command -v "$1" >/dev/null 2>&1
 }
 
+# Prints a path as an absolute one, without a final slash. Shells do not expand the tilde in --dir=~/bin.
+absolute() {
+    case $1 in
+        /*) printf '%s\n' "$1" ;;
+        \~ | \~/*) printf '%s\n' "${HOME:?}${1#?}" ;;
+        *) printf '%s\n' "$PWD/$1" ;;
+    esac | sed 's|\([^/]\)/*$|\1|'
+}
+
 parse_arguments() {
     release=${SWARMLITE_RELEASE:-} directory='' client=''
     while [ $# -gt 0 ]; do
@@ -44,21 +57,13 @@ parse_arguments() {
         esac
         shift
     done
-    # If the script comes from a pipe, $0 is the name of the shell.
-    if [ -z "$release" ] && [ -f "$0" ] && [ -f "$(dirname "$0")/SHA256SUMS" ]; then
-        release=$(cd "$(dirname "$0")" && pwd)
-    fi
-    release=${release:-$release_url}
-    [ -n "$release" ] || fail "this script knows no download site; pass the directory of the release with --release"
-    # Messages omit the credentials in a URL.
-    shown=$(printf %s "$release" | sed 's|://[^/]*@|://|')
     if [ -z "$directory" ] && [ "$(id -u)" = 0 ]; then
         directory=/usr/local/bin
     elif [ -z "$directory" ]; then
         [ -n "${HOME:-}" ] || fail "HOME is not set; choose a directory with --dir"
         directory=$HOME/.local/bin
     fi
-    case $directory in /*) ;; *) directory=$PWD/$directory ;; esac
+    directory=$(absolute "$directory")
 }
 
 # The daemon needs glibc 2.28 and its 64-bit loader, which Alpine, NixOS and 32-bit systems lack.
@@ -93,28 +98,51 @@ choose_archive() {
     [ -n "$expected" ] || fail "this release has no $name.tar.gz for the architecture $architecture; use a complete release"
 }
 
-# The units run the first `swarmlite` in /usr/local/bin and /usr/bin, so a file there would become the node's daemon.
-refuse_to_replace_daemon() {
-    case $(cd "$directory" 2>/dev/null && pwd -P) in /usr/local/bin | /usr/local/sbin | /usr/bin | /usr/sbin) ;; *) return 0 ;; esac
-    if [ -f /etc/systemd/system/swarmlite.service ] || [ -f /usr/lib/systemd/system/swarmlite.service ]; then
-        fail "this machine is a node, and $directory/swarmlite would replace its daemon; upgrade the node with \`swarmlite node upgrade\`, or choose another directory with --dir"
+choose_release() {
+    # If the script comes from a pipe, $script is the name of the shell. If it was downloaded alone, its directory may
+    # have a SHA256SUMS and still no archive.
+    if [ -z "$release" ] && [ -f "$script" ]; then
+        here=$(cd -- "$(dirname -- "$script")" && pwd)
+        if [ -f "$here/SHA256SUMS" ] && { [ -f "$here/$name.tar.gz" ] || [ -z "$release_url" ]; }; then
+            release=$here
+        fi
     fi
+    release=${release:-$release_url}
+    case $release in
+        '') fail "this script knows no download site; pass the directory of the release with --release" ;;
+        http://* | https://*) ;;
+        *) release=$(absolute "${release#file://}") ;;
+    esac
+    # Messages omit the credentials in a URL.
+    shown=$(printf %s "$release" | sed 's|://[^/]*@|://|')
 }
 
+# The units run the first `swarmlite` in /usr/local/bin and /usr/bin, so a file there would become the node's daemon.
+refuse_to_replace_daemon() {
+    [ -f /etc/systemd/system/swarmlite.service ] || [ -f /usr/lib/systemd/system/swarmlite.service ] || return 0
+    resolved=$(cd "$directory" 2>/dev/null && pwd -P) || return 0
+    # These directories can be links too, as on Fedora CoreOS.
+    for searched in /usr/local/bin /usr/local/sbin /usr/bin /usr/sbin; do
+        [ "$resolved" != "$(cd "$searched" 2>/dev/null && pwd -P)" ] ||
+            fail "this machine is a node, and $directory/swarmlite would replace its daemon; upgrade the node with \`swarmlite node upgrade\`, or choose another directory with --dir"
+    done
+}
+
+# The shell opens the file, because the snap of curl cannot create files in the system's /tmp.
 fetch() {
     case $release in
         http://* | https://*)
             if has curl; then
                 curl --fail --silent --show-error --location --globoff --connect-timeout 30 --max-time 1800 \
-                    --output "$downloads/$1" "${release%/}/$1"
+                    "${release%/}/$1"
             elif has wget; then
-                wget -q -T 30 -O "$downloads/$1" "${release%/}/$1"
+                wget -q -T 30 -O - "${release%/}/$1"
             else
                 fail "neither curl nor wget is installed; install one of them"
             fi
             ;;
-        *) cp -- "${release#file://}/$1" "$downloads/$1" ;;
-    esac || fail "cannot get $1 from $shown; check that it has all files of the release"
+        *) cat "$release/$1" ;;
+    esac >"$downloads/$1" || fail "cannot get $1 from $shown; check that it has all files of the release"
 }
 
 checksum() {
@@ -162,11 +190,15 @@ report() {
             first=$(command -v swarmlite)
             cmp -s "$first" "$directory/swarmlite" || printf 'Warning: %s comes first in your PATH; remove it\n' "$first"
             ;;
-        *) printf 'Add %s to your PATH, for example in ~/.profile\n' "$directory" ;;
+        *)
+            case ${SHELL:-} in */zsh) profile=.zprofile ;; *) profile=.profile ;; esac
+            printf 'Add %s to your PATH, for example in ~/%s\n' "$directory" "$profile"
+            ;;
     esac
     if [ "$release" = "$release_url" ]; then
         echo 'Next, set up a server: swarmlite node add root@HOST'
     else
+        case $shown in *[!A-Za-z0-9/:._+%-]*) shown="'$(printf %s "$shown" | sed "s/'/'\\\\''/g")'" ;; esac
         printf 'Next, set up a server: swarmlite node add --release %s root@HOST\n' "$shown"
     fi
 }
@@ -174,6 +206,7 @@ report() {
 main() {
     parse_arguments "$@"
     choose_archive
+    choose_release
     refuse_to_replace_daemon
     downloads=$(mktemp -d) staged=''
     trap clean_up EXIT

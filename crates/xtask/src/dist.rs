@@ -2,6 +2,8 @@
 
 mod compile;
 mod dependencies;
+#[cfg(test)]
+mod installer_tests;
 mod installers;
 mod signing;
 mod target;
