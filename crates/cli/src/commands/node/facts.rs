@@ -225,6 +225,10 @@ impl Facts {
 
     /// Returns why a file of the machine's architecture does not suit it.
     fn mismatch(&self, software: &Software) -> Option<String> {
+        // A static binary needs only a 64-bit kernel.
+        if self.has("32-bit") && (software.kind != Kind::Binary || software.glibc.is_some()) {
+            return Some("its kernel is 64-bit, but its system is 32-bit: install the 64-bit system".into());
+        }
         let (problem, remedy) = match (self.installed_kind(), software.kind) {
             (Kind::Binary, Kind::Binary) => {
                 let (major, minor) = software.glibc.filter(|_| self.glibc < software.glibc)?;
@@ -359,6 +363,8 @@ mod tests {
         for (lines, want) in [
             ("architecture=riscv64", "architecture is riscv64"),
             ("libc=glibc 2.31", "needs glibc 2.34"),
+            ("has=32-bit", "its system is 32-bit"),
+            ("architecture=aarch64\nhas=32-bit", "its system is 32-bit"),
             ("has=swarmlite\nhas=package", "from a Debian package"),
             ("has=swarmlite\nhas=rpm-package", "from an RPM package"),
             ("read-only=/usr/local/bin", "/usr/local/bin is read-only"),

@@ -130,6 +130,15 @@ fn client_and_older_binary_are_rejected() {
 }
 
 #[test]
+fn release_is_newer_than_its_pre_release() {
+    for (old, new, is_ok) in [("1.0.0-rc.1", "1.0.0", true), ("1.0.0", "1.0.0-rc.1", false), ("1.0.0", "1.0.0", true)] {
+        let setup = format!("binary {old} 0 >bin/swarmlite; chmod +x bin/swarmlite");
+        let run = install(&setup, &format!("binary {new} 0"), "binary");
+        assert_eq!((run.is_ok, run.has_binary()), (is_ok, is_ok), "{old} to {new}: {}", run.stderr);
+    }
+}
+
+#[test]
 fn rpm_package_is_installed_with_rpm() {
     let run = install("fake rpm dnf", "echo package", "rpm");
     assert!(run.is_ok && run.log.contains("rpm --upgrade --replacepkgs"), "{}{}", run.log, run.stderr);

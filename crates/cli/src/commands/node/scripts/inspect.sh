@@ -9,6 +9,11 @@ is_writable() {
 echo "architecture=$(uname -m)"
 echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"
 ! ldd --version 2>&1 | grep -q '^musl' || echo "has=musl"
+# The 32-bit Raspberry Pi OS has a 64-bit kernel, which is what uname reports.
+if [ "$(getconf LONG_BIT 2>/dev/null)" = 32 ] && [ ! -e /lib/ld-linux-aarch64.so.1 ] &&
+    [ ! -e /lib64/ld-linux-x86-64.so.2 ]; then
+    echo "has=32-bit"
+fi
 echo "boot-id=$(cat /proc/sys/kernel/random/boot_id)"
 [ ! -d /run/systemd/system ] || echo "has=systemd"
 for program in ip dockerd docker nft restic rpm swarmlite; do

@@ -40,7 +40,8 @@ else
     [ "${new% *}" = swarmlite ] || fail "the file is not a binary of Swarmlite"
     "$upload" daemon --help >/dev/null 2>&1 ||
         fail "the binary is only a client, so it cannot run a node: pass a full build or a .deb file with --package"
-    if old=$(swarmlite --version 2>/dev/null) && ! printf '%s\n' "$old" "$new" | sort -CV; then
+    # With a tilde, a pre-release sorts before its release.
+    if old=$(swarmlite --version 2>/dev/null) && ! printf '%s\n' "$old" "$new" | sed 's/-/~/' | sort -CV; then
         fail "$old is installed, and cannot be downgraded to $new"
     fi
     groupadd --system --force swarmlite
