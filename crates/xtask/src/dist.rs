@@ -95,7 +95,10 @@ fn package_target(target: Target, licenses: &str, work: &Path, files: &Path) -> 
     package::archive(&staged, &target.archive_name(), files)?;
     if target.kind == Kind::Daemon {
         let variant = ["--variant", "dist", "--no-strip", "--target", &target.triple()];
-        run::output(package::cargo_deb(work, files, "1")?.args(variant))?;
+        // The CLI looks for this name. cargo-deb's own name differs for a pre-release.
+        let architecture = if target.architecture == "aarch64" { "arm64" } else { "amd64" };
+        let deb = files.join(format!("swarmlite_{VERSION}-1_{architecture}.deb"));
+        run::output(package::cargo_deb(work, &deb, "1")?.args(variant))?;
         build_rpm(target, &staged, work, files)?;
     }
     Ok(())

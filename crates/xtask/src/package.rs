@@ -49,7 +49,8 @@ pub(crate) fn build_deb_from(sources: &Path, binary: &Path, revision: &str) -> R
     Ok(PathBuf::from(run::output(command.arg("--fast").current_dir(sources))?.trim()))
 }
 
-/// Returns a command that packages the files in the `release` subdirectory of `target`, into the directory `output`.
+/// Returns a command that packages the files in the `release` subdirectory of `target`. `output` is the package's
+/// path, or its directory.
 pub(crate) fn cargo_deb(target: &Path, output: &Path, revision: &str) -> Result<Command, String> {
     let mut command = run::cargo(&["deb", "--no-build", "--quiet", "--package", "swarmlite"]);
     command.args(["--deb-revision", revision, "--output"]).arg(output);

@@ -6,6 +6,7 @@
 use super::signing::ENV_PUBLIC_KEY;
 use super::target::{Kind, Target};
 use crate::{run, tools};
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -41,11 +42,17 @@ pub(super) fn compile(targets: &[Target], public_key: &str) -> Result<(), String
         cargo.env("PATH", &path).env("CARGO", rust.join("bin/cargo")).env("RUSTC_BOOTSTRAP", "1");
         run::show(cargo.env("CARGO_TARGET_DIR", build_directory()).env(ENV_PUBLIC_KEY, public_key))?;
     }
-    targets.iter().filter(|target| target.kind != Kind::MacClient).try_for_each(|target| {
-        let mut readelf = Command::new("readelf");
-        readelf.args(["--wide", "--dynamic", "--version-info"]).arg(binary(*target)).env("LC_ALL", "C");
-        check_libraries(target.kind, &run::output(&mut readelf)?)
-            .map_err(|reason| format!("{} cannot be released: {reason}", binary(*target).display()))
+    targets.iter().try_for_each(|target| {
+        let path = binary(*target);
+        let checked = if target.kind == Kind::MacClient {
+            let content = fs::read(&path).map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+            check_mach_o(&content, target.architecture == "aarch64")
+        } else {
+            let mut readelf = Command::new("readelf");
+            readelf.args(["--wide", "--dynamic", "--version-info"]).arg(&path).env("LC_ALL", "C");
+            check_libraries(target.kind, &run::output(&mut readelf)?)
+        };
+        checked.map_err(|reason| format!("{} cannot be released: {reason}", path.display()))
     })
 }
 
@@ -70,9 +77,58 @@ fn check_libraries(kind: Kind, listing: &str) -> Result<(), String> {
     }
 }
 
+/// Checks the load commands of a macOS binary. macOS 26 does not start one that lists a library twice, which Zig's
+/// linker permits, and an arm64 Mac does not start one without a signature.
+fn check_mach_o(content: &[u8], needs_signature: bool) -> Result<(), String> {
+    const MH_MAGIC_64: usize = 0xfeed_facf;
+    const HEADER_BYTES: usize = 32;
+    const LC_LOAD_DYLIB: usize = 0xc;
+    const LC_CODE_SIGNATURE: usize = 0x1d;
+    const INVALID: &str = "it is not a complete 64-bit Mach-O file";
+    let number = |offset: usize| match content.get(offset..offset + 4) {
+        Some(&[a, b, c, d]) => Ok(u32::from_le_bytes([a, b, c, d]) as usize),
+        _ => Err(INVALID),
+    };
+    if number(0)? != MH_MAGIC_64 {
+        return Err(INVALID.into());
+    }
+    let (mut offset, mut is_signed) = (HEADER_BYTES, false);
+    let mut libraries: Vec<String> = Vec::new();
+    for _ in 0..number(16)? {
+        let (command, end) = (number(offset)?, offset + number(offset + 4)?);
+        is_signed |= command == LC_CODE_SIGNATURE;
+        if command == LC_LOAD_DYLIB {
+            let name = content.get(offset + number(offset + 8)?..end).ok_or(INVALID)?;
+            let name = String::from_utf8_lossy(name).trim_end_matches('\0').to_owned();
+            if libraries.contains(&name) {
+                return Err(format!("it lists the library {name} twice"));
+            }
+            libraries.push(name);
+        }
+        offset = end;
+    }
+    if needs_signature && !is_signed { Err("it has no code signature".into()) } else { Ok(()) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mac_binary_needs_a_signature_and_distinct_libraries() {
+        // Each command has a type, a size of 16 bytes, the offset of its name, and the name.
+        let file = |commands: &[(u32, u32)]| -> Vec<u8> {
+            let header: [u32; 8] = [0xfeed_facf, 0, 0, 0, u32::try_from(commands.len()).unwrap(), 0, 0, 0];
+            let commands = commands.iter().flat_map(|&(command, name)| [command, 16, 12, name]);
+            header.into_iter().chain(commands).flat_map(u32::to_le_bytes).collect()
+        };
+        let (a, b, signature) = ((0xc, u32::from(b'a')), (0xc, u32::from(b'b')), (0x1d, 0));
+        assert_eq!(check_mach_o(&file(&[a, b, signature]), true), Ok(()));
+        assert_eq!(check_mach_o(&file(&[a, b]), false), Ok(()));
+        assert!(check_mach_o(&file(&[a, b]), true).unwrap_err().contains("no code signature"));
+        assert!(check_mach_o(&file(&[a, b, a]), false).unwrap_err().contains("library a twice"));
+        assert!(check_mach_o(&file(&[a, b])[..50], false).unwrap_err().contains("not a complete"));
+    }
 
     #[test]
     fn newer_symbols_and_other_libraries_are_rejected() {
