@@ -109,8 +109,11 @@ pub struct FakeSwarm {
     pub start_obstacles: Mutex<Vec<String>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
     /// The managers' answer to `find_pushed_image`.
-    pub pushed_image: Mutex<Result<Option<(model::Digest, Vec<model::Platform>)>, String>>,
+    pub pushed_image: Mutex<Result<Option<PushedImage>, String>>,
 }
+
+/// The ID and the platforms of a pushed image.
+type PushedImage = (model::Digest, Vec<model::Platform>);
 
 fn exec_error(e: EngineError) -> ExecError {
     let status = match &e {

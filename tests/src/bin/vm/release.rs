@@ -68,7 +68,7 @@ async fn prepare(lab: &Lab, release: &Path) -> Outcome<()> {
 
 /// Returns a shell of the user `dev` on a machine.
 fn user(lab: &Lab, machine: Machine) -> Shell {
-    lab.on(machine).as_user("dev")
+    lab.on(machine).for_user("dev")
 }
 
 /// Runs a swarm in a root directory that has only the C library of Enterprise Linux 8, and starts the arm64 binary with

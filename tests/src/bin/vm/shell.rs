@@ -55,7 +55,7 @@ impl Shell {
     }
 
     /// Returns a shell of another user on the same machine. It starts in that user's home directory.
-    pub(crate) fn as_user(self, user: &'static str) -> Shell {
+    pub(crate) fn for_user(self, user: &'static str) -> Shell {
         Shell { user: Some(user), ..self }
     }
 
