@@ -250,7 +250,7 @@ async fn wget_replaces_a_missing_curl() {
 #[tokio::test]
 async fn verify_release_checks_the_files_that_are_present() {
     let fixture = Fixture::new().await;
-    fixture.shell("rm release/*.deb release/*.rpm release/*aarch64*").await;
+    fixture.shell("rm -f release/*.deb release/*.rpm release/*aarch64*").await;
     let key = fixture.key("key.pub");
     let mut command = swarmlite(&["verify-release", "--release-key", key.as_str(), "release"]);
     command.env("SWARMLITE_CONTEXT", "missing").env("SWARMLITE_RELEASE_KEY", fixture.key("other.pub"));
