@@ -99,7 +99,12 @@ impl Location {
         let content = match self {
             Location::Directory(directory) => {
                 let content = disk.read_prefix(&directory.join(name), limit + 1).await;
-                content.map_err(|error| format!("cannot read {name}: {error}"))?
+                content.map_err(|error| match error.kind() {
+                    std::io::ErrorKind::NotADirectory => {
+                        "it is not a directory: name the directory that holds one release's files".to_owned()
+                    }
+                    _ => format!("cannot read {name}: {error}"),
+                })?
             }
             Location::Url(url) => {
                 let content = url.download(name, limit + 1).await;

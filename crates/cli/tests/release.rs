@@ -264,6 +264,15 @@ async fn verify_release_checks_the_files_that_are_present() {
 }
 
 #[tokio::test]
+async fn wrong_path_of_a_release_gets_advice() {
+    let fixture = Fixture::new().await;
+    for path in ["missing", ".", "release/SHA256SUMS"] {
+        let command = format!("verify-release {path}");
+        assert_fails(&fixture.run(&command).await, "name the directory that holds one release's files");
+    }
+}
+
+#[tokio::test]
 async fn verify_release_rejects_a_faulty_release() {
     // A release that lacks an architecture is valid.
     for (fault, error) in FAULTS.into_iter().filter(|(_, error)| !error.contains("aarch64")) {
