@@ -138,7 +138,10 @@ impl Bundle {
         let part = index["Parts"].as_array().unwrap().iter().find(|part| part["Name"] == name);
         let error = part.and_then(|part| part["Error"].as_str()).unwrap_or_default();
         assert!(error.contains(reason) && !self.files.contains_key(name), "{name}: {index}");
-        assert!(self.stderr.contains(&format!("{name} was not collected: {error}")), "{}", self.stderr);
+        let reason = format!(" not collected: {error}");
+        assert_eq!(self.stderr.matches(&format!("{reason}\n")).count(), 1, "{}", self.stderr);
+        let mut warnings = self.stderr.split("WARNING: ");
+        assert!(warnings.any(|warning| warning.contains(name) && warning.contains(&reason)), "{}", self.stderr);
     }
 }
 

@@ -19,6 +19,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use redact::Redactor;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -103,13 +104,15 @@ async fn bundle(ctx: &Context, args: BundleArgs) -> Result<(), CliError> {
         }
     }
     let (mut files, mut entries) = (Vec::new(), Vec::new());
+    // The names of the parts that are missing, by reason.
+    let mut missing: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for part in &parts {
         let mut entry = json!({"Name": part.name});
         match &part.content {
             Ok(content) => files.push((part.name.as_str(), render(content, &redactor))),
             Err(error) => {
                 let error = redactor.text(error);
-                ctx.note(format_args!("WARNING: {} was not collected: {error}", part.name));
+                missing.entry(error.clone()).or_default().push(&part.name);
                 entry["Error"] = Value::String(error);
             }
         }
@@ -118,6 +121,10 @@ async fn bundle(ctx: &Context, args: BundleArgs) -> Result<(), CliError> {
             entry["Note"] = Value::String(note.clone());
         }
         entries.push(entry);
+    }
+    for (error, names) in missing {
+        let verb = if names.len() == 1 { "was" } else { "were" };
+        ctx.note(format_args!("WARNING: {} {verb} not collected: {error}", names.join(", ")));
     }
     let summary = format!("{} of {}", files.len(), count(parts.len(), "part"));
     let client = json!({
