@@ -18,7 +18,8 @@ use target::{Kind, TARGETS, Target, VERSION};
 
 /// The setting that has the base URL of all releases.
 const ENV_URL: &str = "SWARMLITE_DIST_URL";
-const TOOLS: &[tools::Tool] = &[("minisign", "minisign"), ("readelf", "binutils"), ("rpmbuild", "rpm")];
+const TOOLS: &[tools::Tool] =
+    &[("minisign", "minisign"), ("readelf", "binutils"), ("rpmbuild", "rpm"), ("xz", "xz-utils")];
 
 /// Runs `cargo xtask dist`.
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
@@ -94,7 +95,7 @@ fn package_target(target: Target, licenses: &str, work: &Path, files: &Path) -> 
     run::write(&staged.join("THIRD-PARTY-LICENSES"), licenses)?;
     package::archive(&staged, &target.archive_name(), files)?;
     if target.kind == Kind::Daemon {
-        let variant = ["--variant", "dist", "--no-strip", "--target", &target.triple()];
+        let variant = ["--variant", "dist", "--no-strip", "--compress-system", "--target", &target.triple()];
         // The CLI looks for this name. cargo-deb's own name differs for a pre-release.
         let architecture = if target.architecture == "aarch64" { "arm64" } else { "amd64" };
         let deb = files.join(format!("swarmlite_{VERSION}-1_{architecture}.deb"));

@@ -38,6 +38,8 @@ pub(super) fn compile(targets: &[Target], public_key: &str) -> Result<(), String
             let glibc = if target.kind == Kind::Daemon { format!(".{}.{}", GLIBC[0], GLIBC[1]) } else { String::new() };
             cargo.args(["--target", &format!("{}{glibc}", target.triple())]);
         }
+        // The path that rustup sets would make the pinned compiler load the libraries of rustup's toolchain.
+        cargo.env_remove("LD_LIBRARY_PATH");
         // RUSTC_BOOTSTRAP lets a stable toolchain accept -Zbuild-std.
         cargo.env("PATH", &path).env("CARGO", rust.join("bin/cargo")).env("RUSTC_BOOTSTRAP", "1");
         run::show(cargo.env("CARGO_TARGET_DIR", build_directory()).env(ENV_PUBLIC_KEY, public_key))?;

@@ -10,8 +10,10 @@ use std::process::Command;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Outcome, image, postgres, programs};
 
-/// The variable that leaves the machines running at the end. The `vm` step also reuses them if they are running.
+/// The variable that leaves the machines running at the end, and reuses them if they are running.
 const ENV_KEEP: &str = "SWARMLITE_TEST_VM_KEEP";
+/// The variable that selects events, separated by commas.
+const ENV_EVENTS: &str = "SWARMLITE_TEST_VM_EVENTS";
 const NAMESPACE: &str = "swarmlite-vm";
 const SUBNET: &str = "192.168.77";
 /// The difference between a machine's two addresses.
@@ -48,6 +50,16 @@ pub(crate) enum Machines {
     Prepared,
     /// An x86-64 manager and an arm64 worker, which have Docker Engine only in their package repositories.
     Fresh,
+}
+
+/// Returns the named events that [`ENV_EVENTS`] selects, or all of them.
+pub(crate) fn selected<T>(events: &'static [(&'static str, T)]) -> Outcome<Vec<&'static (&'static str, T)>> {
+    let Ok(names) = std::env::var(ENV_EVENTS) else { return Ok(events.iter().collect()) };
+    let find = |name: &str| {
+        let known = || events.iter().map(|event| event.0).collect::<Vec<_>>().join(", ");
+        events.iter().find(|event| event.0 == name).ok_or_else(|| format!("unknown event `{name}`; use {}", known()))
+    };
+    names.split(',').map(find).collect()
 }
 
 // === impl Machine ===
@@ -272,12 +284,12 @@ impl Lab {
             }
             log_step(&format!("the journals and consoles of the machines are in {}", self.dir.display()));
         }
-        outcome.and(if Lab::is_kept() { Ok(()) } else { self.stop() })
+        outcome.and(if std::env::var_os(ENV_KEEP).is_some() { Ok(()) } else { self.stop() })
     }
 
-    /// Returns whether the machines are left running at the end.
-    pub(crate) fn is_kept() -> bool {
-        std::env::var_os(ENV_KEEP).is_some()
+    /// Returns whether the test continues with the machines of an earlier run.
+    pub(crate) fn is_reused() -> bool {
+        std::env::var_os(ENV_KEEP).is_some() && Lab::namespace().exists()
     }
 
     /// Pulls the plugs, and removes the network. The disks and consoles remain.

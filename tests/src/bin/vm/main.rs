@@ -26,9 +26,6 @@ use swarm::Swarm;
 use swarmlite_tests::Outcome;
 use swarmlite_tests::cluster::log_step;
 
-/// The variable that selects events, separated by commas.
-const ENV_EVENTS: &str = "SWARMLITE_TEST_VM_EVENTS";
-
 /// A name, and a function that causes the event and checks the recovery.
 type Event = (&'static str, fn(&mut Swarm) -> LocalBoxFuture<'_, Outcome<()>>);
 
@@ -75,10 +72,10 @@ async fn run(passed: &mut usize) -> Outcome<()> {
 }
 
 async fn run_events(lab: Lab, old: &Path, new: &Path, passed: &mut usize) -> Outcome<()> {
-    let events = selected_events()?;
+    let events = lab::selected(EVENTS)?;
     let mut swarm = Swarm::new(lab);
     let scenario = async {
-        let is_reused = Lab::is_kept() && Lab::namespace().exists();
+        let is_reused = Lab::is_reused();
         if !is_reused {
             log_step("booting the machines");
             swarm.lab.start().await?;
@@ -101,13 +98,4 @@ async fn run_events(lab: Lab, old: &Path, new: &Path, passed: &mut usize) -> Out
     };
     let outcome: Outcome<()> = scenario.await;
     swarm.lab.finish(outcome).await
-}
-
-fn selected_events() -> Outcome<Vec<&'static Event>> {
-    let Ok(names) = std::env::var(ENV_EVENTS) else { return Ok(EVENTS.iter().collect()) };
-    let find = |name: &str| {
-        let known = || EVENTS.iter().map(|event| event.0).collect::<Vec<_>>().join(", ");
-        EVENTS.iter().find(|event| event.0 == name).ok_or_else(|| format!("unknown event `{name}`; use {}", known()))
-    };
-    names.split(',').map(find).collect()
 }

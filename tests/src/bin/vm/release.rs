@@ -1,7 +1,7 @@
 //! `cargo xtask test release`: installs the files of `cargo xtask dist` as users do. The client runs on the x86-64
 //! machine, as a user without root. Neither machine has Rust or Docker Engine.
 
-use crate::lab::{ALL, Lab, Machine};
+use crate::lab::{ALL, Lab, Machine, selected};
 use crate::shell::Shell;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, try_join_all};
@@ -33,11 +33,14 @@ const CHECKS: &[Check] = &[
 
 /// Runs the checks with the release in the directory `release`.
 pub(crate) async fn run(lab: &Lab, release: &Path, passed: &mut usize) -> Outcome<()> {
+    let selected = selected(CHECKS)?;
     let checks = async {
-        log_step("booting the machines");
-        lab.start().await?;
-        prepare(lab, release).await?;
-        for (name, check) in CHECKS {
+        if !Lab::is_reused() {
+            log_step("booting the machines");
+            lab.start().await?;
+            prepare(lab, release).await?;
+        }
+        for (name, check) in selected {
             let started = Instant::now();
             log_step(name);
             check(lab).await.map_err(|error| format!("{name}: {error}"))?;
@@ -170,7 +173,13 @@ async fn mixed_stack(lab: &Lab) -> Outcome<()> {
     let deploy = "cd app; cp /tmp/usr/bin/busybox amd64; ssh root@two cat /tmp/usr/bin/busybox >arm64; chmod +x arm64
                   swarmlite stack deploy --build --wait mixed";
     log_step(&user(lab, Machine::Manager).run(deploy).await?);
-    traffic_crosses(lab).await
+    traffic_crosses(lab).await?;
+    // The production checklist cites these figures.
+    let usage = "free -m; ps -C swarmlite,dockerd,containerd -o rss,args; du -sm /usr /usr/local/bin/swarmlite /var/lib/swarmlite";
+    for machine in ALL {
+        log_step(&format!("{} uses:\n{}", machine.name(), lab.on(machine).run(usage).await?));
+    }
+    Ok(())
 }
 
 /// Waits until each node's task gets a page from the other node's task, on both overlay networks. The virtual address
