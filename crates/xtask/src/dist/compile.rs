@@ -7,7 +7,7 @@ use super::signing::ENV_PUBLIC_KEY;
 use super::target::{Kind, Target};
 use crate::{run, tools};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const RUST: &str = "1.95.0";
@@ -27,6 +27,9 @@ pub(super) fn compile(targets: &[Target], public_key: &str) -> Result<(), String
     let rust = tools::from_conda_forge(&format!("rust-{RUST}"), &[&specs[0], &specs[1]])?;
     let zig = tools::from_pypi("zigbuild", &[ZIGBUILD, ZIG])?;
     let path = format!("{}/bin:{}/ziglang:{}", rust.display(), zig.display(), tools::path());
+    for target in targets.iter().filter(|target| target.kind == Kind::LinuxClient) {
+        add_startup_placeholders(&rust, *target)?;
+    }
     // Linking uses one core, so each command builds all targets that have the same features.
     let (daemons, clients): (Vec<Target>, Vec<Target>) = targets.iter().partition(|target| target.kind == Kind::Daemon);
     for group in [daemons, clients] {
@@ -56,6 +59,15 @@ pub(super) fn compile(targets: &[Target], public_key: &str) -> Result<(), String
         };
         checked.map_err(|reason| format!("{} cannot be released: {reason}", path.display()))
     })
+}
+
+/// Zig links its own startup files for musl. cargo-zigbuild drops those that rustc passes, but recognizes them only if
+/// rustc has found them in the toolchain, which lacks them.
+fn add_startup_placeholders(rust: &Path, target: Target) -> Result<(), String> {
+    let directory = rust.join("lib/rustlib").join(target.triple()).join("lib/self-contained");
+    run::empty_directory(&directory)?;
+    let names = ["crt1.o", "rcrt1.o", "crti.o", "crtn.o", "crtbegin.o", "crtbeginS.o", "crtend.o", "crtendS.o"];
+    names.into_iter().try_for_each(|name| run::write(&directory.join(name), ""))
 }
 
 fn build_directory() -> PathBuf {
