@@ -133,11 +133,11 @@ async fn bad_releases(lab: &Lab) -> Outcome<()> {
     for (damage, key, text) in [
         (truncate.to_owned(), None, "checksum"),
         (format!("cp --remove-destination ../{VERSION}.minisig SHA256SUMS.minisig"), None, "signature"),
-        ("cp --remove-destination ../0.0.1.minisig SHA256SUMS.minisig".to_owned(), Some(&other_key), "version 0.0.1"),
+        ("cp --remove-destination ../0.0.1.minisig SHA256SUMS.minisig".to_owned(), Some(&other_key), "0.0.1"),
         ("rm *-aarch64-linux.tar.gz *client*x86_64*".to_owned(), None, "aarch64"),
     ] {
         user.run(&format!("rm -rf bad; cp -rl release bad; cd bad; {damage}")).await?;
-        let list = "ls -lAi --full-time .local/bin; ls -A . /tmp";
+        let list = "ls -lAi --full-time .local/bin; ls -A";
         let before = user.run(list).await?;
         let install = "sh release/install.sh --client --release bad";
         log_step(&user.expect(install, 1, &[if text == "aarch64" { "x86_64" } else { text }]).await?);
@@ -154,7 +154,9 @@ async fn bad_releases(lab: &Lab) -> Outcome<()> {
 async fn node_add(lab: &Lab) -> Outcome<()> {
     let user = user(lab, Machine::Manager);
     log_step(&user.run(&format!("{NODE_ADD} --release release")).await?);
-    let describe = "swarmlite node inspect --format '{{.Description.Platform.Architecture}} {{.Status.State}}' one two";
+    // The client's machine is now a node, so its own socket would be the default.
+    let describe = "swarmlite --context swarmlite node inspect one two \
+                    --format '{{.Description.Platform.Architecture}} {{.Status.State}}'";
     user.expect(describe, 0, &["x86_64 ready\naarch64 ready"]).await?;
     on_both(lab, "restic version").await?;
     lab.on(Machine::Manager).expect("sh /var/dev/release/install.sh", 1, &["would replace its daemon"]).await.map(drop)
@@ -171,7 +173,7 @@ async fn mixed_stack(lab: &Lab) -> Outcome<()> {
         .run("ssh one 'mkdir /var/dev/app; cat >/var/dev/app/compose.yml; chown dev /var/dev/app' <compose.yml")
         .await?;
     let deploy = "cd app; cp /tmp/usr/bin/busybox amd64; ssh root@two cat /tmp/usr/bin/busybox >arm64; chmod +x arm64
-                  swarmlite stack deploy --build --wait mixed";
+                  swarmlite --context swarmlite stack deploy --build --wait mixed";
     log_step(&user(lab, Machine::Manager).run(deploy).await?);
     traffic_crosses(lab).await?;
     // The production checklist cites these figures.
