@@ -164,7 +164,7 @@ async fn node_add(lab: &Lab) -> Outcome<()> {
 
 /// Builds an image for both nodes on the x86-64 machine, and deploys it.
 async fn mixed_stack(lab: &Lab) -> Outcome<()> {
-    on_both(lab, "cd /tmp; dpkg-deb --extract /srv/busybox-static_*.deb .").await?;
+    on_both(lab, "dpkg-deb --extract /srv/busybox-static_*.deb /tmp/busybox").await?;
     lab.on(Machine::Manager)
         .run("apt-get -q -y --no-install-recommends install docker-buildx; usermod -aG docker dev")
         .await?;
@@ -172,12 +172,12 @@ async fn mixed_stack(lab: &Lab) -> Outcome<()> {
     lab.laptop()
         .run("ssh one 'mkdir /var/dev/app; cat >/var/dev/app/compose.yml; chown dev /var/dev/app' <compose.yml")
         .await?;
-    let deploy = "cd app; cp /tmp/usr/bin/busybox amd64; ssh root@two cat /tmp/usr/bin/busybox >arm64; chmod +x arm64
+    let deploy = "cd app; cp /tmp/busybox/usr/bin/busybox amd64; ssh root@two cat /tmp/busybox/usr/bin/busybox >arm64; chmod +x arm64
                   swarmlite --context swarmlite stack deploy --build --wait mixed";
     log_step(&user(lab, Machine::Manager).run(deploy).await?);
     traffic_crosses(lab).await?;
     // The production checklist cites these figures.
-    let usage = "free -m; ps -C swarmlite,dockerd,containerd -o rss,args; du -sm /usr /usr/local/bin/swarmlite /var/lib/swarmlite";
+    let usage = "free -m; ps -C swarmlite,dockerd,containerd -o rss,args; du -sm /usr /var/lib/swarmlite";
     for machine in ALL {
         log_step(&format!("{} uses:\n{}", machine.name(), lab.on(machine).run(usage).await?));
     }
@@ -210,9 +210,8 @@ async fn rpm(lab: &Lab) -> Outcome<()> {
          {install}; rpm --verify --nodeps swarmlite; systemctl is-enabled swarmlite; [ $({daemon}) = /usr/bin/swarmlite ]
          {install} --replacepkgs; [ \"$({daemon})\" = /usr/bin/swarmlite ]; [ \"$({containers})\" = \"$before\" ]"
     );
-    for machine in [Machine::Worker, Machine::Manager] {
-        lab.on(machine).run(&script).await?;
-    }
+    on_both(lab, "apt-get -q -y --no-install-recommends install rpm").await?;
+    on_both(lab, &script).await?;
     traffic_crosses(lab).await?;
     on_both(lab, &format!("rpm --erase --nodeps swarmlite; [ -z \"$({containers})\" ]; ! pgrep swarmlite")).await
 }
