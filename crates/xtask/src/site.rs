@@ -62,9 +62,7 @@ pub(crate) fn build() -> Result<PathBuf, String> {
     }
     let summary = summary(&sources);
     sources.insert("SUMMARY.md".into(), summary.into_bytes());
-    if book.exists() {
-        fs::remove_dir_all(&book).map_err(|error| format!("failed to remove {}: {error}", book.display()))?;
-    }
+    run::empty_directory(&book)?;
     write(&book.join("book.toml"), CONFIG.as_bytes())?;
     for (name, content) in &sources {
         write(&book.join("src").join(name), content)?;
