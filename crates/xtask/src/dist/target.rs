@@ -21,7 +21,7 @@ pub(super) struct Target {
     pub(super) architecture: &'static str,
 }
 
-/// What a binary contains, and the system that it runs on.
+/// The type of a binary: the daemon, or the client for one operating system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// The daemon and the CLI, for Linux with glibc. The measured memory use and speed depend on its allocator.

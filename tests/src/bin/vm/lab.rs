@@ -43,7 +43,7 @@ pub(crate) struct Lab {
     images: [PathBuf; 2],
 }
 
-/// What the machines of a lab start as.
+/// The architectures and the preinstalled software of a lab's machines.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Machines {
     /// Two x86-64 machines with Docker Engine and the PostgreSQL image.

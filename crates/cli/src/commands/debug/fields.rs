@@ -7,7 +7,7 @@ use super::redact::{REDACTED, Redactor, credentials};
 use Rule::{Env, Hidden, Labels, Object, Plain, Text};
 use serde_json::{Map, Value};
 
-/// What to keep of a JSON value. The rule of an array applies to each of its elements.
+/// The redaction rule for a JSON value. For an array, the rule applies to each element.
 #[derive(Clone, Copy)]
 pub(super) enum Rule {
     /// A name, address, time or keyword, which is kept.
