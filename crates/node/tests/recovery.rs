@@ -99,6 +99,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     }
     let now = state(&new).await;
     assert_eq!(now.services().count(), 1, "changes after the backup are gone");
+    assert_eq!(now.audit_entries().filter(|entry| entry.action == "swarm restore").count(), 1);
     assert_eq!(now.node(&old_manager).unwrap().spec.role, Role::Worker);
     // Check that the restored manager accepts writes, admits a node with the old join token, and can restart.
     let more = create(&new, "more", 2).await;
@@ -231,6 +232,8 @@ async fn force_new_cluster_recovers_from_quorum_loss() {
     })
     .await;
     assert_eq!(forced, survivor);
+    let recovered = state(&hosts[1]).await;
+    assert_eq!(recovered.audit_entries().filter(|entry| entry.action == "swarm force-new-cluster").count(), 1);
     has_secret(&hosts[1], &secret).await;
     until("the worker is back", async || {
         let state = state(&hosts[1]).await;

@@ -227,7 +227,8 @@ mod tests {
                 let raft = open_offline(&layout, &encrypted).await.unwrap();
                 let store = Arc::new(Store::new());
                 let last = raft.replay(&StoreMachine::new(store.clone(), StoreBugs::default())).await.unwrap();
-                let founder = NewManager { node_id: id.clone(), raft_id, addr: advertise_addr.to_string() };
+                let founder =
+                    NewManager { node_id: id.clone(), raft_id, addr: advertise_addr.to_string(), backup_time: None };
                 write_new_group(&raft, &store, last, &founder, &encrypted.env).await.unwrap();
             }
             drop((encrypted, keys));

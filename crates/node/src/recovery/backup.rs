@@ -17,12 +17,13 @@ use api::SwarmError;
 use bytes::Bytes;
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
-use model::NodeId;
+use model::{NodeId, Timestamp};
 use raft::LogPosition;
 use seal::Key;
 use seams::{Env, RandExt as _};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use store::{Snapshot, Store};
 
 /// An error from a restore. The data directory is unchanged.
@@ -217,7 +218,8 @@ async fn write_data_dir(
         .encrypted_context(unencrypted);
     let disk = &*context.env.disk;
     let addr = member.advertise_addr.to_string();
-    let manager = NewManager { node_id: node_id.clone(), raft_id: member.raft_id, addr };
+    let backup_time = Some(Timestamp::from_unix(Duration::from_secs(header.created_at)));
+    let manager = NewManager { node_id: node_id.clone(), raft_id: member.raft_id, addr, backup_time };
     let last = LogPosition { term: header.term, index: header.index };
     let store: Arc<Store> = state.into();
     let raft = open_offline(layout, &context).await.map_err(ForceNewError::from)?;

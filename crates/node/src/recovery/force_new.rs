@@ -11,7 +11,11 @@ use crate::storage::state::{KnownManager, Layout, Membership, StateError};
 use crate::storage::store_machine::{StoreBugs, StoreMachine};
 use bytes::Bytes;
 use control::key_ring::MAX_KEYS;
-use model::{ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, SharedKey, Timestamp};
+use control::volume_location::node_name;
+use docker_api::GoTime;
+use model::{
+    AuditEntry, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, SharedKey, Timestamp,
+};
 use raft::{LogPosition, OfflineError, OfflineStorage, OpenLogError};
 use seams::{Disk, Env};
 use serde::{Deserialize, Serialize};
@@ -66,11 +70,13 @@ pub(crate) struct NewManager {
     pub(crate) node_id: NodeId,
     pub(crate) raft_id: u64,
     pub(crate) addr: String,
+    /// The creation time of the backup that it restores, or `None` if it keeps its own state.
+    pub(crate) backup_time: Option<Timestamp>,
 }
 
 /// Returns the transaction that turns the state into the new cluster's: this node is the only manager, all others are
-/// workers until they are promoted again, gossip has a new key, and unfinished volume operations end. Returns `None` if
-/// the state has no cluster. Has no side effects.
+/// workers until they are promoted again, gossip has a new key, unfinished volume operations end, and the audit log
+/// records the recovery. Returns `None` if the state has no cluster. Has no side effects.
 pub(crate) fn new_cluster_transaction(
     state: &Snapshot,
     new_manager: &NewManager,
@@ -137,7 +143,26 @@ pub(crate) fn new_cluster_transaction(
             });
         }
     }
+    // `control::audit::is_kept` does not apply: whichever releases the state lists, the only manager now runs this one.
+    tx.audit.push(audit_entry(state, new_manager, now).pack());
     Some(tx)
+}
+
+/// Describes the recovery. The entry has no user, because the node is stopped while it recovers.
+fn audit_entry(state: &Snapshot, new_manager: &NewManager, at: Timestamp) -> AuditEntry {
+    let (action, origin) = match new_manager.backup_time {
+        Some(time) => ("swarm restore", format!("backup of {}, ", GoTime::from_unix_ns(time.0))),
+        None => ("swarm force-new-cluster", String::new()),
+    };
+    AuditEntry {
+        at,
+        from: "host".to_owned(),
+        node: node_name(state, &new_manager.node_id).to_owned(),
+        action: action.to_owned(),
+        object: "swarm".to_owned(),
+        detail: format!("{origin}only manager {}", new_manager.addr),
+        ..AuditEntry::default()
+    }
 }
 
 /// Opens the Raft storage of a stopped manager. `context` must be able to decrypt the manager's disk.
@@ -218,7 +243,8 @@ impl ForceNewIntent {
         let raft = open_offline(layout, context).await?;
         let last = raft.replay(&StoreMachine::new(store.clone(), StoreBugs::default())).await?;
         let addr = self.advertise_addr.to_string();
-        let new_manager = NewManager { node_id: membership.node_id.clone(), raft_id: self.raft_id, addr };
+        let new_manager =
+            NewManager { node_id: membership.node_id.clone(), raft_id: self.raft_id, addr, backup_time: None };
         let state = write_new_group(&raft, &store, last, &new_manager, &context.env).await?;
         tracing::warn!(
             from = ?last,
@@ -275,7 +301,8 @@ mod tests {
         for (new_manager, count) in [(1, 4), (9, 5)] {
             let store = store(&nodes);
             let before = store.snapshot();
-            let me = NewManager { node_id: id(new_manager), raft_id: 99, addr: "127.0.0.9:2377".into() };
+            let backup_time = (new_manager == 9).then_some(Timestamp(0));
+            let me = NewManager { node_id: id(new_manager), raft_id: 99, addr: "127.0.0.9:2377".into(), backup_time };
             let tx = new_cluster_transaction(&before, &me, [7; 32], Timestamp(5)).unwrap();
             store.apply(1 << 36, &tx).unwrap();
             let after = store.snapshot();
@@ -311,11 +338,30 @@ mod tests {
         assert!(
             new_cluster_transaction(
                 &Store::new().snapshot(),
-                &NewManager { node_id: id(1), raft_id: 1, addr: String::new() },
+                &NewManager { node_id: id(1), raft_id: 1, addr: String::new(), backup_time: None },
                 [0; 32],
                 Timestamp(1)
             )
             .is_none()
         );
+    }
+
+    // Promise: audit-log
+    #[test]
+    fn recovery_is_audited_although_the_old_managers_kept_no_log() {
+        let backup_time = Timestamp(1_700_000_000_000_000_000);
+        for (n, backup_time, action, detail) in [
+            (1, None, "swarm force-new-cluster", "only manager a:1"),
+            (9, Some(backup_time), "swarm restore", "backup of 2023-11-14T22:13:20Z, only manager a:1"),
+        ] {
+            let store = store(&[node(1, Role::Manager, Some(11)), node(2, Role::Manager, Some(12))]);
+            assert!(!control::audit::is_kept(&store.snapshot()));
+            let me = NewManager { node_id: id(n), raft_id: 99, addr: "a:1".into(), backup_time };
+            store.apply(2, &new_cluster_transaction(&store.snapshot(), &me, [7; 32], Timestamp(5)).unwrap()).unwrap();
+            let state = store.snapshot();
+            let entries: Vec<_> = state.audit_entries().map(|entry| (entry.at, entry.action, entry.detail)).collect();
+            assert_eq!(entries, [(Timestamp(5), action.to_owned(), detail.to_owned())]);
+            assert!(!state.needs_format_4());
+        }
     }
 }
