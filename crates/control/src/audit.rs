@@ -29,10 +29,24 @@ pub fn is_kept(state: &Snapshot) -> bool {
 /// Returns the objects that a user changes with a transaction. Side effects on other objects are left out.
 pub fn subjects(state: &Snapshot, transaction: &Transaction) -> Vec<Subject> {
     let described = transaction.changes.iter().filter_map(|change| match change {
-        Change::Put(new) => describe(state.get(&new.id()).as_ref(), new),
+        Change::Put(new) => match state.get(&new.id()) {
+            Some(old) if is_side_effect(&old, new, transaction) => None,
+            old => describe(old.as_ref(), new),
+        },
         Change::Remove(id) => removed(&state.get(id)?),
     });
     described.take(SUBJECTS_MAX).collect()
+}
+
+/// Returns true if the transaction writes the object only for the sake of another one.
+fn is_side_effect(old: &Object, new: &Object, transaction: &Transaction) -> bool {
+    match (old, new) {
+        // The removal of a volume gives its nodes a new version, which invalidates concurrent task assignments.
+        (Object::Node(old), Object::Node(new)) => old.spec == new.spec && transaction.changes.len() > 1,
+        // The removal of a network first releases the VIPs that services still have on it.
+        (Object::Service(old), Object::Service(new)) => old.spec == new.spec && old.endpoint != new.endpoint,
+        _ => false,
+    }
 }
 
 fn removed(object: &Object) -> Option<Subject> {
@@ -183,4 +197,48 @@ fn grant_summary(grant: &Grant) -> String {
     all.extend(grant.ports.iter().map(|range| format!("port {range}")));
     all.extend(grant.ssh_keys.keys().map(|key| format!("key {key}")));
     all.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volume_operations::{Removal, start_remove};
+    use model::{Timestamp, Volume, VolumeCopy, VolumeName, testing};
+    use store::Store;
+
+    const NOW: Timestamp = Timestamp(2);
+
+    fn objects(state: &Snapshot, transaction: &Transaction) -> Vec<String> {
+        subjects(state, transaction).into_iter().map(|subject| subject.object).collect()
+    }
+
+    // Promise: audit-log
+    #[test]
+    fn removal_of_a_volume_does_not_name_its_node() {
+        let (mut node, name) = (testing::node("h1"), "shop_data".parse::<VolumeName>().unwrap());
+        node.description.as_mut().unwrap().reads_format = Feature::AccessControl.format();
+        let (id, hostname, services) = (node.id.clone(), "h1".to_owned(), ["gone".parse().unwrap()].into());
+        let copy = VolumeCopy { node: id.clone(), hostname, engine_id: String::new(), since: Timestamp(1), services };
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+        tx.create(testing::cluster()).create(node).create(Volume { copies: vec![copy], ..Volume::new(name.clone()) });
+        store.apply(1, &tx).unwrap();
+        let state = store.snapshot();
+
+        let removal = start_remove(&state, &name, Removal::default(), testing::id(1), NOW).unwrap().transaction;
+        assert!(removal.changes.iter().any(|change| matches!(change, Change::Put(Object::Node(_)))));
+        assert_eq!(objects(&state, &removal), ["shop_data"]);
+        // A `node update` that changes nothing still concerns the node.
+        assert_eq!(objects(&state, Transaction::new(NOW).update(Node::clone(state.node(&id).unwrap()))), ["h1"]);
+    }
+
+    #[test]
+    fn change_of_only_its_allocations_does_not_name_a_service() {
+        let mut service = testing::service("web");
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+        tx.create(service.clone());
+        store.apply(1, &tx).unwrap();
+        assert_eq!(objects(&store.snapshot(), Transaction::new(NOW).update(service.clone())), ["web"]);
+        service.endpoint.ports.push(testing::port(80));
+        assert!(objects(&store.snapshot(), Transaction::new(NOW).update(service)).is_empty());
+    }
 }
