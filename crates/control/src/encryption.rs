@@ -18,6 +18,8 @@ pub enum Progress {
     Off,
     /// The policy is on, but some traffic may still be unencrypted.
     TurningOn,
+    /// The switch is complete as far as is known, but some nodes have no session yet, such as after a restore.
+    Unconfirmed,
     /// Every node that is not down sends and accepts only encrypted packets.
     On,
     /// The policy is off, but some nodes have not left it yet.
@@ -63,8 +65,14 @@ pub fn next_step(state: &Snapshot, now: Timestamp) -> Option<Cluster> {
 /// Returns the progress of the policy.
 pub fn progress(state: &Snapshot) -> Progress {
     let is_wanted = state.cluster().is_some_and(|cluster| cluster.spec.policy.encrypts_all);
-    match (is_wanted, stage(state), awaited(state).is_empty()) {
+    let is_only_silent = |node: &&Node| {
+        node.status.state == NodeState::Unknown
+            && (node.description.is_none() || has_reported(node, EncryptionStage::Required))
+    };
+    let awaited = awaited(state);
+    match (is_wanted, stage(state), awaited.is_empty()) {
         (true, EncryptionStage::Required, true) => Progress::On,
+        (true, EncryptionStage::Required, false) if awaited.iter().all(is_only_silent) => Progress::Unconfirmed,
         (true, ..) => Progress::TurningOn,
         (false, EncryptionStage::Off, true) => Progress::Off,
         (false, ..) => Progress::TurningOff,
@@ -104,8 +112,12 @@ fn has_confirmed(cluster: &Cluster, node: &Node) -> bool {
     if node.status.state == NodeState::Unknown {
         return cluster.encryption == EncryptionStage::Off;
     }
+    has_reported(node, cluster.encryption)
+}
+
+fn has_reported(node: &Node, stage: EncryptionStage) -> bool {
     // A node that cannot use swarm networks has no tunnels to switch.
-    reported(node) == cluster.encryption || node.description.as_ref().is_some_and(|d| d.no_networks.is_some())
+    reported(node) == stage || node.description.as_ref().is_some_and(|d| d.no_networks.is_some())
 }
 
 fn reported(node: &Node) -> EncryptionStage {

@@ -38,8 +38,8 @@ bodies! {
         /// Swarmlite extension: the limit for `StateBytes`. User changes that would exceed it are rejected. Reported
         /// only by managers.
         "StateBytesMax" state_bytes_max: u64, "omit";
-        /// Swarmlite extension: the progress of the policy `encryption=all`: `turning on`, `on` or `turning off`. Empty
-        /// while the policy is off. Reported only by managers, like the next three fields.
+        /// Swarmlite extension: the progress of the policy `encryption=all`: `turning on`, `unconfirmed`, `on` or
+        /// `turning off`. Empty while the policy is off. Reported only by managers, like the next three fields.
         "Encryption" encryption: String, "omit";
         /// Swarmlite extension: the stage that nodes must apply: `off`, `accepting`, `sending` or `required`.
         "EncryptionStage" encryption_stage: String, "omit";

@@ -55,7 +55,7 @@ pub(super) async fn toggle(
 /// Returns a problem if the switch is not complete.
 pub(super) fn unmet_condition(state: &Snapshot) -> Option<String> {
     let (progress, stage) = (encryption::progress(state), encryption::stage(state));
-    matches!(progress, Progress::TurningOn | Progress::TurningOff)
+    matches!(progress, Progress::TurningOn | Progress::Unconfirmed | Progress::TurningOff)
         .then(|| format!("encryption-stages: the policy is {progress:?} at the stage {stage:?}"))
 }
 

@@ -126,6 +126,7 @@ fn add_encryption(state: &Snapshot, block: &mut SwarmInfo) {
     let progress = match encryption::progress(state) {
         Progress::Off => return,
         Progress::TurningOn => "turning on",
+        Progress::Unconfirmed => "unconfirmed",
         Progress::On => "on",
         Progress::TurningOff => "turning off",
     };

@@ -89,6 +89,17 @@ fn policy_is_on_only_when_the_nodes_confirm_it() {
     assert_eq!((progress(&state), left_behind(&state).len()), (Progress::On, 1));
 }
 
+// Promise: encryption-status
+#[test]
+fn node_without_a_session_does_not_restart_a_complete_switch() {
+    let of = |stage, other| progress(&swarm(cluster(true, stage), other));
+    let silent = |stage| node("other", stage, NodeState::Unknown);
+    assert_eq!(of(Required, silent(Required)), Progress::Unconfirmed);
+    assert_eq!(of(Required, Node { description: None, ..silent(Off) }), Progress::Unconfirmed);
+    assert_eq!(of(Required, silent(Sending)), Progress::TurningOn);
+    assert_eq!(of(Sending, silent(Sending)), Progress::TurningOn);
+}
+
 // Promise: encryption-releases
 #[test]
 fn earlier_release_blocks_the_policy_but_not_its_removal() {
