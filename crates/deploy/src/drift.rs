@@ -132,8 +132,8 @@ impl LiveStack {
             return Err(CommandError::text(format!(
                 "cannot roll back stack {stack}: these services were changed after the last `swarmlite stack deploy`, \
                  for example by `docker stack deploy`, Portainer or `service update`: {}\nTo undo only that change, \
-                 run `swarmlite service rollback SERVICE` or deploy the earlier Compose file. To also undo the last \
-                 `swarmlite stack deploy`, add --force.\nNothing was changed.",
+                 run `swarmlite service rollback SERVICE` or deploy the earlier Compose file. To roll back anyway \
+                 and discard that change, add --force.\nNothing was changed.",
                 Vec::from_iter(changed).join(", ")
             )));
         }
