@@ -14,6 +14,7 @@ pub fn stack_copy_request(sent: StackCopyRequest) -> CopyRequest {
         shared: sent.shared.into_iter().collect(),
         runs_cron: sent.cron,
         images: sent.images.into_iter().collect(),
+        is_fresh: sent.fresh,
     }
 }
 

@@ -7,6 +7,7 @@ use crate::rejection::{ChangeError, propose_failure};
 use crate::{lookup, secrets};
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{network, secret, service};
+use control::stack_copies;
 use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
 use ipnet::IpNet;
 use model::{DependencyKind, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, limits};
@@ -127,7 +128,8 @@ impl<'a> DryRun<'a> {
     }
 
     fn run(mut self, changes: ValidateRequest) -> Vec<ValidationError> {
-        let ValidateRequest { networks, secrets, configs, removed_services, services, skip_canaries, .. } = changes;
+        let ValidateRequest { networks, secrets, configs, removed_services, services, skip_canaries, copy_name, copy } =
+            changes;
         for network in networks {
             self.check("network", network.name.clone(), |run| run.create_network(network));
         }
@@ -147,6 +149,12 @@ impl<'a> DryRun<'a> {
         }
         for spec in services {
             self.check("service", spec.name.clone(), |run| run.put_service(spec, skip_canaries));
+        }
+        // The last step of a copy's deployment chooses the volumes to read, which the grant may not cover.
+        if let Some(copy) = copy.filter(|_| self.errors.is_empty())
+            && let Ok(start) = stack_copies::start(&self.store.snapshot(), &copy_name, copy.fresh, None, self.now)
+        {
+            self.check("stack copy", copy_name, |run| run.apply(&start));
         }
         self.errors
     }

@@ -47,7 +47,6 @@ pub(crate) struct CopyDeployment {
     /// The swarm's preview domain, or empty.
     domain: String,
     pub(crate) request: StackCopyRequest,
-    fresh: bool,
     /// The copy before this deployment.
     existing: Option<StackCopy>,
 }
@@ -193,6 +192,7 @@ impl CopyDeployment {
             ttl: flags.ttl,
             shared,
             cron: before.cron || flags.cron,
+            fresh: flags.fresh,
             ..StackCopyRequest::default()
         };
         if request.data_from == name {
@@ -204,7 +204,7 @@ impl CopyDeployment {
         let swarm: Swarm = ctx.client().get("/swarm", &[]).await?;
         let domain = swarm.spec.labels.get(model::StackCopy::DOMAIN_LABEL);
         let domain = domain.map(|domain| domain.trim().to_ascii_lowercase()).unwrap_or_default();
-        Ok(Some(CopyDeployment { name: name.to_owned(), domain, request, fresh: flags.fresh, existing }))
+        Ok(Some(CopyDeployment { name: name.to_owned(), domain, request, existing }))
     }
 
     /// Changes the stack so that it cannot affect another one, and reports the changes.
@@ -259,7 +259,7 @@ impl CopyDeployment {
         let (name, source) = (&self.name, &self.request.data_from);
         let volumes =
             if self.existing.is_some() { "keeps its data, and its new volumes" } else { "is new, and its volumes" };
-        let data = match (source.is_empty(), self.fresh) {
+        let data = match (source.is_empty(), self.request.fresh) {
             (true, _) => "empty".to_owned(),
             (false, true) => format!("with a new backup of stack {source}"),
             (false, false) => format!("with the newest backups of stack {source}"),
@@ -285,7 +285,7 @@ impl CopyDeployment {
         let error = match deployed {
             Err(error) => error,
             Ok(()) => {
-                let start = StackCopyStart { fresh: self.fresh };
+                let start = StackCopyStart { fresh: self.request.fresh };
                 match ctx.client().post(&format!("{path}/start"), &[], &start).await {
                     Ok(_) => return Ok(()),
                     Err(error) => CommandError::text(format!("failed to start copy {name}: {error}")),

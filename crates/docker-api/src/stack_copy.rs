@@ -27,6 +27,8 @@ bodies! {
         "Cron" cron: bool, "omit";
         /// The names of the images that the client is about to push for the copy.
         "Images" images: Vec<String>, "omit";
+        /// Whether [`StackCopyStart`] will ask for a new backup. It is only checked against the user's grant.
+        "Fresh" fresh: bool, "omit";
     }
 
     /// The report that a copy's services are deployed.

@@ -6,11 +6,12 @@ use crate::extensions::stack_copies;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use control::access::{Purpose, Scope};
+use control::audit::Subject;
 use control::change::image;
 use convert::lookup;
 use convert::validate::against;
 use docker_api::{Failure, ImportRequest, ValidateRequest, ValidateResponse};
-use model::AccessRole;
+use model::{AccessRole, STACK_LABEL};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Snapshot, Transaction};
@@ -28,7 +29,7 @@ pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, F
         return Ok(json(&ValidateResponse { errors }));
     };
     let caller = api.caller().clone();
-    let stacks: BTreeMap<_, _> = changes.services.iter().map(|spec| (spec.name.clone(), spec.labels.clone())).collect();
+    let stacks = stacks_by_object(&changes);
     let check = move || {
         let view = Scope::new(&state, &grant).view(Purpose::Listing);
         let changes = without_hidden(changes, &state, &view);
@@ -53,10 +54,21 @@ pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, F
     };
     let (errors, denied) = api.compute(check).await?;
     if let Some(denied) = denied {
-        api.name_requested_object(&denied.name, stacks.get(&denied.name).unwrap_or(&BTreeMap::new()));
+        let stack = stacks.get(&denied.name).cloned().unwrap_or_default();
+        api.set_audit_subject(Subject { object: denied.name, stack, detail: String::new() });
         api.record_request(403, Some(&denied.message));
     }
     Ok(json(&ValidateResponse { errors }))
+}
+
+/// Returns the stack of each object that the request defines, by the object's name.
+fn stacks_by_object(changes: &ValidateRequest) -> BTreeMap<String, String> {
+    let networks = changes.networks.iter().map(|network| (&network.name, &network.labels));
+    let files = changes.secrets.iter().chain(&changes.configs).map(|file| (&file.name, &file.labels));
+    let services = changes.services.iter().map(|service| (&service.name, &service.labels));
+    let objects = networks.chain(files).chain(services);
+    let stacks = objects.filter_map(|(name, labels)| Some((name.clone(), labels.get(STACK_LABEL)?.clone())));
+    stacks.chain([(changes.copy_name.clone(), changes.copy_name.clone())]).collect()
 }
 
 /// Drops the removals of services that a limited user does not see, and the digests of such pushed images. Another

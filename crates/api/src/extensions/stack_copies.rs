@@ -45,13 +45,15 @@ pub(crate) async fn remove(api: &Api, stack: &str) -> Result<Reply, Failure> {
     change(api, stack, |state, grant, now| stack_copies::remove(state, stack, grant, now)).await
 }
 
-/// Returns the state that [`prepare`] would produce. Changes nothing.
+/// Returns the state that [`prepare`] would produce. Changes nothing. A denial is audited as one of the copy.
 pub(super) fn assume_prepared(
     api: &Api,
     state: Snapshot,
     stack: &str,
     sent: StackCopyRequest,
 ) -> Result<Snapshot, Failure> {
+    api.set_audit_action("stack copy validate");
+    api.set_audit_subject(Subject { object: stack.to_owned(), stack: stack.to_owned(), detail: String::new() });
     let (request, grant) = (convert::stack_copy_request(sent), api.grant().map(|grant| &**grant));
     let prepared = stack_copies::prepare(&state, stack, &request, grant, api.now());
     let transaction = prepared.map_err(|error| failure(api, error))?;
@@ -67,7 +69,6 @@ async fn change(
     stack: &str,
     build: impl Fn(&Snapshot, Option<&Grant>, Timestamp) -> Result<Transaction, CopyError> + Sync,
 ) -> Result<Reply, Failure> {
-    api.set_audit_subject(Subject { object: stack.to_owned(), stack: stack.to_owned(), detail: String::new() });
     let mut outcome = Err(CopyError::NotFound(stack.to_owned()));
     // `build` has checked the grant, so its errors bypass `Api::change`. That would replace an error about the source,
     // which a limited user may copy without seeing it.

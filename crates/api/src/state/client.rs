@@ -73,6 +73,11 @@ impl Api {
         self.view(state, purpose).await
     }
 
+    /// Names the request in the audit log, if its body says more than its route.
+    pub(crate) fn set_audit_action(&self, action: &str) {
+        action.clone_into(&mut self.1.audit.lock().action);
+    }
+
     /// Names the object of the request in the audit log.
     pub(crate) fn set_audit_subject(&self, subject: Subject) {
         self.1.audit.lock().subject = subject;

@@ -131,6 +131,33 @@ async fn limited_user_copies_no_volume_of_a_third_stack() {
 
 // Promise: copy-access
 #[tokio::test]
+async fn validation_finds_the_denials_of_later_steps_and_audits_them_under_the_copy() {
+    let (team, ..) = Team::with_stacks().await;
+    let (ci, foreign) = (team.user("ci"), format!("{OTHER}_data"));
+    record_backup(&team, &foreign).await;
+    team.root().create("shop_report", volume(&foreign)).await.ok(201);
+    let services = [member("report", own_volume("shop-pr-1_files"))];
+    let errors = ci.validate(json!({"CopyName": COPY, "Copy": {"DataFrom": "shop"}, "Services": services})).await;
+    assert!(errors.contains("does not belong to stack shop") && !errors.contains(OTHER), "{errors}");
+
+    let of_other = |fresh: bool| json!({"CopyName": COPY, "Copy": {"DataFrom": OTHER, "Fresh": fresh}});
+    assert_denied(ci.post("/swarmlite/validate", &of_other(false)).await, OTHER, "--data-from");
+    team.grant("ci", json!({"DataFrom": [OTHER]})).await;
+    assert_eq!(ci.validate(of_other(false)).await, "");
+    assert_denied(ci.post("/swarmlite/validate", &of_other(true)).await, OTHER, &format!("--stack {OTHER}"));
+    // The route rejects this user before a handler runs.
+    post(&team.user("viewer"), COPY, "prepare", json!({"TTL": HOUR})).await.ok(403);
+
+    team.wait_for_audit().await;
+    let entries = team.audit(&format!("stack={COPY}")).await;
+    assert!(entries.iter().all(|entry| entry.object == COPY && entry.result == "denied"), "{entries:?}");
+    let (actions, validate) =
+        (Vec::from_iter(entries.iter().map(|entry| entry.action.as_str())), "stack copy validate");
+    assert_eq!(actions, [validate, validate, validate, "stack copy prepare"]);
+}
+
+// Promise: copy-access
+#[tokio::test]
 async fn limited_user_sees_only_the_granted_copies() {
     let team = Team::new().await;
     let (ci, root) = (team.user("ci"), team.root());

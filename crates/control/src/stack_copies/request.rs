@@ -38,6 +38,8 @@ pub struct CopyRequest {
     pub runs_cron: bool,
     /// The names of the images that the client is about to push.
     pub images: BTreeSet<String>,
+    /// Whether the client will ask [`start`] for new backups.
+    pub is_fresh: bool,
 }
 
 /// The reason why a request about a copy is refused.
@@ -78,7 +80,7 @@ pub fn prepare(
     }
     let source = old.filter(|_| request.source.is_empty()).map_or(&request.source, |old| &old.source);
     if let Some(grant) = grant {
-        Scope::new(state, grant).check_copy(stack, source).map_err(CopyError::Denied)?;
+        check_grant(&Scope::new(state, grant), stack, source, request.is_fresh)?;
     }
     if let Some(node) = state.manager_without(Feature::StackCopies) {
         return Err(conflict(Feature::StackCopies.missing_on(node).to_string()));
@@ -118,10 +120,7 @@ pub fn start(
     let (cluster, old) = find(state, stack, grant)?;
     let (scope, source) = (grant.map(|grant| Scope::new(state, grant)), &old.source);
     if let Some(scope) = &scope {
-        scope.check_copy(stack, source).map_err(CopyError::Denied)?;
-        if is_fresh {
-            scope.check_fresh_backup(source).map_err(CopyError::Denied)?;
-        }
+        check_grant(scope, stack, source, is_fresh)?;
     }
     check_redeployment(stack, old, source).map_err(conflict)?;
     let mut copy = old.clone();
@@ -177,6 +176,14 @@ pub fn start(
 pub fn remove(state: &Snapshot, stack: &str, grant: Option<&Grant>, now: Timestamp) -> Result<Transaction, CopyError> {
     let (cluster, copy) = find(state, stack, grant)?;
     Ok(store_copy(cluster, stack, StackCopy { phase: CopyPhase::Removing, ..copy.clone() }, now))
+}
+
+fn check_grant(scope: &Scope<'_>, stack: &str, source: &str, is_fresh: bool) -> Result<(), CopyError> {
+    scope.check_copy(stack, source).map_err(CopyError::Denied)?;
+    if is_fresh {
+        scope.check_fresh_backup(source).map_err(CopyError::Denied)?;
+    }
+    Ok(())
 }
 
 /// Returns a copy that the user sees.
