@@ -68,14 +68,10 @@ pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Task
     let serve = |call, over_limit| serve_call(node.clone(), call, over_limit);
     let limiter_for = |call: &proto::Call| match call.what {
         Some(What::Volume(_)) => &node.context.volume_calls.limiter,
-        _ if is_transfer(call) => &node.context.transfer_limiter,
+        _ if call.is_transfer() => &node.context.transfer_limiter,
         _ => &node.context.exec_limiter,
     };
     RequestLimiter::serve(limiter_for, calls, group, "agent exec", serve).await
-}
-
-fn is_transfer(call: &proto::Call) -> bool {
-    matches!(call.what, Some(What::Connect(_) | What::Archive(_)))
 }
 
 /// Serves one call to completion.
@@ -95,7 +91,7 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
         serve_volume_call(&node, request, over_limit, &mut from_manager, &messages).await;
         Ok(())
     } else if over_limit {
-        let kind = if is_transfer(&call) { "forwarded connections or copies" } else { "exec or other requests" };
+        let kind = if call.is_transfer() { "forwarded connections or copies" } else { "exec or other requests" };
         let reason = format!("the target node is busy with {MAX_CALLS} {kind}; try again later");
         Err(call_error(503, &reason))
     } else {

@@ -77,7 +77,7 @@ async fn settings_that_cannot_work_are_rejected() {
         (TTL, "2h", "whole seconds from 1s to 1h"),
         (NODES, "off", "set --route-nodes"),
         (PROVIDER, "off", "requires a DNS provider"),
-        (PROVIDER, "httpreq", "httpreq does not"),
+        (PROVIDER, "httpreq", "httpreq can change only TXT records"),
         (PROVIDER, "cloudflare", TTL),
     ] {
         let message = set(&world, &[(label, value)]).await.ok(400).message();

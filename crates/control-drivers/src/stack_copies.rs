@@ -5,7 +5,7 @@ use crate::volume_operations::VolumeExecutor;
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
 use control::InjectedBugs;
 use control::certificate_use::ParseCertificate;
-use control::stack_copies::{Deadlines, Inputs, Search, Step, Sweep, Timer, next_step, record_search, record_sweep};
+use control::stack_copies::{Deadlines, Inputs, Search, Step, Timer, next_step, record_search, record_sweep};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -171,7 +171,7 @@ impl Driver {
     }
 
     /// Deletes the volumes from the nodes, and commits the results.
-    async fn sweep(&self, stack: &str, sweep: &Sweep) -> Result<(), Stopped> {
+    async fn sweep(&self, stack: &str, sweep: &Search) -> Result<(), Stopped> {
         // A former leader must not delete the volumes of a later copy of the same name.
         if !self.propose(Transaction::new(self.now()), &mut 0).await? {
             return Ok(());

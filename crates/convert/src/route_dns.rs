@@ -2,7 +2,7 @@
 
 use super::backup_settings::{check_managers, is_new};
 use super::labels::{Labels, list};
-use control::acme_credentials::ProviderKind;
+use control::acme_credentials::{HOOK_WITHOUT_ADDRESSES, ProviderKind};
 use control::acme_settings::AcmeSettings;
 use control::route_dns::{PUBLIC_ADDR_LABEL, parse_public_addresses};
 use docker_api::{Failure, GoDuration};
@@ -39,10 +39,7 @@ pub(super) fn policy(
         _ if names.is_empty() => return Ok(None),
         _ if !has_proxy => "nodes that run the proxy: set --route-nodes",
         None => "a DNS provider: set --acme-dns-provider and --acme-dns-secret",
-        Some((ProviderKind::HttpHook, _)) => {
-            "a DNS provider that manages address records, and httpreq does not: set --acme-dns-provider to \
-             cloudflare, route53 or rfc2136"
-        }
+        Some((ProviderKind::HttpHook, _)) => return Err(Failure::invalid(HOOK_WITHOUT_ADDRESSES)),
         Some(_) => return Ok(Some(RouteDnsPolicy { names, ttl: ttl.unwrap_or(TTL_DEFAULT) })),
     };
     Err(Failure::invalid(format_args!("DNS failover requires {missing}, or turn it off with --route-dns off")))

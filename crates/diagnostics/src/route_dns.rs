@@ -124,12 +124,9 @@ fn owned_by(addresses: &BTreeSet<IpAddr>, owners: &Owners<'_>) -> Option<String>
 /// Lists the names that lack a confirmed record for one of a selected node's addresses.
 fn unconfirmed_names(cluster: &Cluster, node: &NodeId) -> String {
     let state = &cluster.route_dns;
-    let has_all = |records: &PublishedName| {
-        let mut addresses = state.nodes.get(node).into_iter().flat_map(|entry| &entry.addresses);
-        addresses.all(|address| records.addresses.contains(address) || records.foreign.contains(address))
-    };
+    let Some(entry) = state.nodes.get(node) else { return String::new() };
     let names = cluster.spec.policy.route_dns.iter().flat_map(|policy| &policy.names);
-    let missing: Vec<String> = names.filter(|name| !state.names.get(*name).is_some_and(has_all)).cloned().collect();
+    let missing: Vec<String> = names.filter(|name| !state.is_published(name, entry)).cloned().collect();
     join_list(&missing, "and", NAMED_MAX)
 }
 

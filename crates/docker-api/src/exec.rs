@@ -2,6 +2,9 @@
 
 use crate::go::omit;
 
+/// The response header of `/containers/{id}/archive` that describes the requested path.
+pub const PATH_STAT_HEADER: &str = "x-docker-container-path-stat";
+
 bodies! {
     /// A request to create an exec instance in a container.
     pub struct ExecCreateRequest {

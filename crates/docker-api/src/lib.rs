@@ -74,7 +74,7 @@ pub use container::{
 pub use doctor::{DoctorFinding, DoctorHost, DoctorReport, FirewallChange, FirewallRule};
 pub use drill::{DrillSummary, PassedDrill};
 pub use errors::Failure;
-pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest};
+pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest, PATH_STAT_HEADER};
 pub use extensions::{
     CheckedNode, DiagnosedService, Diagnosis, DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep,
     DryRunService, Exclusions, FailureOutput, NetworkCheck, NetworkCheckRequest, NetworkPath, NetworkPathStep,

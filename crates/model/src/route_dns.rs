@@ -89,6 +89,15 @@ pub enum DnsPhase {
 // === impl RouteDnsState ===
 
 impl RouteDnsState {
+    /// Returns whether the provider has confirmed a record of `name` for each of the node's addresses.
+    pub fn is_published(&self, name: &str, node: &DnsNode) -> bool {
+        self.names.get(name).is_some_and(|records| {
+            node.addresses
+                .iter()
+                .all(|address| records.addresses.contains(address) || records.foreign.contains(address))
+        })
+    }
+
     /// Returns the nodes to which DNS may send clients. They run the proxy even if they are no longer route nodes.
     pub fn nodes_in_use(&self) -> impl Iterator<Item = &NodeId> {
         let is_in_use = |phase| matches!(phase, DnsPhase::Selected | DnsPhase::Leaving | DnsPhase::Cached);

@@ -55,8 +55,7 @@ pub enum OpenError {
     #[error(
         "this node is in a swarm, but its data encryption keys are missing ({0}), and the data directory cannot be \
          read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" \
-         in the manual). Releases without encryption at rest never wrote this file, so their data directories \
-         require a reset"
+         in the manual)"
     )]
     NoKeys(PathBuf),
     /// The host does not have the address on which the node listens.

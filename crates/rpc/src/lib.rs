@@ -61,6 +61,13 @@ pub mod proto {
     /// `proto/exec.proto`
     pub mod exec {
         tonic::include_proto!("swarmlite.exec.v1");
+
+        impl Call {
+            /// Returns true if the call forwards a connection or copies files. Such calls have their own limits.
+            pub fn is_transfer(&self) -> bool {
+                matches!(self.what, Some(call::What::Connect(_) | call::What::Archive(_)))
+            }
+        }
     }
     /// `proto/image.proto`
     pub mod image {

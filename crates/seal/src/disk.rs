@@ -73,9 +73,7 @@ impl EncryptedDisk {
     fn decrypt(&self, context: &[u8], mut file: Bytes) -> io::Result<Bytes> {
         let bad = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         if !file.starts_with(MAGIC) {
-            return Err(bad(
-                "it is not encrypted: it predates encryption at rest, or Swarmlite did not write it".into()
-            ));
+            return Err(bad("it is not encrypted, so it is damaged or Swarmlite did not write it".into()));
         }
         let ciphertext = file.split_off(MAGIC.len());
         drop(file);

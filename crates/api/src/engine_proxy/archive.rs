@@ -8,8 +8,8 @@ use crate::engine_proxy::proxy::engine_knows;
 use crate::swarm::exec::{ArchiveAction, ExecCall, ExecInput, ExecResponse, ExecTunnel};
 use crate::transport::reply::{Body, Reply, empty, full};
 use crate::transport::request::Request;
-use docker_api::Failure;
 use docker_api::client::escape;
+use docker_api::{Failure, PATH_STAT_HEADER};
 use engine::ExtractOptions;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{HeaderValue, Method, header};
@@ -20,8 +20,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The response header that describes the requested path.
-const STAT_HEADER: &str = "x-docker-container-path-stat";
 /// The maximum length of a path, as in Linux.
 const PATH_BYTES_MAX: usize = 4096;
 /// The maximum size of one chunk of an upload.
@@ -65,7 +63,7 @@ pub(crate) async fn archive(api: &Api, mut request: Request, target: &str) -> Re
         ArchiveAction::Stat => empty(),
         ArchiveAction::Read => download(api, tunnel),
     };
-    reply.headers_mut().insert(STAT_HEADER, HeaderValue::from_str(&stat).map_err(|_| unexpected_response())?);
+    reply.headers_mut().insert(PATH_STAT_HEADER, HeaderValue::from_str(&stat).map_err(|_| unexpected_response())?);
     Ok(reply)
 }
 

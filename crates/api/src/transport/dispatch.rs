@@ -42,6 +42,9 @@ async fn route_request(api: &Api, connection: &ConnectionContext, parts: Parts, 
     {
         let mut audit = api.1.audit.lock();
         (audit.action, audit.subject.object) = (route.action(&query), name.clone());
+        if route.path.starts_with("/swarmlite/stacks/") || route.path.starts_with("/swarmlite/stack-copies/") {
+            audit.subject.stack.clone_from(&name);
+        }
     }
     let serve = async {
         access::authorize(api.caller(), &api.1.rights, route, &path, is_dry_run)?;

@@ -3,6 +3,7 @@
 use super::{Client, ClientError, RESPONSE_TIMEOUT, RequestBody, ResponseStream, decode, escape, request_head};
 use base64::Engine as _;
 use bytes::Bytes;
+use docker_api::PATH_STAT_HEADER;
 use futures::StreamExt as _;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -10,8 +11,6 @@ use serde::Deserialize;
 use std::io;
 use tokio::sync::mpsc;
 
-/// The response header that describes the requested path.
-const STAT_HEADER: &str = "x-docker-container-path-stat";
 /// The bits of Go's file modes that mark a directory and a symbolic link.
 const GO_DIRECTORY_BIT: u32 = 1 << 31;
 const GO_SYMLINK_BIT: u32 = 1 << 27;
@@ -92,7 +91,7 @@ impl Client {
         let head = request_head(method, &url, &[("path", path.to_owned())], &[]);
         let response =
             self.with_timeout(RESPONSE_TIMEOUT, &operation, self.send(&operation, head, Bytes::new())).await?;
-        let encoded = response.headers().get(STAT_HEADER).map(http::HeaderValue::as_bytes).unwrap_or_default();
+        let encoded = response.headers().get(PATH_STAT_HEADER).map(http::HeaderValue::as_bytes).unwrap_or_default();
         let json = base64::engine::general_purpose::STANDARD.decode(encoded);
         let stat = decode(&operation, &json.map_err(|e| ClientError::invalid(&operation, e))?)?;
         let (content_type, body) = (String::new(), response.into_body());

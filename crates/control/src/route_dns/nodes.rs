@@ -85,12 +85,7 @@ pub fn node_states(snapshot: &Snapshot, now: Timestamp) -> Vec<(NodeId, NodeDnsS
     let (state, assessed) = (&cluster.route_dns, assess(snapshot, &cluster.spec.policy, &BTreeSet::new()));
     let is_full = state.nodes.values().filter(|entry| has_slot(entry)).count() >= SELECTED_MAX;
     let cached_until = cache_expiry(state, policy);
-    let is_published = |entry: &DnsNode| {
-        let has_all = |name: &PublishedName| {
-            entry.addresses.iter().all(|address| name.addresses.contains(address) || name.foreign.contains(address))
-        };
-        policy.names.iter().all(|name| state.names.get(name).is_some_and(has_all))
-    };
+    let is_published = |entry: &DnsNode| policy.names.iter().all(|name| state.is_published(name, entry));
     let state_of =
         |id: &NodeId| {
             let entry = state.nodes.get(id).map(|entry| (entry.phase, entry));

@@ -13,7 +13,7 @@ mod search;
 mod timer;
 mod tracking;
 
-pub use pass::{Inputs, Search, Step, Sweep};
+pub use pass::{Inputs, Search, Step};
 pub use removal::record_sweep;
 pub use request::{CopyError, CopyRequest, prepare, remove, start};
 pub use search::record_search;

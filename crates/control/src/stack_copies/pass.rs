@@ -14,29 +14,22 @@ const REASON_CHARS_MAX: usize = 400;
 pub enum Step {
     /// Commit this transaction.
     Commit(Transaction),
-    /// Look for volumes on nodes, and commit the result of [`super::record_search`].
+    /// Look for volumes whose label [`StackCopy::VOLUME_LABEL`] does not name the copy, and commit the result of
+    /// [`super::record_search`].
     Search(Search),
-    /// Delete volumes from nodes, and commit the result of [`super::record_sweep`].
-    Sweep(Sweep),
+    /// Delete volumes whose label names the copy, and commit the result of [`super::record_sweep`]. This finds those
+    /// without a record, such as the volumes of a service with several replicas.
+    Sweep(Search),
     /// Wait until the state changes or a deadline passes, or at most until this time.
     Wait(Option<Timestamp>),
 }
 
-/// A search for volumes whose label [`StackCopy::VOLUME_LABEL`] does not name the copy.
+/// The volumes that a step looks for, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Search {
     /// The nodes to search.
     pub nodes: Vec<NodeId>,
     /// The names to look for.
-    pub volumes: Vec<VolumeName>,
-}
-
-/// A search for the volumes of a copy that have no record, such as those of a service with several replicas.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sweep {
-    /// The nodes to search.
-    pub nodes: Vec<NodeId>,
-    /// The volumes to delete, but only where their label [`StackCopy::VOLUME_LABEL`] names the copy.
     pub volumes: Vec<VolumeName>,
 }
 

@@ -3,7 +3,7 @@
 //! Nothing is deleted while a service outside the copy uses it. Such an obstacle, or a node that is down, delays only
 //! the affected part and the end.
 
-use super::pass::{Pass, Step, Sweep, shortened, store_copy};
+use super::pass::{Pass, Search, Step, shortened, store_copy};
 use super::{mounts, tracking};
 use crate::change::stack_copy::is_in_stack;
 use crate::change::{network, secret};
@@ -83,7 +83,7 @@ pub(super) fn next_step(pass: &Pass<'_>) -> Step {
     }
 }
 
-/// Records the result of a [`Sweep`] on each node. Returns `None` if that changes nothing.
+/// Records the result of a [`Step::Sweep`] on each node. Returns `None` if that changes nothing.
 pub fn record_sweep(
     snapshot: &Snapshot,
     stack: &str,
@@ -270,12 +270,12 @@ fn is_mounted(snapshot: &Snapshot, name: &VolumeName) -> bool {
 }
 
 /// Returns the search for volumes without a record: first on all nodes, and then on the listed nodes that remain.
-fn plan_sweep(pass: &Pass<'_>) -> Option<Sweep> {
+fn plan_sweep(pass: &Pass<'_>) -> Option<Search> {
     let (snapshot, copy) = (pass.snapshot, pass.copy);
     let searches_all = !copy.is_swept && !copy.is_drill && !copy.volumes.is_empty();
     let nodes = snapshot.nodes().map(|node| &node.id).filter(|id| searches_all || copy.nodes.contains(*id));
     let nodes: Vec<NodeId> = nodes.filter(|id| is_reachable(snapshot, id)).cloned().collect();
-    (!nodes.is_empty()).then(|| Sweep { nodes, volumes: copy.volumes.keys().cloned().collect() })
+    (!nodes.is_empty()).then(|| Search { nodes, volumes: copy.volumes.keys().cloned().collect() })
 }
 
 /// Deletes the record of the copy, and the history of its volumes.

@@ -174,13 +174,12 @@ impl DnsCredentials {
         ))
     }
 
-    /// Checks that the provider can publish A and AAAA records with this TTL.
+    /// Checks that the provider accepts this TTL for A and AAAA records.
     ///
     /// # Errors
-    /// Fails with a message for the user if the provider supports no such records, or may reject the TTL.
+    /// Fails with a message for the user if the provider may reject the TTL.
     pub fn check_address_ttl(&self, ttl: Duration) -> Result<(), String> {
         match self.provider {
-            Provider::HttpHook(_) => Err(HOOK_WITHOUT_ADDRESSES.to_owned()),
             Provider::Cloudflare(_) if ttl.as_secs() < u64::from(CLOUDFLARE_TTL_MIN) => Err(format!(
                 "Cloudflare accepts a TTL below {CLOUDFLARE_TTL_MIN} s only on Enterprise plans, so it is not \
                  supported: set --route-dns-ttl to at least {CLOUDFLARE_TTL_MIN}s"
@@ -346,7 +345,6 @@ mod tests {
             (ProviderKind::Cloudflare, 1, "at least 60s"),
             (ProviderKind::Cloudflare, 59, "at least 60s"),
             (ProviderKind::Route53, 86_401, "at most 86400s"),
-            (ProviderKind::HttpHook, 60, "only TXT records"),
         ] {
             assert!(check(kind, seconds).unwrap_err().contains(expected), "{expected}");
         }

@@ -5,7 +5,6 @@ use crate::peer::Caller;
 use crate::server::ResponseStream;
 use futures::{StreamExt as _, stream};
 use model::NodeId;
-use rpc::proto::exec::call::What;
 use rpc::proto::exec::exec_server::Exec;
 use rpc::proto::exec::{AgentMessage, Call, Failure, ListenRequest, ManagerMessage, agent_message, manager_message};
 use std::future::ready;
@@ -35,8 +34,7 @@ impl RelayProtocol for ExecCalls {
     const TIMEOUT_TEXT: &'static str = "did not respond in time";
 
     fn admit(call: &Call, in_flight: usize) -> Result<(), RelayError> {
-        let is_transfer = matches!(call.what, Some(What::Connect(_) | What::Archive(_)));
-        if is_transfer && in_flight >= TRANSFERS_MAX { Err(RelayError::TooManyTransfers) } else { Ok(()) }
+        if call.is_transfer() && in_flight >= TRANSFERS_MAX { Err(RelayError::TooManyTransfers) } else { Ok(()) }
     }
 
     fn open(call: Call) -> Call {
