@@ -54,7 +54,7 @@ bodies! {
         "Object" object: String;
         /// The stack of the object.
         "Stack" stack: String;
-        /// `ok`, `denied` or `failed`.
+        /// `ok`, `denied`, `failed` or `unknown`.
         "Result" result: String;
         /// The changed fields, or the reason for a rejection.
         "Detail" detail: String;

@@ -30,7 +30,7 @@ pub struct AuditEntry {
     pub stack: String,
     /// The changed fields, or the reason for a denial.
     pub detail: String,
-    /// The HTTP status of a rejected request, or 0.
+    /// The HTTP status of a rejected request, [`AuditEntry::CANCELED`], or 0.
     pub status: u16,
     /// The number of this user's earlier rejections that the rate limit left out.
     pub omitted: u64,
@@ -56,6 +56,9 @@ pub enum AuditSection {
 // === impl AuditEntry ===
 
 impl AuditEntry {
+    /// The status of a request whose client disconnected before the outcome was known.
+    pub const CANCELED: u16 = 499;
+
     /// Returns the stored form. It shortens the texts to their limits, and replaces control characters, which could forge
     /// output in a terminal.
     pub fn pack(&self) -> PackedAuditEntry {
@@ -69,11 +72,12 @@ impl AuditEntry {
         PackedAuditEntry(self.section, self.at, self.status, self.omitted, lines.into())
     }
 
-    /// Returns `ok`, `denied` or `failed`.
+    /// Returns `ok`, `denied`, `failed` or `unknown`.
     pub fn result(&self) -> &'static str {
         match self.status {
             0 => "ok",
             403 => "denied",
+            AuditEntry::CANCELED => "unknown",
             _ => "failed",
         }
     }

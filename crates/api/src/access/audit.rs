@@ -36,6 +36,8 @@ pub(crate) struct RequestAudit {
     pub(crate) subject: Subject,
     /// Whether the request ended in a transaction, or needed none.
     pub(crate) is_committed: bool,
+    /// Whether the request's outcome has been considered for the log.
+    pub(crate) is_finished: bool,
 }
 
 /// Stores entries in the background. Clones share the queue and the rate limit.

@@ -114,6 +114,16 @@ impl Api {
         self.0.audit_queue.push_unless_repeated(AuditEntry { section: AuditSection::Commands, ..entry });
     }
 
+    /// Adds a request whose client has disconnected to the audit log as a command, unless its transaction has an entry.
+    pub(crate) fn record_canceled_request(&self) {
+        let (request, node) = (self.1.audit.lock(), self.own_hostname().unwrap_or_default());
+        if !request.is_committed {
+            let entry = audit::entry(self.caller(), node, &request.action, request.subject.clone(), self.now());
+            let (section, status) = (AuditSection::Commands, AuditEntry::CANCELED);
+            self.0.audit_queue.push(AuditEntry { section, status, ..entry });
+        }
+    }
+
     /// Adds the request to the audit log as a command, or with a status of 400 or more as a rejection. Of all error
     /// messages, only `denial` is recorded, because the others can quote the request.
     pub(crate) fn record_request(&self, status: u16, denial: Option<&str>) {

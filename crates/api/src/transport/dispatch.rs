@@ -21,6 +21,13 @@ pub(crate) struct ConnectionContext {
     pub(crate) exchange: Exchange,
 }
 
+/// Adds a request to the audit log if it is canceled. The engine carries out a request such as `container stop` even if
+/// the client does not wait for the response.
+struct CancelGuard<'a> {
+    api: &'a Api,
+    is_armed: bool,
+}
+
 /// Handles one request. The body is not read until the request has been authorized.
 pub(crate) async fn dispatch(api: &Api, connection: &ConnectionContext, parts: Parts, body: Body) -> Reply {
     if let Some(clean) = clean_url(&parts.uri) {
@@ -75,18 +82,30 @@ async fn route_request(api: &Api, connection: &ConnectionContext, parts: Parts, 
         };
         handle(api, route, request, name).await
     };
+    // A write handler is never canceled, and records its own outcome.
+    let mut guard = CancelGuard { api, is_armed: route.audited && !matches!(route.handler, Handler::Write(_)) };
     let result = serve.await;
+    guard.disarm();
+    record_outcome(api, route, is_dry_run, &result);
+    result
+        .map_err(|failure| if api.grant().is_some() { access::with_scope_hint(api.caller(), failure) } else { failure })
+}
+
+/// Adds a finished request to the audit log, unless its transaction or an earlier call has done that.
+fn record_outcome(api: &Api, route: &ApiRoute, is_dry_run: bool, result: &Result<Reply, Failure>) {
+    let was_finished = std::mem::replace(&mut api.1.audit.lock().is_finished, true);
+    if was_finished {
+        return;
+    }
     let status = result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16());
     let is_committed = api.1.audit.lock().is_committed;
-    match &result {
+    match result {
         Err(failure) if status == 403 => api.record_request(status, Some(&failure.message)),
         _ if route.audited && !(is_dry_run && route.plannable) && (status >= 400 || !is_committed) => {
             api.record_request(status, None);
         }
         _ => {}
     }
-    result
-        .map_err(|failure| if api.grant().is_some() { access::with_scope_hint(api.caller(), failure) } else { failure })
 }
 
 /// Runs the route's handler. `name` is the value of the route's first path parameter.
@@ -102,25 +121,49 @@ async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name:
             let reply = read(api, &request, &name).await?;
             Ok(with_permit(reply, request.stream_permit.take()))
         }
-        Handler::Write(write) => run_to_completion(api, write, request, name).await,
+        Handler::Write(write) => run_to_completion(api, route, write, request, name).await,
         Handler::Engine => api.proxy(&mut request).await,
         Handler::Both(handler) => handler(api, request, &name).await,
     }
 }
 
 /// Runs a write handler in a separate task, so that it completes even if the client disconnects.
-async fn run_to_completion(api: &Api, write: WriteFn, request: Request, name: String) -> Result<Reply, Failure> {
+async fn run_to_completion(
+    api: &Api,
+    route: &'static ApiRoute,
+    write: WriteFn,
+    request: Request,
+    name: String,
+) -> Result<Reply, Failure> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let api = api.clone();
     api.deps().tasks.clone().spawn_graceful("api request", async move {
-        let reply = match request.query.is_on("plan") {
+        let is_dry_run = request.query.is_on("plan");
+        let reply = match is_dry_run {
             true => dry_run::respond(&api, write, request, &name).await,
             false => write(&api, request, &name).await,
         };
+        record_outcome(&api, route, is_dry_run, &reply);
         let _client_is_gone = sender.send(reply);
     });
     receiver.await.unwrap_or_else(|_| {
         let text = "the daemon is stopping, so the outcome of the request is unknown; check the current state before you retry";
         Err(Failure::new(503, text))
     })
+}
+
+// === impl CancelGuard ===
+
+impl CancelGuard<'_> {
+    fn disarm(&mut self) {
+        self.is_armed = false;
+    }
+}
+
+impl Drop for CancelGuard<'_> {
+    fn drop(&mut self) {
+        if self.is_armed {
+            self.api.record_canceled_request();
+        }
+    }
 }

@@ -1,8 +1,11 @@
 //! Tests of what the audit log records.
 
-use super::{Team, bind_mount, container, encode, merged, object, service, text};
+use super::fake_engine::HANGING;
+use super::{PATIENCE, Team, bind_mount, container, encode, merged, object, service, text};
 use docker_api::{AuditRecord, GoTime};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// A value that must not reach the log.
 const VALUE: &str = "value-5d2f";
@@ -112,4 +115,29 @@ async fn flood_of_denials_hides_neither_changes_nor_other_users() {
         team.audit("user=ci").await.into_iter().partition(|entry| entry.result == "denied");
     assert_eq!(denied.len(), 10);
     assert_eq!(rows(&changes), ["service create|shop_after|shop|ok", "service create|shop_before|shop|ok"]);
+}
+
+// Promise: audit-log
+#[tokio::test]
+async fn request_is_recorded_although_its_client_disconnects() {
+    let team = Team::new().await;
+    let (root, path) = (team.root(), format!("/containers/{HANGING}/stop"));
+    let has_arrived = || team.engine.writes.lock().contains(&path);
+    let arrival = async {
+        while !has_arrived() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        response = root.call("POST", &path, None) => panic!("unexpected response: {}", text(&response)),
+        () = arrival => {}
+    }
+    let recorded = async {
+        while team.audit("user=root").await.is_empty() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, recorded).await.expect("the request is not in the audit log");
+    assert_eq!(rows(&team.audit("user=root").await), ["container stop|hanging||unknown"]);
 }

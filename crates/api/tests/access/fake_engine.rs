@@ -15,6 +15,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use swarmlite_api::EngineDial;
 
+/// The name of a container for which the engine accepts requests, but never responds.
+pub(super) const HANGING: &str = "hanging";
+
 /// Describes its containers. Most other responses name the stack [`OTHER`], which reveals a response that is passed on
 /// to a limited user.
 #[derive(Clone, Default)]
@@ -58,7 +61,13 @@ impl EngineDial for FakeEngine {
         let (ours, theirs) = tokio::io::duplex(64 << 10);
         let engine = self.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(engine.respond(&request)))
+            let (response, hangs) = (engine.respond(&request), request.uri().path().contains(HANGING));
+            async move {
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+                Ok::<_, Infallible>(response)
+            }
         });
         let connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(theirs), service);
         self.tasks.spawn("engine", async move { drop(connection.await) });
