@@ -124,6 +124,9 @@ fn service_changes(old: &Service, new: &Service) -> Vec<String> {
             ("secrets", old.secrets != new.secrets),
             ("configs", old.configs != new.configs),
             ("privileges", (&old.cap_add, &old.privileges, &old.user) != (&new.cap_add, &new.privileges, &new.user)),
+            ("dropped capabilities", old.cap_drop != new.cap_drop),
+            ("sysctls", old.sysctls != new.sysctls),
+            ("health check", old.healthcheck != new.healthcheck),
         ]));
     }
     all.extend(changed([
@@ -131,9 +134,13 @@ fn service_changes(old: &Service, new: &Service) -> Vec<String> {
         ("networks", old.task.networks != new.task.networks),
         ("resources", old.task.resources != new.task.resources),
         ("placement", old.task.placement != new.task.placement),
+        ("log driver", old.task.log_driver != new.task.log_driver),
         ("forced", old.task.force_update != new.task.force_update),
     ]));
     all.extend(changed_labels(&old.labels, &new.labels));
+    if all.is_empty() && old != new {
+        all.push("other settings".to_owned());
+    }
     all
 }
 
@@ -149,7 +156,7 @@ fn node_changes(old: &Node, new: &Node) -> Vec<String> {
 fn cluster_change(old: &Cluster, new: &Cluster) -> Option<Subject> {
     let (before, after) = (&old.security, &new.security);
     if let Some(user) = changed_keys(&before.access, &after.access).pop_first() {
-        let detail = after.access.get(user).map(grant_summary).unwrap_or_default();
+        let detail = after.access.get(user).map(|new| grant_change(before.access.get(user), new)).unwrap_or_default();
         return Some(Subject { object: user.clone(), stack: String::new(), detail });
     }
     if let Some(stack) = changed_keys(&old.stack_copies, &new.stack_copies).pop_first() {
@@ -188,15 +195,25 @@ fn copy_summary(copy: &StackCopy) -> String {
     all.join(", ")
 }
 
-fn grant_summary(grant: &Grant) -> String {
-    let mut all = vec![format!("role {}", grant.role.as_str())];
-    all.extend(changed([("logs", grant.logs), ("exec", grant.exec)]));
+/// Returns the role and the differences. A whole grant can be longer than an entry, which would then omit the change.
+fn grant_change(old: Option<&Grant>, new: &Grant) -> String {
+    let (before, after) = (old.map(grant_items).unwrap_or_default(), grant_items(new));
+    let mut all = vec![format!("role {}", new.role.as_str())];
+    for (verb, items) in [("added", after.difference(&before)), ("removed", before.difference(&after))] {
+        let items: Vec<&str> = items.map(String::as_str).collect();
+        all.extend((!items.is_empty()).then(|| format!("{verb} {}", items.join(", "))));
+    }
+    all.join("; ")
+}
+
+fn grant_items(grant: &Grant) -> BTreeSet<String> {
+    let mut all: BTreeSet<String> = changed([("logs", grant.logs), ("exec", grant.exec)]).collect();
     for (kind, patterns) in &grant.names {
         all.extend(patterns.iter().map(|pattern| format!("{} {pattern}", kind.as_str())));
     }
     all.extend(grant.ports.iter().map(|range| format!("port {range}")));
     all.extend(grant.ssh_keys.keys().map(|key| format!("key {key}")));
-    all.join(", ")
+    all
 }
 
 #[cfg(test)]

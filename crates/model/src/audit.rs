@@ -8,6 +8,8 @@ use std::sync::Arc;
 const DETAIL_BYTES_MAX: usize = 400;
 /// The maximum length of each other text of an entry.
 const TEXT_BYTES_MAX: usize = 100;
+/// The end of a text that was shortened.
+const ELLIPSIS: &str = "...";
 
 /// One request in the audit log. No field holds the data of a secret or config, or the value of a variable.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -66,7 +68,10 @@ impl AuditEntry {
         let texts = short.map(|text| (text, TEXT_BYTES_MAX)).into_iter().chain([(&self.detail, DETAIL_BYTES_MAX)]);
         let mut lines = String::with_capacity(2 * TEXT_BYTES_MAX);
         for (text, max) in texts {
-            lines.extend(text[..text.floor_char_boundary(max)].chars().map(|c| if c.is_control() { '?' } else { c }));
+            let end = if text.len() > max { ELLIPSIS } else { "" };
+            let kept = &text[..text.floor_char_boundary(max - end.len())];
+            lines.extend(kept.chars().map(|c| if c.is_control() { '?' } else { c }));
+            lines.push_str(end);
             lines.push('\n');
         }
         PackedAuditEntry(self.section, self.at, self.status, self.omitted, lines.into())
@@ -123,6 +128,7 @@ mod tests {
     fn texts_are_bounded_and_printable() {
         let (object, detail) = ("a\n\u{1b}[2Jb".to_owned(), format!("x{}", "é".repeat(400)));
         let entry = AuditEntry { object, detail, ..AuditEntry::default() }.pack().unpack();
-        assert_eq!((entry.object.as_str(), entry.detail.len()), ("a??[2Jb", 399));
+        assert_eq!((entry.object.as_str(), entry.detail.len()), ("a??[2Jb", 400));
+        assert!(entry.detail.ends_with("é..."));
     }
 }

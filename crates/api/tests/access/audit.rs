@@ -141,3 +141,33 @@ async fn request_is_recorded_although_its_client_disconnects() {
     timeout(PATIENCE, recorded).await.expect("the request is not in the audit log");
     assert_eq!(rows(&team.audit("user=root").await), ["container stop|hanging||unknown"]);
 }
+
+// Promise: audit-log
+#[tokio::test]
+async fn entry_shows_the_change_to_a_long_grant() {
+    let team = Team::new().await;
+    let stacks: Vec<String> = (0..50).map(|n| format!("customer-{n}")).collect();
+    team.grant("ann", json!({"Role": "deploy", "Stacks": stacks})).await;
+    team.grant("ann", json!({"Volumes": ["*"], "Exec": true})).await;
+    team.revoke("ann", json!({"Stacks": ["customer-9"]})).await;
+    let entries = team.audit("").await.into_iter().filter(|entry| entry.object == "ann");
+    let details: Vec<String> = entries.map(|entry| entry.detail).collect();
+    assert!(details[0].starts_with("role deploy; added stack customer-0, ") && details[0].ends_with("..."));
+    assert_eq!(details[1..], ["role deploy; added exec, volume *", "role deploy; removed stack customer-9"]);
+}
+
+// Promise: audit-log
+#[tokio::test]
+async fn entry_of_a_changed_service_has_a_detail() {
+    let team = Team::new().await;
+    let root = team.root();
+    for (name, fields, expected) in [
+        ("shop_a", json!({"Sysctls": {"net.core.somaxconn": "9"}}), "sysctls"),
+        ("shop_b", json!({"Healthcheck": {"Test": ["CMD", "true"]}}), "health check"),
+        ("shop_c", json!({"Dir": "/srv"}), "other settings"),
+    ] {
+        root.create(name, json!({})).await.ok(201);
+        root.update("services", &service(name, container(fields)), "").await.ok(200);
+        assert_eq!(team.audit("user=root&tail=1").await[0].detail, expected);
+    }
+}
