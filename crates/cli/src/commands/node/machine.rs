@@ -42,8 +42,10 @@ pub(super) const INSTALL: &str = include_str!("scripts/install.sh");
 pub(super) const ROUTE: &str = include_str!("scripts/route.sh");
 const INSPECT: &str = include_str!("scripts/inspect.sh");
 const GRANT: &str = include_str!("scripts/grant.sh");
-/// Runs its arguments as root, or exits with [`EXIT_NO_SUDO`].
-const AS_ROOT: &str = r#"[ "$(id -u)" != 0 ] || exec "$@"; sudo -n true || exit 77; exec sudo -n -- "$@""#;
+/// Runs its arguments as root, or exits with [`EXIT_NO_SUDO`]. With the option `log_input`, sudo reads its input even
+/// if the command does not, so the first call must not get the upload or the token.
+pub(super) const AS_ROOT: &str =
+    r#"[ "$(id -u)" != 0 ] || exec "$@"; sudo -n true </dev/null || exit 77; exec sudo -n -- "$@""#;
 const EXIT_NO_SUDO: i32 = 77;
 
 /// An open SSH connection to a machine.

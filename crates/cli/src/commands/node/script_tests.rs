@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)] // The tests read the files that the scripts write.
 
 use super::cloud_init::user_data;
-use super::machine::{COMMON, INSTALL, PREREQUISITES, RESTIC};
+use super::machine::{AS_ROOT, COMMON, INSTALL, PREREQUISITES, RESTIC};
 use super::software::Software;
 use crate::release::checksum;
 use std::process::Command;
@@ -136,6 +136,16 @@ fn release_is_newer_than_its_pre_release() {
         let run = install(&setup, &format!("binary {new} 0"), "binary");
         assert_eq!((run.is_ok, run.has_binary()), (is_ok, is_ok), "{old} to {new}: {}", run.stderr);
     }
+}
+
+#[test]
+fn input_reaches_the_script_if_sudo_logs_it() {
+    let setup = r#"printf '#!/bin/sh\necho 1000\n' >bin/id
+        printf '#!/bin/sh\nshift\n[ "$1" != -- ] || shift\ncat >logged\n"$@" <logged\n' >bin/sudo
+        chmod +x bin/id bin/sudo
+        echo token >input"#;
+    let run = run(setup, AS_ROOT, &["sh", "-c", "cat >log"]);
+    assert_eq!(run.log, "token\n", "{}", run.stderr);
 }
 
 #[test]
