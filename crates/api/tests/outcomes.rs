@@ -116,6 +116,17 @@ async fn unknown_outcome_is_reported_as_unknown() {
     world.post("/services/create", &minimal("web", 1)).await.ok(201);
 }
 
+#[tokio::test(start_paused = true)]
+async fn change_outlasts_a_burst_of_cluster_changes_but_not_endless_ones() {
+    let (world, store) = with_faulty_store().await;
+    let id = world.store.local().cluster().expect("a cluster").id.clone();
+    let lost = ProposeError::Conflict(Conflict::Changed { id: id.into(), expected: 1, actual: 2 });
+    *store.proposals.lock() = vec![lost.clone(); 30];
+    world.post("/services/create", &minimal("web", 1)).await.ok(201);
+    *store.proposals.lock() = vec![lost; 100];
+    world.post("/services/create", &minimal("db", 1)).await.is(500, OUT_OF_SEQUENCE);
+}
+
 #[tokio::test]
 async fn unversioned_changes_are_retried_on_conflict() {
     let (world, store) = with_faulty_store().await;

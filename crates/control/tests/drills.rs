@@ -268,6 +268,16 @@ fn temporary_service_reaches_nothing_of_the_original() {
 }
 
 #[test]
+fn container_without_a_hostname_can_resolve_its_own_name() {
+    let (mut world, _) = database(&["rows"], &[COMMAND]);
+    request(&mut world, "rows");
+    let service = drill_service(&world);
+    let container = service.spec.task.container().unwrap();
+    assert!(container.hostname.starts_with(StackCopy::DRILL_PREFIX), "{}", container.hostname);
+    assert_eq!(container.hosts, [format!("127.0.0.1 {}", container.hostname)]);
+}
+
+#[test]
 fn pattern_of_a_grant_does_not_reveal_a_drill() {
     let (mut world, _) = database(&["rows"], &[COMMAND, (STACK_LABEL, "blog")]);
     request(&mut world, "rows");

@@ -8,12 +8,19 @@ use control::access::{Purpose, grants};
 use convert::rejection::{ChangeError, propose_failure};
 use docker_api::Failure;
 use model::{AccessRole, Timestamp};
+use seams::Backoff;
 use std::future::ready;
-use store::{Check, Conflict, ProposeError, Snapshot, Transaction};
+use std::time::Duration;
+use store::{Check, Conflict, Kind, ProposeError, Snapshot, Transaction};
 
 /// The maximum number of attempts per change. Conflicts are normal, because users and the swarm write to the same
 /// objects. For example, the swarm records the progress of an update in the service.
-const MAX_ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: u32 = 8;
+/// The number of additional attempts after a change of the cluster object. Unrelated requests depend on that object,
+/// and every step of every stack copy changes it, so these conflicts come in bursts.
+const MAX_CLUSTER_RETRIES: u32 = 40;
+/// The pause before each of those attempts. All pauses together take less than 17 seconds.
+const CLUSTER_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(500) };
 
 /// The reason why a change is not proposed.
 enum Refusal {
@@ -57,6 +64,7 @@ impl Api {
                 Err(error) => Err(self.explain(error, state, &mut build).await),
             };
         }
+        let mut cluster_retries = 0;
         for attempt in 1.. {
             let may_be_stale = local_state.is_some();
             let (store, state) = match local_state.take() {
@@ -83,7 +91,15 @@ impl Api {
                     self.1.audit.lock().is_committed = true;
                     return Ok(());
                 }
-                Err(ProposeError::Conflict(conflict)) if attempt < MAX_ATTEMPTS && is_retryable(&conflict) => {}
+                Err(ProposeError::Conflict(Conflict::Changed { id, .. }))
+                    if id.kind() == Kind::Cluster && cluster_retries < MAX_CLUSTER_RETRIES =>
+                {
+                    cluster_retries += 1;
+                    let pause = CLUSTER_BACKOFF.jittered_delay(cluster_retries, &*self.deps().env.rand);
+                    tokio::time::sleep(pause).await;
+                }
+                Err(ProposeError::Conflict(conflict))
+                    if attempt < MAX_ATTEMPTS + cluster_retries && is_retryable(&conflict) => {}
                 Err(e) => return Err(propose_failure(e)),
             }
         }

@@ -95,8 +95,10 @@ pub(super) fn derive(
         stop_grace_period: _,
         oom_score_adj: _,
     } = expanded(snapshot, subject, copy)?;
-    // Without a network, the engine does not list the container's own name in `/etc/hosts`.
-    hosts.extend((!hostname.is_empty()).then(|| format!("127.0.0.1 {hostname}")));
+    // Without a network, the engine does not list the container's own name in `/etc/hosts`, and some programs
+    // look it up. The default name is the container's ID, which is not known yet.
+    let hostname = if hostname.is_empty() { copy.to_owned() } else { hostname };
+    hosts.push(format!("127.0.0.1 {hostname}"));
     sysctls.retain(|name, _| !name.starts_with("net."));
     cap_add.retain(|name| CAPABILITIES.contains(&name.to_ascii_uppercase().trim_start_matches("CAP_")));
     let (check, healthcheck) = choose_test(healthcheck.unwrap_or_default(), &subject.settings);
