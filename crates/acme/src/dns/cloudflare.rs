@@ -4,7 +4,7 @@ use super::retry::{Failure, is_transient};
 use super::{AddressChange, Change, DnsClient, ZONE_REMEDY, alias_error, printable, query_value, record_type};
 use control::acme_credentials::CloudflareConfig;
 use http::{Request, request};
-use model::ChallengeRecord;
+use model::{ChallengeRecord, is_private_address};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,6 +15,8 @@ const PAGES_MAX: u64 = 20;
 /// The error codes for a record that does not exist (81044) or already exists (81057 and 81058). They mean that the
 /// records have changed since they were listed.
 const CONFLICT_CODES: [u64; 3] = [81_044, 81_057, 81_058];
+/// The only TTL that a proxied record can have.
+const AUTOMATIC_TTL: u64 = 1;
 
 /// The headers that authenticate a request.
 type Headers = [(&'static str, String)];
@@ -23,8 +25,8 @@ type Headers = [(&'static str, String)];
 struct AddressRecord {
     url: String,
     address: IpAddr,
-    /// The TTL, or `None` for a proxied record, whose TTL cannot be changed.
     ttl: Option<u64>,
+    is_proxied: bool,
 }
 
 /// Adds or removes a challenge record.
@@ -67,7 +69,8 @@ pub(super) async fn addresses(
     Ok(records.iter().map(|record| record.address).collect())
 }
 
-/// Creates the missing records, then deletes records, and finally corrects TTLs, which is the least urgent.
+/// Deletes and creates records, and then corrects TTLs, which is the least urgent. A deletion waits for the new records
+/// only if the name depends on them, so a zone that has reached its quota of records can still fail over.
 pub(super) async fn change_addresses(
     client: &DnsClient,
     config: &CloudflareConfig,
@@ -78,18 +81,30 @@ pub(super) async fn change_addresses(
     let (url, headers) = (records_url(client, config, zone).await?, &config.record_headers);
     let (records, ttl) = (address_records(client, config, &url, name).await?, change.ttl.as_secs());
     let existing: BTreeSet<IpAddr> = records.iter().map(|record| record.address).collect();
+    let is_proxied = records.iter().any(|record| record.is_proxied);
+    let kept: Vec<&AddressRecord> = records.iter().filter(|record| change.keep.contains(&record.address)).collect();
+    let is_dispensable = |record: &AddressRecord| {
+        kept.iter().any(|other| other.address.is_ipv4() == record.address.is_ipv4() && other.is_proxied == is_proxied)
+    };
+    let (early, late): (Vec<&AddressRecord>, Vec<&AddressRecord>) =
+        records.iter().filter(|record| change.removes(record.address)).partition(|record| is_dispensable(record));
+    for record in early {
+        call(client, headers, Request::delete(record.url.as_str()), String::new()).await?;
+    }
     for address in change.keep.difference(&existing) {
+        // Without this, the name would leave Cloudflare's proxy once all of its records have been replaced. Cloudflare
+        // refuses to proxy a private address.
+        let proxied = is_proxied && !is_private_address(*address);
+        let ttl = if proxied { AUTOMATIC_TTL } else { ttl };
         let (content, kind) = (address.to_string(), record_type(*address));
-        let body = json!({"content": content, "name": name, "proxied": false, "ttl": ttl, "type": kind}).to_string();
+        let body = json!({"content": content, "name": name, "proxied": proxied, "ttl": ttl, "type": kind}).to_string();
         call(client, headers, Request::post(url.as_str()), body).await?;
     }
-    for record in &records {
-        if change.removes(record.address) {
-            call(client, headers, Request::delete(record.url.as_str()), String::new()).await?;
-        }
+    for record in late {
+        call(client, headers, Request::delete(record.url.as_str()), String::new()).await?;
     }
-    for record in &records {
-        if change.keep.contains(&record.address) && record.ttl.is_some_and(|current| current != ttl) {
+    for record in kept {
+        if !record.is_proxied && record.ttl.is_some_and(|current| current != ttl) {
             let body = json!({"ttl": ttl}).to_string();
             call(client, headers, Request::patch(record.url.as_str()), body).await?;
         }
@@ -111,7 +126,8 @@ async fn address_records(
             ("A" | "AAAA", Ok(address)) => records.push(AddressRecord {
                 url: format!("{url}/{}", string(found, "id")),
                 address,
-                ttl: found["ttl"].as_u64().filter(|_| found["proxied"].as_bool() != Some(true)),
+                ttl: found["ttl"].as_u64(),
+                is_proxied: found["proxied"].as_bool() == Some(true),
             }),
             _ => {}
         }

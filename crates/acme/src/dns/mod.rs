@@ -118,8 +118,9 @@ impl DnsClient {
         }
     }
 
-    /// Changes the A and AAAA records of a name, without waiting for propagation. No address is removed before all of
-    /// `change.keep` exist. After an error, any part of the change may have taken effect.
+    /// Changes the A and AAAA records of a name, without waiting for propagation. No address is removed before one of
+    /// its family in `change.keep` exists, or else all of `change.keep`. After an error, any part of the change may
+    /// have taken effect.
     pub(crate) async fn change_addresses(&self, zone: &str, name: &str, change: &AddressChange) -> Result<(), String> {
         self.credentials.check_address_ttl(change.ttl)?;
         match &self.credentials.provider {

@@ -22,7 +22,7 @@ const ERROR_CHARS_MAX: usize = 1000;
 /// A change to the address records of a name. It affects no other address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordChange {
-    /// The swarm's addresses that must exist afterwards. They are added before any address is removed.
+    /// The swarm's addresses that must exist afterwards. The name never lacks an address during the change.
     pub keep: BTreeSet<IpAddr>,
     /// The swarm's addresses to remove.
     pub remove: BTreeSet<IpAddr>,

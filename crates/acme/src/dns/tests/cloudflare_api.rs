@@ -108,7 +108,7 @@ async fn retries_are_bounded_and_honor_retry_after() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn addresses_are_added_before_others_are_removed() {
+async fn only_the_listed_addresses_change() {
     let servers = Servers::new();
     let client = servers.client(ProviderKind::Cloudflare, SECRET).await;
     let first = [listed("dead", "A", "192.0.2.1", 60), listed("slow", "A", "192.0.2.2", 300)];
@@ -128,19 +128,58 @@ async fn addresses_are_added_before_others_are_removed() {
     let expected = [
         "GET /zones/z/dns_records?name=%2A.a.org&per_page=50&page=1 [Bearer dns]",
         "GET /zones/z/dns_records?name=%2A.a.org&per_page=50&page=2 [Bearer dns]",
+        "DELETE /zones/z/dns_records/dead [Bearer dns]",
         concat!(
             "POST /zones/z/dns_records [Bearer dns]",
-            r#"{"content":"2001:db8::1","name":"*.a.org","proxied":false,"ttl":60,"type":"AAAA"}"#
+            r#"{"content":"2001:db8::1","name":"*.a.org","proxied":true,"ttl":1,"type":"AAAA"}"#
         ),
-        "DELETE /zones/z/dns_records/dead [Bearer dns]",
         r#"PATCH /zones/z/dns_records/slow [Bearer dns]{"ttl":60}"#,
     ];
     assert_eq!(servers.requests(), expected);
 
     servers.script(&[(200, &first), (200, &second), (403, "")]);
     assert!(client.change_addresses("a.org", "*.a.org", &change).await.unwrap_err().contains("403"));
-    assert_eq!(methods(&servers), ["GET", "GET", "POST"]);
+    assert_eq!(methods(&servers), ["GET", "GET", "DELETE"]);
 
     servers.script(&[ZONES, (200, &page(&[listed("alias", "CNAME", "b.org", 60)], 1))]);
     assert!(client.addresses("a.org", "*.a.org").await.unwrap_err().contains("has a CNAME record"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_record_delays_only_the_removals_that_depend_on_it() {
+    let servers = Servers::new();
+    let client = servers.client(ProviderKind::Cloudflare, SECRET).await;
+    let full = (400, r#"{"success":false,"errors":[{"code":81045,"message":"Record quota exceeded."}]}"#);
+    let change = address_change(&["192.0.2.2", "192.0.2.3", "2001:db8::2"], &["192.0.2.1"]);
+    for (dead_ttl, kept, is_removed) in [
+        (60, listed("kept", "A", "192.0.2.2", 60), true),
+        (60, listed("other-family", "AAAA", "2001:db8::2", 60), false),
+        (60, listed("foreign", "A", "192.0.2.9", 60), false),
+        // The dead record is the only proxied one.
+        (1, listed("kept", "A", "192.0.2.2", 60), false),
+    ] {
+        let records = page(&[listed("dead", "A", "192.0.2.1", dead_ttl), kept], 1);
+        let mut responses = vec![ZONES, (200, records.as_str())];
+        responses.extend(is_removed.then_some(DONE));
+        responses.push(full);
+        servers.script(&responses);
+        assert!(client.change_addresses("a.org", "*.a.org", &change).await.unwrap_err().contains("quota"));
+        assert_eq!(methods(&servers)[2], if is_removed { "DELETE" } else { "POST" }, "{records}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_record_is_proxied_if_its_name_is() {
+    let servers = Servers::new();
+    for (old_ttl, address, expected) in [
+        (1, "192.0.2.2", r#""proxied":true,"ttl":1,"#),
+        (1, "10.0.0.2", r#""proxied":false,"ttl":60,"#),
+        (60, "192.0.2.2", r#""proxied":false,"ttl":60,"#),
+    ] {
+        let client = servers.client(ProviderKind::Cloudflare, SECRET).await;
+        servers.script(&[ZONES, (200, &page(&[listed("old", "A", "192.0.2.1", old_ttl)], 1)), DONE, DONE]);
+        client.change_addresses("a.org", "*.a.org", &address_change(&[address], &["192.0.2.1"])).await.unwrap();
+        assert_eq!(methods(&servers), ["GET", "GET", "POST", "DELETE"]);
+        assert!(servers.requests()[2].contains(expected), "{:?}", servers.requests());
+    }
 }
