@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::dns::{AddressChange, DnsClient};
+use crate::dns::{AddressChange, DnsClient, Pacer};
 use crate::settings_version;
 use control::InjectedBugs;
 use control::acme_settings::AcmeSettings;
@@ -25,10 +25,12 @@ use tokio::time::{sleep, timeout};
 const SELECT_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of nodes for which the interval grows by another [`SELECT_INTERVAL`].
 const NODES_PER_INTERVAL: usize = 1000;
-/// The delay before the records are read again after a change. It doubles with each read.
+/// The delay before the records are read again after a change, per name in the policy. It doubles with each read.
+/// All names are read at once, and Cloudflare blocks a user for five minutes after 1,200 requests in that time.
 const RECHECK_DELAY: Duration = Duration::from_secs(2);
 const RECHECK_DELAY_MAX: Duration = Duration::from_secs(60);
-/// The delay after a failed attempt. It doubles with each failure, because every attempt calls the provider.
+/// The delay after a failed attempt, per name in the policy if the provider has failed. It doubles with each failure,
+/// because every attempt calls the provider.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// The time limit for finding the zone, for reading the records, and for changing them.
@@ -50,6 +52,12 @@ trait Records: Send + Sync {
     fn change<'a>(&'a self, change: &'a RecordChange) -> BoxFuture<'a, Result<(), String>>;
     /// Looks up the name's zone again. Keeps the known zone if that fails.
     fn refresh_zone(&mut self) -> BoxFuture<'_, ()>;
+}
+
+/// The swarm's DNS provider.
+struct SwarmProvider<'a> {
+    env: &'a Env,
+    pacer: Pacer,
 }
 
 /// The records of one name at the swarm's DNS provider.
@@ -82,7 +90,8 @@ struct Driver<'a> {
 /// accept proposals only during that leader's Raft term. `lost` returns the managers that neither Raft nor gossip can
 /// reach.
 pub async fn run(store: &dyn StoreClient, env: &Env, lost: &(dyn Fn() -> BTreeSet<NodeId> + Sync)) {
-    Driver::new(store, &*env.clock, env, lost).run().await;
+    let provider = SwarmProvider { env, pacer: Pacer::default() };
+    Driver::new(store, &*env.clock, &provider, lost).run().await;
 }
 
 // === impl Driver ===
@@ -104,8 +113,9 @@ impl<'a> Driver<'a> {
             let started_with = self.settings();
             let mut names = Vec::new();
             if let Some((policy, _)) = &started_with {
+                let name_count = u32::try_from(policy.names.len()).unwrap_or(u32::MAX);
                 for name in &policy.names {
-                    names.push(self.maintain(name));
+                    names.push(self.maintain(name, name_count));
                 }
             }
             let work = async {
@@ -155,7 +165,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Keeps the records of one name up to date.
-    async fn maintain(&self, name: &str) {
+    async fn maintain(&self, name: &str, name_count: u32) {
         let mut wanted = self.wanted.subscribe();
         // The client is kept even after an error. It knows the pause that the provider has requested, and the zone, so
         // that a failover does not depend on a resolver.
@@ -164,7 +174,7 @@ impl<'a> Driver<'a> {
         loop {
             let delay = match self.attempt(name, &mut records).await {
                 Ok(()) => {
-                    let delay = doubled(RECHECK_DELAY, rechecks).min(RECHECK_DELAY_MAX);
+                    let delay = doubled(RECHECK_DELAY.saturating_mul(name_count), rechecks).min(RECHECK_DELAY_MAX);
                     (failures, store_failures, rechecks) = (0, 0, rechecks.saturating_add(1));
                     delay
                 }
@@ -176,7 +186,7 @@ impl<'a> Driver<'a> {
                 }
                 Err(AttemptError::Provider(error)) => {
                     self.report(name, &error, failures.is_multiple_of(FAILURES_PER_ERROR)).await;
-                    let delay = doubled(RETRY_DELAY, failures).min(RETRY_DELAY_MAX);
+                    let delay = doubled(RETRY_DELAY.saturating_mul(name_count), failures).min(RETRY_DELAY_MAX);
                     (failures, rechecks) = (failures.saturating_add(1), 0);
                     delay
                 }
@@ -273,14 +283,14 @@ async fn call<T>(action: &str, name: &str, request: BoxFuture<'_, Result<T, Stri
 
 // === the swarm's DNS provider ===
 
-impl Provider for Env {
+impl Provider for SwarmProvider<'_> {
     fn open<'a>(&'a self, state: &'a Snapshot, name: &'a str) -> BoxFuture<'a, Result<Box<dyn Records>, String>> {
         Box::pin(async move {
             let settings = AcmeSettings::of(state);
             let Some(credentials) = settings.dns_credentials(state)? else {
                 return Err("there is no DNS provider: set `swarmlite swarm update --acme-dns-provider`".to_owned());
             };
-            let client = DnsClient::new(self, credentials, settings.resolvers).await;
+            let client = DnsClient::new(self.env, credentials, settings.resolvers).await.with_pacer(self.pacer.clone());
             let zone = client.zone_of(name).await?;
             let records: Box<dyn Records> = Box::new(ProviderRecords { client, zone, name: name.to_owned() });
             Ok(records)

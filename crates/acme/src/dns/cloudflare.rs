@@ -142,13 +142,27 @@ async fn records_url(client: &DnsClient, config: &CloudflareConfig, zone: &str) 
 }
 
 async fn find_zone(client: &DnsClient, config: &CloudflareConfig, zone: &str) -> Result<String, Failure> {
-    let zones = list(client, &config.zone_headers, &format!("{}/zones?name={zone}", config.endpoint)).await?;
+    let url = |name: &str| format!("{}/zones?name={}", config.endpoint, query_value(name));
+    let mut zones = list(client, &config.zone_headers, &url(zone)).await?;
+    // Cloudflare knows an internationalized zone by its Unicode name, although its records have ASCII names.
+    let unicode = to_unicode(zone);
+    if zones.is_empty() && unicode != zone {
+        zones = list(client, &config.zone_headers, &url(&unicode)).await?;
+    }
     // Prefer the active zone. The user's other Cloudflare accounts can have a zone with the same name and the status
     // `pending` or `moved`.
     let found = zones.iter().find(|found| found["status"] == "active").or(zones.first()).ok_or_else(|| {
         format!("Cloudflare lists no zone {zone}: give the API token Zone:Read and DNS:Edit for it; {ZONE_REMEDY}")
     })?;
     Ok(string(found, "id").to_owned())
+}
+
+/// Decodes the Punycode labels of a name.
+fn to_unicode(name: &str) -> String {
+    let decode = |label: &str| {
+        label.strip_prefix("xn--").and_then(idna::punycode::decode_to_string).unwrap_or_else(|| label.to_owned())
+    };
+    name.split('.').map(decode).collect::<Vec<_>>().join(".")
 }
 
 /// Returns the items on all pages of a list. `url` must have a query.

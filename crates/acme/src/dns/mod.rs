@@ -8,6 +8,7 @@
 mod cloudflare;
 mod http_hook;
 pub(crate) mod message;
+mod pacer;
 mod resolver;
 mod retry;
 mod rfc2136;
@@ -15,6 +16,8 @@ mod route53;
 mod sigv4;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use pacer::Pacer;
 
 use bytes::Bytes;
 use control::acme_credentials::{DnsCredentials, HOOK_WITHOUT_ADDRESSES, Provider};
@@ -75,6 +78,7 @@ pub(crate) struct DnsClient {
     credentials: DnsCredentials,
     resolver: Resolver,
     retries: Retries,
+    pacer: Pacer,
     /// The provider's ID for each zone, and the time of its lookup.
     zone_ids: parking_lot::Mutex<BTreeMap<String, (String, Instant)>>,
 }
@@ -93,7 +97,12 @@ impl DnsClient {
     pub(crate) async fn new(env: &Env, credentials: DnsCredentials, resolvers: Vec<SocketAddr>) -> DnsClient {
         let (web, resolver) = (WebClient::new(env, None).await, Resolver::new(env, resolvers).await);
         let (retries, zone_ids) = (Retries::new(env), parking_lot::Mutex::default());
-        DnsClient { env: env.clone(), web, credentials, resolver, retries, zone_ids }
+        DnsClient { env: env.clone(), web, credentials, resolver, retries, pacer: Pacer::default(), zone_ids }
+    }
+
+    /// Makes the client share the provider's rate limit with the other users of `pacer`.
+    pub(crate) fn with_pacer(self, pacer: Pacer) -> DnsClient {
+        DnsClient { pacer, ..self }
     }
 
     /// Returns the zone that contains a name, which may be a wildcard and need not exist.
@@ -118,9 +127,9 @@ impl DnsClient {
         }
     }
 
-    /// Changes the A and AAAA records of a name, without waiting for propagation. No address is removed before one of
-    /// its family in `change.keep` exists, or else all of `change.keep`. After an error, any part of the change may
-    /// have taken effect.
+    /// Changes the A and AAAA records of a name, without waiting for propagation. If `change.keep` has addresses of a
+    /// family, one of them exists before any address of that family is removed. After an error, any part of the change
+    /// may have taken effect.
     pub(crate) async fn change_addresses(&self, zone: &str, name: &str, change: &AddressChange) -> Result<(), String> {
         self.credentials.check_address_ttl(change.ttl)?;
         match &self.credentials.provider {

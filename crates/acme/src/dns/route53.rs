@@ -256,6 +256,7 @@ async fn find_zone(client: &DnsClient, config: &Route53Config, zone: &str) -> Re
 
 /// Sends a GET request, or a POST request if there is a body, and returns the XML response.
 async fn call(client: &DnsClient, config: &Route53Config, path: &str, body: &str) -> Result<String, Failure> {
+    client.pacer.wait().await;
     let url = format!("{}/2013-04-01/{path}", config.endpoint);
     let method = if body.is_empty() { Method::GET } else { Method::POST };
     let request = signed_request(config, "route53", method, &url, body, client.env.clock.unix_now())?;

@@ -127,9 +127,13 @@ async fn pass(seconds: u64) {
 
 /// Runs the driver for a swarm of three nodes, and calls `test` once their addresses are published.
 async fn with_driver(test: impl AsyncFnOnce(&TestStore, &SharedZone)) {
+    with_names([NAME.to_owned(), HANGING.to_owned()].into(), test).await;
+}
+
+/// Like [`with_driver`], for the given names. They all have the same records.
+async fn with_names(names: BTreeSet<String>, test: impl AsyncFnOnce(&TestStore, &SharedZone)) {
     let (store, zone, clock) = (TestStore::default(), SharedZone::default(), PausedClock(Instant::now()));
     let (mut cluster, mut transaction) = (testing::cluster(), Transaction::new(Timestamp(1)));
-    let names = [NAME.to_owned(), HANGING.to_owned()].into();
     cluster.spec.policy.route_nodes = Some(Vec::new());
     cluster.spec.policy.route_dns = Some(RouteDnsPolicy { names, ttl: Duration::from_secs(60) });
     transaction.create(cluster);
@@ -220,6 +224,22 @@ async fn delayed_request_of_a_former_leader_is_undone() {
         zone.0.lock().records = addresses(&[1, 3]);
         pass(5).await;
         assert_eq!(zone.0.lock().records, addresses(&[2, 3]));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_names_are_rechecked_less_often() {
+    let names = (0..20).map(|number| format!("n{number}.example.org")).collect();
+    with_names(names, async |store: &TestStore, zone: &SharedZone| {
+        let reads = zone.0.lock().reads;
+        store.mark_down(1).await;
+        pass(1).await;
+        assert_eq!(zone.0.lock().records, addresses(&[2, 3]));
+        pass(30).await;
+        assert_eq!(zone.0.lock().reads - reads, 20);
+        pass(15).await;
+        assert_eq!(zone.0.lock().reads - reads, 40);
     })
     .await;
 }

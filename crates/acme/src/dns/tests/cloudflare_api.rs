@@ -183,3 +183,17 @@ async fn new_record_is_proxied_if_its_name_is() {
         assert!(servers.requests()[2].contains(expected), "{:?}", servers.requests());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn internationalized_zone_is_found_by_its_unicode_name() {
+    let (servers, zone) = (Servers::new(), "xn--bcher-kva.org");
+    servers.script(&[EMPTY, ZONES, EMPTY]);
+    let client = servers.client(ProviderKind::Cloudflare, SECRET).await;
+    assert_eq!(client.addresses(zone, zone).await, Ok(ips(&[])));
+    let expected = [
+        "GET /zones?name=xn--bcher-kva.org&per_page=50&page=1 [Bearer zone]",
+        "GET /zones?name=b%C3%BCcher.org&per_page=50&page=1 [Bearer zone]",
+        "GET /zones/z/dns_records?name=xn--bcher-kva.org&per_page=50&page=1 [Bearer dns]",
+    ];
+    assert_eq!(servers.requests(), expected);
+}

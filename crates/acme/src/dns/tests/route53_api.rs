@@ -150,3 +150,21 @@ async fn aliases_and_routed_addresses_are_refused() {
         assert!(client.change_addresses("a.org", "x.a.org", &change).await.unwrap_err().contains(expected));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn clients_of_many_names_share_the_rate_limit() {
+    let (servers, pacer, secret) = (Servers::new(), Pacer::default(), format!("{AWS}\nAWS_HOSTED_ZONE_ID=Z"));
+    let mut clients = Vec::new();
+    for _ in 0..20 {
+        clients.push(servers.client(ProviderKind::Route53, &secret).await.with_pacer(pacer.clone()));
+    }
+    servers.script(&[(200, ""); 20]);
+    let reads = futures::future::join_all(clients.iter().map(|client| client.addresses("a.org", "a.org")));
+    let first_second = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        servers.requests().len()
+    };
+    let (results, sent) = tokio::join!(reads, first_second);
+    assert_eq!(sent, 5);
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+}
