@@ -34,7 +34,7 @@ const CLIENTS: usize = 32;
 const RESPONSE_BYTES: usize = 1024;
 const TRAEFIK_VERSION: &str = "3.7.15";
 /// The proxies alternate for this many rounds, so that background load affects them equally.
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 const ROUTES: usize = 1000;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -68,7 +68,12 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
     let mut all: BTreeMap<&str, ProxySamples> = BTreeMap::new();
     let mut failed = Vec::new();
     for round in 1..=ROUNDS {
-        for name in ["swarmlite", "traefik", "nginx", "haproxy", "handshakes"] {
+        // The closest peer runs next to Swarmlite, and the order is reversed in every other round.
+        let mut names = ["traefik", "swarmlite", "nginx", "haproxy", "handshakes"];
+        if round.is_multiple_of(2) {
+            names.reverse();
+        }
+        for name in names {
             eprintln!("{name}: row {ROW}, turn {round} of {ROUNDS} …");
             match measure_proxy(name, dir, &tls, rounds.seconds).await {
                 Ok((keep_alive, new, p999)) => {
@@ -106,14 +111,17 @@ async fn compare(rounds: &Rounds, table: &mut ResultTable) -> Outcome<()> {
         ("https-slowest", |samples| &samples.p999, &[("traefik", "https-slowest-traefik")]),
     ] {
         let values = values(select);
-        let ours = values["swarmlite"];
+        let ours = select(&all["swarmlite"]);
         let is_time = id == "https-slowest";
         let (scale, unit) = if is_time { (1e3, " ms") } else { (1.0, " /s") };
-        let measurement = Measurement::median_of(select(&all["swarmlite"]).clone());
+        let measurement = Measurement::median_of(ours.clone());
         table.put(Product::Lite, id, measurement.detail(others(&values, scale, unit)));
         for (name, id) in against {
-            let ratio = values.get(name).map(|theirs| if is_time { ours / theirs } else { theirs / ours });
-            ratio.into_iter().for_each(|ratio| table.put(Product::Lite, id, Measurement::new(ratio)));
+            // Compare within each round, because the host's speed drifts. That requires a result from every round.
+            let Some(theirs) = all.get(name).map(select).filter(|theirs| theirs.len() == ROUNDS) else { continue };
+            let ratios =
+                ours.iter().zip(theirs).map(|(ours, theirs)| if is_time { ours / theirs } else { theirs / ours });
+            table.put(Product::Lite, id, Measurement::median_of(ratios.collect()));
         }
     }
     table.put(Product::Lite, "https-memory", Measurement::new(memory));
