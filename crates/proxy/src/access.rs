@@ -107,7 +107,8 @@ impl Forwarder {
                         )),
                     }
                 }
-                MiddlewareStep::ForwardAuth(auth) => self.forward_auth(auth, target, request, slot).await,
+                // The future is boxed, so that it does not enlarge the future of every request.
+                MiddlewareStep::ForwardAuth(auth) => Box::pin(self.forward_auth(auth, target, request, slot)).await,
                 MiddlewareStep::Preflight(cors) => preflight(cors, request),
                 MiddlewareStep::Path(change) => {
                     let changed = target.change(std::slice::from_ref(change), request.headers_mut());

@@ -104,8 +104,6 @@ struct InFlightRequest {
     task: LoadGuard,
     sender: BackendSender,
     reuse: ConnectionReuse,
-    /// Spawns background work, such as waiting for an unfinished upload.
-    connections: seams::Tasks,
 }
 
 /// The body of a backend's response. It releases the connection when it ends.
@@ -224,7 +222,7 @@ impl Backend {
     fn take_idle(&self) -> Option<Http1Connection> {
         let current_runtime = Handle::current().id();
         loop {
-            let IdleConnection { since, mut connection, .. } = {
+            let IdleConnection { since, connection, .. } = {
                 let all = &mut self.idle.lock().connections;
                 let newest = all.iter().rposition(|entry| entry.runtime == current_runtime)?;
                 all.remove(newest)
@@ -233,7 +231,7 @@ impl Backend {
                 // The remaining idle connections are older, so they have expired too.
                 return None;
             }
-            if connection.is_ready() {
+            if connection.was_ready() {
                 return Some(connection);
             }
         }
@@ -280,20 +278,17 @@ impl Backend {
                 tracing::debug!(%error, "backend connection failed");
             }
         };
-        Ok(BackendSender::Http1(Http1Connection::new(sender, driver)))
+        Ok(BackendSender::Http1(Http1Connection::new(sender, driver, connections.clone())))
     }
 
-    fn return_to_pool(self: &Arc<Self>, connection: Http1Connection, connections: &seams::Tasks) {
+    fn return_to_pool(self: &Arc<Self>, connection: Http1Connection) {
+        let (since, runtime) = (Instant::now(), Handle::current().id());
         let mut idle = self.idle.lock();
-        if idle.connections.len() < MAX_IDLE_CONNECTIONS && !self.is_draining.load(Ordering::SeqCst) {
-            idle.connections.push(IdleConnection {
-                since: Instant::now(),
-                runtime: Handle::current().id(),
-                connection,
-            });
-        }
         if !std::mem::replace(&mut idle.reaper_running, true) {
-            connections.spawn("idle connection reaper", Arc::clone(self).close_idle());
+            connection.tasks.spawn("idle connection reaper", Arc::clone(self).close_idle());
+        }
+        if idle.connections.len() < MAX_IDLE_CONNECTIONS && !self.is_draining.load(Ordering::SeqCst) {
+            idle.connections.push(IdleConnection { since, runtime, connection });
         }
     }
 
@@ -324,7 +319,6 @@ impl ReadyConnection {
         mut self,
         request: Request<Upload>,
         task: LoadGuard,
-        connections: &seams::Tasks,
     ) -> Result<Response<BackendBody>, TrySendError<Request<Upload>>> {
         let reuse = match (self.is_private, request.extensions().get::<ClientContext>()) {
             (false, _) => ConnectionReuse::AnyClient,
@@ -335,12 +329,12 @@ impl ReadyConnection {
         let response = self.sender.send(request).await?;
         if let BackendSender::Http1(connection) = &mut self.sender {
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                connection.spawn_driver(connections);
+                connection.spawn_driver();
             } else if upload.strong_count() > 0 {
-                connection.run_concurrently(connections);
+                connection.run_concurrently();
             }
         }
-        let in_flight = InFlightRequest { task, sender: self.sender, reuse, connections: connections.clone() };
+        let in_flight = InFlightRequest { task, sender: self.sender, reuse };
         Ok(response.map(|body| BackendBody::new(body, in_flight)))
     }
 }
@@ -359,7 +353,7 @@ impl InFlightRequest {
     /// Releases the connection after a complete response. The request body may still be uploading, because a backend
     /// can reject an upload early.
     fn finish(self) {
-        let (LoadGuard(task), connections) = (&self.task, &self.connections);
+        let LoadGuard(task) = &self.task;
         let mut sender = self.sender;
         let pin = match (&self.reuse, &sender) {
             (ConnectionReuse::OnlyClient(client), _) => {
@@ -368,19 +362,19 @@ impl InFlightRequest {
             (ConnectionReuse::AnyClient, BackendSender::Http1(_)) => None,
             (ConnectionReuse::AnyClient, BackendSender::Http2(_)) | (ConnectionReuse::Never, _) => return,
         };
-        let release = |sender, task: &Arc<Backend>, connections: &seams::Tasks| match (pin, sender) {
+        let release = |sender, task: &Arc<Backend>| match (pin, sender) {
             (Some(pin), sender) => drop(pin.send(sender)),
-            (None, BackendSender::Http1(connection)) => task.return_to_pool(connection, connections),
+            (None, BackendSender::Http1(connection)) => task.return_to_pool(connection),
             (None, BackendSender::Http2(_)) => {}
         };
         if sender.is_ready() {
-            return release(sender, task, connections);
+            return release(sender, task);
         }
         let BackendSender::Http1(mut connection) = sender else { return };
-        let (task, tasks) = (Arc::clone(task), connections.clone());
-        connections.spawn("draining backend connection", async move {
+        let (task, tasks) = (Arc::clone(task), connection.tasks.clone());
+        tasks.spawn("draining backend connection", async move {
             if timeout(UPLOAD_DRAIN_TIMEOUT, connection.ready()).await == Ok(true) {
-                release(BackendSender::Http1(connection), &task, &tasks);
+                release(BackendSender::Http1(connection), &task);
             }
         });
     }

@@ -5,6 +5,7 @@ use crate::upload::Upload;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1};
+use seams::Tasks;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
@@ -18,6 +19,9 @@ pub(crate) struct Http1Connection {
     driver: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// The spawned driver, if any.
     background: Option<AbortOnDrop>,
+    /// The group for the connection's background work. The connection keeps it, because cloning it for each request
+    /// would take a lock that all threads share.
+    pub(crate) tasks: Tasks,
 }
 
 /// Aborts a spawned task when dropped.
@@ -35,14 +39,15 @@ impl Http1Connection {
     pub(crate) fn new(
         sender: http1::SendRequest<Upload>,
         driver: impl Future<Output = ()> + Send + 'static,
+        tasks: Tasks,
     ) -> Http1Connection {
-        Http1Connection { sender, driver: Some(Box::pin(driver)), background: None }
+        Http1Connection { sender, driver: Some(Box::pin(driver)), background: None, tasks }
     }
 
     /// Drives the connection in a separate Tokio task, so that a request and its response can stream concurrently. The
     /// task is aborted when `self` is dropped.
-    pub(crate) fn run_concurrently(&mut self, connections: &seams::Tasks) {
-        if let Some(task) = self.spawn_driver(connections) {
+    pub(crate) fn run_concurrently(&mut self) {
+        if let Some(task) = self.spawn_driver() {
             self.background = Some(AbortOnDrop(task));
         }
     }
@@ -57,6 +62,12 @@ impl Http1Connection {
     /// Returns true if the connection accepts a request now.
     pub(crate) fn is_ready(&mut self) -> bool {
         self.poll(&mut Context::from_waker(Waker::noop()));
+        self.sender.is_ready()
+    }
+
+    /// Returns true if the connection accepted a request when it was last polled. If the backend has closed it since,
+    /// sending fails before anything is written, and returns the request.
+    pub(crate) fn was_ready(&self) -> bool {
         self.sender.is_ready()
     }
 
@@ -82,8 +93,8 @@ impl Http1Connection {
     }
 
     /// Moves the driver to a separate task.
-    pub(crate) fn spawn_driver(&mut self, connections: &seams::Tasks) -> Option<JoinHandle<()>> {
-        self.driver.take().map(|driver| connections.spawn("backend connection", driver))
+    pub(crate) fn spawn_driver(&mut self) -> Option<JoinHandle<()>> {
+        self.driver.take().map(|driver| self.tasks.spawn("backend connection", driver))
     }
 }
 

@@ -3,6 +3,9 @@
 //! retransmits.
 
 use crate::reachability::Reachability;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use seams::BoxStream;
 use std::future::pending;
 use std::io::{self, IoSlice};
@@ -23,8 +26,9 @@ const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// read that would block sees the failure.
 pub(crate) struct BackendStream {
     stream: BoxStream,
-    /// Resolves once the container is considered gone. `None` afterward.
-    gone: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// One future that resolves once the container is considered gone. Polling it takes a lock that all threads share,
+    /// so it is kept in a set, which polls it only after it was woken.
+    gone: FuturesUnordered<BoxFuture<'static, ()>>,
     reachability: Arc<Reachability>,
     /// Whether the last read found no data.
     was_blocked: bool,
@@ -39,14 +43,13 @@ impl BackendStream {
         missing: watch::Receiver<Option<Instant>>,
         reachability: Arc<Reachability>,
     ) -> BackendStream {
-        BackendStream { stream, gone: Some(Box::pin(wait_until_gone(missing))), reachability, was_blocked: false }
+        let gone = FuturesUnordered::from_iter([wait_until_gone(missing).boxed()]);
+        BackendStream { stream, gone, reachability, was_blocked: false }
     }
 
     fn has_ended(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.gone.as_mut().is_some_and(|gone| gone.as_mut().poll(cx).is_ready()) {
-            self.gone = None;
-        }
-        self.gone.is_none()
+        // An empty set stays ready.
+        self.gone.poll_next_unpin(cx).is_ready()
     }
 }
 

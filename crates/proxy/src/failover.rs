@@ -19,6 +19,7 @@ use seams::{Net, Tasks};
 use std::borrow::Cow;
 use std::future::pending;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -75,7 +76,7 @@ pub(crate) async fn connect<'a>(
 ) -> io::Result<(&'a PoolMember, BackendStream)> {
     let reachability = &first.backend.reachability;
     let _waiting = prober.watch(reachability);
-    // The races are boxed, so that they do not enlarge the future of every request.
+    // The races are boxed, so that they do not enlarge the future of every connection attempt.
     let if_overdue = async {
         sleep(reachability.connect_delay()).await;
         prober.suspect(reachability);
@@ -193,17 +194,23 @@ impl<'a> Attempts<'a> {
             let is_new = reused.is_none();
             let connection = match reused {
                 Some(connection) => connection,
-                None => match self.new_connection(task, &request).await {
+                // The future is boxed, because it is large and most requests reuse a connection.
+                None => match Box::pin(self.new_connection(task, &request)).await {
                     Ok(Some(connection)) => connection,
                     Ok(None) => return Err(SendError::Replaced(Box::new(request))),
                     Err(error) => return Err(SendError::NotSent(Box::new(request), error)),
                 },
             };
             let retry = if self.is_repeated { None } else { clone_for_retry(&request) };
-            let ended = tokio::select! {
-                biased;
-                sent = connection.send(request, load, failover.connections) => Ok(sent),
-                replacement = failover.replace(task, retry.as_ref()) => Err(replacement),
+            let ended = {
+                // Pin the futures here, so that `select!` moves only references.
+                let sending = pin!(connection.send(request, load));
+                let replacing = pin!(failover.replace(task, retry.as_ref()));
+                tokio::select! {
+                    biased;
+                    sent = sending => Ok(sent),
+                    replacement = replacing => Err(replacement),
+                }
             };
             request = match ended {
                 Ok(Ok(response)) => return Ok(response),

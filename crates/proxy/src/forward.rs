@@ -8,7 +8,7 @@ use crate::client_body::ClientBody;
 use crate::connector::BackendConnector;
 use crate::failover::{Failover, SendError};
 use crate::headers::{
-    Client, MatchedHeaders, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop,
+    Client, ClientValues, MatchedHeaders, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop,
 };
 use crate::metrics::Metrics;
 use crate::middleware::{PassedSteps, add_cors_headers};
@@ -68,6 +68,8 @@ pub(crate) struct Forwarder {
 /// The client and connection of a request, and the record of its outcome.
 pub(crate) struct RequestContext<'a> {
     pub(crate) client: Client,
+    /// The forwarding header values for `client`.
+    pub(crate) client_values: &'a ClientValues,
     /// The TLS server name (SNI).
     pub(crate) server_name: Option<&'a str>,
     /// The TLS options that the connection's handshake satisfied, or the defaults if the connection does not use TLS.
@@ -271,7 +273,7 @@ impl Forwarder {
             set_upgrade(request.headers_mut(), protocol);
             upgrade::on(&mut request)
         });
-        set_forwarding_headers(request.headers_mut(), client, request_target.host_header());
+        set_forwarding_headers(request.headers_mut(), context.client_values, request_target.host_header());
         let early_response = self.run_middlewares(found, &mut request_target, &mut request, context, passed).await;
         if let Some(head) = &mut passed.request {
             head.headers.clone_from(request.headers());
@@ -308,20 +310,23 @@ impl Forwarder {
         let (record, replaces_host) = (&mut context.record, route.middlewares.replaces_host);
         record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
         let delivery = Delivery { protocol: route.protocol, session, replaces_host };
-        let sending = self.send_to_backend(request, delivery, record, |snapshot, request| {
-            snapshot.backends_if_unchanged(found).or_else(|| {
-                // Fail if the request now matches a different route, because it has passed only the original route's
-                // access checks.
-                let headers = MatchedHeaders { headers: request.headers(), client };
-                let found = snapshot.find_for(client, &request_target.for_rules(request.method(), &headers))?;
-                (found.route == route).then_some(found.backends)
-            })
-        });
-        let result = match progress.as_ref().zip(limits.timeout) {
-            Some((progress, limit)) => {
-                progress.with_idle_timeout(limit, sending).await.unwrap_or(Err(ForwardError::TimedOut))
+        let result = {
+            // Pin the large future here. Passing it by value would reserve space for a second copy.
+            let sending = pin!(self.send_to_backend(request, delivery, record, |snapshot, request| {
+                snapshot.backends_if_unchanged(found).or_else(|| {
+                    // Fail if the request now matches a different route, because it has passed only the original
+                    // route's access checks.
+                    let headers = MatchedHeaders { headers: request.headers(), client };
+                    let found = snapshot.find_for(client, &request_target.for_rules(request.method(), &headers))?;
+                    (found.route == route).then_some(found.backends)
+                })
+            }));
+            match progress.as_ref().zip(limits.timeout) {
+                Some((progress, limit)) => {
+                    progress.with_idle_timeout(limit, sending).await.unwrap_or(Err(ForwardError::TimedOut))
+                }
+                None => sending.await,
             }
-            None => sending.await,
         };
         let is_too_long = progress.as_ref().is_some_and(|progress| progress.is_too_large());
         match result.map_err(|error| if is_too_long { ForwardError::BodyTooLarge } else { error }) {
@@ -359,7 +364,7 @@ impl Forwarder {
         record: &mut RequestRecord<'_>,
         backends_in: impl for<'a> Fn(&'a RoutingSnapshot, &Request<Upload>) -> Option<&'a BackendPool> + Sync,
     ) -> Result<(Response<BackendBody>, Arc<Backend>, Option<String>), ForwardError> {
-        let (mut wait, mut snapshot) = (BackendWait::begin(), self.snapshot.clone());
+        let mut wait = BackendWait::begin();
         let failover = Failover {
             net: self.connector.for_protocol(protocol, request.version() == Version::HTTP_2),
             prober: &self.prober,
@@ -370,7 +375,7 @@ impl Forwarder {
         };
         let mut refused: Option<io::Error> = None;
         loop {
-            let current = Arc::clone(&snapshot.borrow_and_update());
+            let current = Arc::clone(&self.snapshot.borrow());
             let pool = backends_in(&current, &request).ok_or(ForwardError::RouteChanged)?;
             let pinned = pinned_task(&request, pool.members.iter().map(|task| task.backend.id));
             let mut attempts = failover.attempts(pool, pinned);
@@ -381,7 +386,7 @@ impl Forwarder {
                 }
                 record.begin_attempt(&self.metrics, task);
                 let mut outcome = record.track_outcome(request.body());
-                let sent = outcome.await_head(pin!(attempts.send(task, request))).await;
+                let sent = outcome.await_head(record.spare_timer, pin!(attempts.send(task, request))).await;
                 request = match sent {
                     Ok(mut response) => {
                         outcome.begin_response(&response);
@@ -416,7 +421,9 @@ impl Forwarder {
                 // timeout.
                 request.body().restart_timeout(retry_at);
             }
-            let _changed = timeout_at(retry_at, snapshot.changed()).await;
+            let mut snapshot = self.snapshot.clone();
+            let changed = async { snapshot.wait_for(|latest| !Arc::ptr_eq(latest, &current)).await.is_ok() };
+            let _changed = timeout_at(retry_at, changed).await;
         }
     }
 

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The hop-by-hop headers (RFC 9110, 7.6.1), in addition to those that `Connection` lists. `Transfer-Encoding` is among
 /// them, because hyper frames bodies separately for the client and the backend.
-const HOP_BY_HOP: [HeaderName; 6] = [
+static HOP_BY_HOP: [HeaderName; 6] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -57,6 +57,13 @@ pub(crate) struct Client {
     pub(crate) is_offloaded: bool,
 }
 
+/// The values of the forwarding headers that describe a [`Client`]. They are formatted once per connection.
+pub(crate) struct ClientValues {
+    address: Option<HeaderValue>,
+    scheme: HeaderValue,
+    port: HeaderValue,
+}
+
 /// The request headers that routing rules are matched against. Incoming forwarding headers, such as `X-Forwarded-For`,
 /// are ignored unless a trusted proxy sent them.
 pub(crate) struct MatchedHeaders<'a> {
@@ -75,6 +82,18 @@ impl routes::RequestHeaders for MatchedHeaders<'_> {
             "x-forwarded-port" => is_match(client.port.to_string().as_bytes()),
             _ if !client.is_behind_proxy && CLIENT_IDENTITY_HEADERS.contains(&name) => false,
             _ => self.headers.get_all(name).iter().any(|value| is_match(value.as_bytes())),
+        }
+    }
+}
+
+// === impl ClientValues ===
+
+impl ClientValues {
+    pub(crate) fn new(client: Client) -> ClientValues {
+        ClientValues {
+            address: HeaderValue::from_str(&client.address.to_canonical().to_string()).ok(),
+            scheme: HeaderValue::from_static(if client.with_tls { "https" } else { "http" }),
+            port: HeaderValue::from(client.port),
         }
     }
 }
@@ -121,6 +140,11 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 
 /// Removes the hop-by-hop headers, and returns the protocol of a requested upgrade.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
+    // One pass over the names is faster than a lookup for each header that could be present.
+    if !headers.keys().any(|name| *name == TE || HOP_BY_HOP.contains(name)) {
+        merge_content_lengths(headers);
+        return None;
+    }
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -169,22 +193,22 @@ pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
 }
 
 /// Sets the forwarding headers, replacing any that the client sent.
-pub(crate) fn set_forwarding_headers(headers: &mut HeaderMap, client: Client, host: Option<HeaderValue>) {
+pub(crate) fn set_forwarding_headers(headers: &mut HeaderMap, client: &ClientValues, host: Option<HeaderValue>) {
     remove_with_aliases(headers, &CLIENT_IDENTITY_HEADERS);
     // The proxy handles `Expect` itself.
     headers.remove(EXPECT);
     join_cookies(headers);
-    let address = HeaderValue::from_str(&client.address.to_canonical().to_string()).ok();
-    let scheme = if client.with_tls { "https" } else { "http" };
     let values = [
-        (FORWARDED_FOR, address.clone()),
-        (REAL_IP, address),
-        (FORWARDED_PROTO, Some(HeaderValue::from_static(scheme))),
-        (FORWARDED_PORT, Some(HeaderValue::from(client.port))),
+        (FORWARDED_FOR, client.address.clone()),
+        (REAL_IP, client.address.clone()),
+        (FORWARDED_PROTO, Some(client.scheme.clone())),
+        (FORWARDED_PORT, Some(client.port.clone())),
         (FORWARDED_HOST, host.clone()),
     ];
     for (name, value) in values {
-        value.into_iter().for_each(|value| drop(headers.insert(&name, value)));
+        if let Some(value) = value {
+            headers.insert(name, value);
+        }
     }
     match host {
         Some(host) => drop(headers.insert(HOST, host)),
@@ -260,6 +284,10 @@ mod tests {
         assert_eq!(strip_hop_by_hop(&mut all), None, "`Connection` does not request an upgrade");
         assert_eq!(all, headers(&[("host", "a.org"), ("te", "trailers"), ("accept", "x")]));
 
+        for name in HOP_BY_HOP.iter().map(HeaderName::as_str).chain(["te", "content-length"]) {
+            let mut all = headers(&[(name, "1, 2")]);
+            assert_eq!((strip_hop_by_hop(&mut all), all.len()), (None, 0), "{name}");
+        }
         for list in ["h2c", "H2C, websocket", "websocket,h2c", "h2c/1"] {
             let mut all = headers(&[("connection", "upgrade"), ("upgrade", list)]);
             assert_eq!((strip_hop_by_hop(&mut all), all.len()), (None, 0), "{list}");
@@ -290,7 +318,7 @@ mod tests {
             is_behind_proxy: false,
             is_offloaded: false,
         };
-        set_forwarding_headers(&mut all, client, Some(HeaderValue::from_static("a.org")));
+        set_forwarding_headers(&mut all, &ClientValues::new(client), Some(HeaderValue::from_static("a.org")));
         let expected = headers(&[
             ("x-forwarded-for", "192.0.2.7"),
             ("x-real-ip", "192.0.2.7"),

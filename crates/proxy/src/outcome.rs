@@ -6,6 +6,7 @@ use crate::upload::UploadProgress;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use model::RequestCounts;
+use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -45,6 +46,11 @@ pub(crate) struct OutcomeTracker {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
+/// A running stall timer that the requests of one client connection pass on to each other. Starting a timer for each
+/// request would often cost a system call, with which Tokio wakes its own driver.
+#[derive(Default)]
+pub(crate) struct SpareTimer(Mutex<Option<Pin<Box<Sleep>>>>);
+
 /// Returns true for the content type of gRPC. That of gRPC-Web does not count: it has no HTTP trailers, and also works
 /// over HTTP/1.1.
 pub(crate) fn has_grpc_type(headers: &HeaderMap) -> bool {
@@ -68,15 +74,23 @@ impl OutcomeTracker {
         tracker
     }
 
-    /// Awaits the response head, and counts the stalls meanwhile.
-    pub(crate) async fn await_head<T>(&mut self, head: impl Future<Output = T>) -> T {
+    /// Awaits the response head, and counts the stalls meanwhile. Borrows the timer of `spare`, if given.
+    pub(crate) async fn await_head<T>(&mut self, spare: Option<&SpareTimer>, head: impl Future<Output = T>) -> T {
+        if let Some(spare) = spare {
+            self.timer = spare.0.lock().take();
+        }
         let mut head = pin!(head);
-        poll_fn(|cx| {
+        let head = poll_fn(|cx| {
             let polled = head.as_mut().poll(cx);
             self.observe(polled.is_pending(), cx);
             polled
         })
-        .await
+        .await;
+        // A timer may fire early, but not late. One for a later bound is therefore not passed on.
+        if let Some(spare) = spare.filter(|_| self.stalls == 0) {
+            *spare.0.lock() = self.timer.take();
+        }
+        head
     }
 
     /// Counts what the response head reveals. The caller counts a 5xx status, together with the request.
@@ -172,13 +186,23 @@ mod tests {
         let metrics = Metrics::new();
         let mut request = tracker(&metrics);
         for _ in 0..5 {
-            request.await_head(sleep(Duration::from_secs(2))).await;
+            request.await_head(None, sleep(Duration::from_secs(2))).await;
         }
         assert_eq!(counts(&metrics).stalled, [0; 6]);
-        timeout(Duration::from_secs(11), request.await_head(std::future::pending::<()>())).await.unwrap_err();
+        timeout(Duration::from_secs(11), request.await_head(None, std::future::pending::<()>())).await.unwrap_err();
         assert_eq!(counts(&metrics).stalled, [1, 1, 1, 0, 0, 0]);
         drop(request);
         assert_eq!(counts(&metrics).abandoned, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shared_timer_reports_each_stall_on_time() {
+        let (metrics, spare) = (Metrics::new(), SpareTimer::default());
+        for (millis, stalls) in [(2000, 0), (2000, 0), (2600, 1), (5100, 2), (2600, 1), (1, 0)] {
+            tracker(&metrics).await_head(Some(&spare), sleep(Duration::from_millis(millis))).await;
+            assert_eq!(counts(&metrics).stalled.iter().sum::<u64>(), stalls, "a response after {millis} ms");
+        }
+        assert!(spare.0.lock().is_some());
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::access_log::{AccessLog, AccessLogEntry, truncated};
 use crate::metrics::{Measurement, Metrics};
-use crate::outcome::OutcomeTracker;
+use crate::outcome::{OutcomeTracker, SpareTimer};
 use crate::pool::PoolMember;
 use crate::rate_limit::InFlightPermit;
 use crate::upload::Upload;
@@ -27,6 +27,8 @@ pub(crate) struct RequestGuards {
 #[derive(Default)]
 pub(crate) struct RequestRecord<'a> {
     pub(crate) guards: RequestGuards,
+    /// The stall timer of the client's connection.
+    pub(crate) spare_timer: Option<&'a SpareTimer>,
     is_counted: bool,
     log: Option<Box<PendingEntry<'a>>>,
 }

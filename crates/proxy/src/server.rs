@@ -10,9 +10,10 @@ use crate::config::Config;
 use crate::connector::BackendConnector;
 use crate::executor::StreamExecutor;
 use crate::forward::{Forwarder, RequestContext};
-use crate::headers::Client;
+use crate::headers::{Client, ClientValues};
 use crate::http2_pool::{STREAM_WINDOW, connection_window};
 use crate::metrics::Metrics;
+use crate::outcome::SpareTimer;
 use crate::proxy_protocol;
 use crate::rate_limit::{InFlightLimiter, RateLimiter};
 use crate::reachability::Prober;
@@ -23,6 +24,8 @@ use crate::snapshot::RoutingSnapshot;
 use crate::tcp::TcpClient;
 use crate::tls::{self, PendingHandshake, TlsConfigs};
 use ca::WebServerConfigs;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use hyper::body::Incoming;
 use hyper::header::HOST;
 use hyper::service::service_fn;
@@ -102,6 +105,8 @@ struct ConnectionContext {
 struct RequestHandler {
     forwarder: Arc<Forwarder>,
     client: Client,
+    /// The forwarding header values for `client`.
+    values: ClientValues,
     /// The TLS server name (SNI).
     server_name: Option<String>,
     tls_options: TlsOptions,
@@ -110,6 +115,7 @@ struct RequestHandler {
     counts: Arc<StatusCounts>,
     pinned: Arc<PinnedConnections>,
     stream: Arc<StreamControl>,
+    spare_timer: SpareTimer,
 }
 
 /// The number of responses in each status class.
@@ -123,7 +129,7 @@ struct RequestTracker {
     begun: AtomicUsize,
     /// The number of requests whose response has not started.
     in_flight: AtomicUsize,
-    /// Notified when a request starts.
+    /// Notified when the first request starts.
     started: Notify,
 }
 
@@ -294,6 +300,7 @@ impl ConnectionContext {
         let mut handler = RequestHandler {
             forwarder,
             client,
+            values: ClientValues::new(client),
             server_name: None,
             tls_options: TlsOptions::default(),
             slot,
@@ -301,6 +308,7 @@ impl ConnectionContext {
             counts,
             pinned: Arc::default(),
             stream: Arc::default(),
+            spare_timer: SpareTimer::default(),
         };
         if !client.with_tls {
             return self.serve_http(stream, Arc::new(handler)).await;
@@ -402,11 +410,13 @@ impl ConnectionContext {
             Arc::clone(&serving).handle(request)
         });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        // Polling for the stop signal takes locks that all threads share. A set polls its future only after that future
+        // was woken, and not whenever the connection has traffic.
+        let mut closing = FuturesUnordered::from_iter([self.stopped_or_idle(&handler.requests)]);
         let is_stopped = tokio::select! {
             biased;
             ended = &mut connection => return ended,
-            () = self.clients.stopped() => true,
-            () = handler.requests.idle_for(IDLE_TIMEOUT) => false,
+            is_stopped = closing.next() => is_stopped == Some(true),
         };
         if is_stopped {
             // Give a new connection time to send its first request. Otherwise, hyper's graceful shutdown would close
@@ -421,6 +431,15 @@ impl ConnectionContext {
         // Requests in flight finish first.
         connection.as_mut().graceful_shutdown();
         connection.await
+    }
+
+    /// Waits until a connection must close. Returns true if the proxy is stopping, and false if the connection is idle.
+    async fn stopped_or_idle(&self, requests: &RequestTracker) -> bool {
+        tokio::select! {
+            biased;
+            () = self.clients.stopped() => true,
+            () = requests.idle_for(IDLE_TIMEOUT) => false,
+        }
     }
 }
 
@@ -438,9 +457,10 @@ impl StatusCounts {
 
 impl InFlightRequest<'_> {
     fn begin(requests: &RequestTracker) -> InFlightRequest<'_> {
-        requests.begun.fetch_add(1, Ordering::Relaxed);
         requests.in_flight.fetch_add(1, Ordering::Relaxed);
-        requests.started.notify_one();
+        if requests.begun.fetch_add(1, Ordering::Relaxed) == 0 {
+            requests.started.notify_one();
+        }
         InFlightRequest(requests)
     }
 }
@@ -477,8 +497,7 @@ impl RequestTracker {
 
 impl RequestHandler {
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response<ClientBody>, Infallible> {
-        let RequestHandler { forwarder, client, server_name, tls_options, slot, requests, counts, pinned, stream } =
-            &*self;
+        let RequestHandler { forwarder, client, tls_options, slot, requests, counts, pinned, stream, .. } = &*self;
         let in_flight = InFlightRequest::begin(requests);
         let wants_head = request.method() == Method::HEAD;
         let (is_logged, client) = {
@@ -486,13 +505,17 @@ impl RequestHandler {
             (snapshot.access_log, client.resolve_forwarded(&snapshot.trusted_proxies, request.headers()))
         };
         let mut record = RequestRecord::default();
+        record.spare_timer = Some(&self.spare_timer);
         if is_logged {
             let (method, uri) = (request.method().as_str(), request.uri());
             let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).or(uri.host());
             let host = host.unwrap_or_default();
             record.enable_log(&forwarder.access_log, &*forwarder.clock, client.address, method, host, uri.path());
         }
-        let mut context = RequestContext { client, server_name: server_name.as_deref(), tls_options, slot, record };
+        let forwarded_values = (client != self.client).then(|| ClientValues::new(client));
+        let client_values = forwarded_values.as_ref().unwrap_or(&self.values);
+        let server_name = self.server_name.as_deref();
+        let mut context = RequestContext { client, client_values, server_name, tls_options, slot, record };
         request.extensions_mut().insert(ClientContext::new(pinned, client));
         let mut response = forwarder.handle(request, &mut context).await;
         stream.interim_sent().await;
@@ -504,5 +527,20 @@ impl RequestHandler {
             response.body_mut().body = empty_body();
         }
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// hyper copies this future several times for each request. Box the futures of rare steps to keep it small.
+    #[test]
+    fn request_future_stays_small() {
+        fn size_of_output<A, B, F>(_: impl Fn(A, B) -> F) -> usize {
+            size_of::<F>()
+        }
+        let bytes = size_of_output(RequestHandler::handle);
+        assert!(bytes <= 10 << 10, "the future of a request has {bytes} bytes");
     }
 }

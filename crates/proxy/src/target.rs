@@ -158,7 +158,7 @@ impl RequestTarget {
             Some(query) => format!("{}?{query}", self.backend_path),
             None => self.backend_path.clone(),
         };
-        text.parse::<PathAndQuery>().ok().map(Uri::from)
+        PathAndQuery::try_from(text).ok().map(Uri::from)
     }
 }
 

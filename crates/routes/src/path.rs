@@ -2,6 +2,26 @@
 
 /// Normalizes a request path, given without its query. Returns `None` if the path is invalid.
 pub fn normal_path(path: &str) -> Option<String> {
+    if is_plain(path) { Some(path.to_owned()) } else { normalize(path) }
+}
+
+/// Returns true for an absolute path that has nothing to encode or decode, and no segment that is empty or starts with
+/// a dot. Such a path is already normal.
+fn is_plain(path: &str) -> bool {
+    path.starts_with('/')
+        && path.bytes().all(|byte| is_unreserved(byte) || is_reserved(byte))
+        && !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'/', b'/' | b'.']))
+}
+
+fn is_unreserved(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
+}
+
+fn is_reserved(byte: u8) -> bool {
+    b"/!$&'()*+,;=:@".contains(&byte)
+}
+
+fn normalize(path: &str) -> Option<String> {
     let is_absolute = path.starts_with('/');
     let encoded = normalize_encoding(path)?;
     let mut parts: Vec<&str> = Vec::new();
@@ -27,11 +47,9 @@ fn normalize_encoding(path: &str) -> Option<String> {
             b'%' => (hex_digit(bytes.next()?)? << 4 | hex_digit(bytes.next()?)?, true),
             byte => (byte, false),
         };
-        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         // Keep a reserved character in the form that the client sent, because encoding or decoding it changes its
         // meaning.
-        let is_reserved = b"!$&'()*+,;=:@/".contains(&byte);
-        if is_unreserved || is_reserved && !was_encoded {
+        if is_unreserved(byte) || is_reserved(byte) && !was_encoded {
             encoded.push(char::from(byte));
         } else {
             encoded.push_str(&format!("%{byte:02X}"));
@@ -63,7 +81,7 @@ fn hex_digit(character: u8) -> Option<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::normal_path;
+    use super::{normal_path, normalize};
     use proptest::prelude::*;
 
     #[test]
@@ -89,6 +107,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn shortcut_for_plain_paths_changes_no_result(path in "/?[a./;%4 ]{0,6}") {
+            prop_assert_eq!(normal_path(&path), normalize(&path));
+        }
+
         #[test]
         fn normalization_is_idempotent(path in "/([a./%]|%2[eEfF5]|%[0-9a-f]{2}|ü){0,12}") {
             if let Some(normal) = normal_path(&path) {

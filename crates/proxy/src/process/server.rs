@@ -91,8 +91,8 @@ impl ProxyProcess {
     /// Fails if the system cannot provide randomness or threads.
     #[inline(never)]
     pub fn serve(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, io::Result<()>> {
-        // An async function is compiled in the crate that polls it, and the binary's crate is optimized for size.
-        // Boxing here keeps the request path in this crate, which is optimized for speed.
+        // An async function is compiled in the crate that polls it, so boxing here keeps the request path in this
+        // crate, where the compiler can inline the functions that it calls.
         Box::pin(self.serve_until(stop))
     }
 

@@ -144,7 +144,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
         Target::None,
     ),
     at_most(17, "https-kept-traefik", "keep-alive request rate: Traefik ÷ Swarmlite", Unit::Times, 0.5),
-    at_most(17, "https-kept-nginx", "keep-alive request rate: nginx ÷ Swarmlite", Unit::Times, 1.25),
+    at_most(17, "https-kept-nginx", "keep-alive request rate: nginx ÷ Swarmlite", Unit::Times, 1.0),
     line(17, "https-new", "new TLS connections with one request each, 32 at a time", Unit::PerSecond, Target::None),
     line(17, "https-new-traefik", "connection rate: Traefik ÷ Swarmlite", Unit::Times, Target::None),
     at_most(17, "https-new-handshakes", "connection rate: handshake-only server ÷ Swarmlite", Unit::Times, 1.25),
