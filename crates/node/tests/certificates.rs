@@ -396,7 +396,7 @@ fn channels(host: &Host, identity: Identity) -> Channels {
 async fn call_manager_rpcs(channels: &Channels, at: &Host) -> (Code, Code, Code) {
     let code = |r: Result<(), tonic::Status>| r.map_or_else(|s| s.code(), |()| Code::Ok);
     let channel = channels.manager(&format!("{}:2377", at.ip)).expect("an address");
-    let read = rpc::cluster_client(channel.clone()).read_index(rpc::proto::cluster::ReadIndexRequest {}).await;
+    let read = rpc::cluster_client(channel.clone()).read_index(rpc::proto::cluster::ReadIndexRequest::default()).await;
     let vote = rpc::raft_client(channel.clone()).pre_vote(rpc::proto::raft::VoteRequest::default()).await;
     let report = rpc::cluster_client(channel).report(rpc::proto::cluster::ReportRequest::default()).await;
     (code(read.map(drop)), code(vote.map(drop)), code(report.map(drop)))

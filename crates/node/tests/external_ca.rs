@@ -111,7 +111,7 @@ async fn call_manager_rpcs(identity: &Identity, at: &Host) -> (Code, Code) {
     let channels = Channels::new(at.env(), identity, ChannelTimings::default());
     let code = |r: Result<(), tonic::Status>| r.map_or_else(|s| s.code(), |()| Code::Ok);
     let channel = channels.manager(&format!("{}:2377", at.ip)).expect("an address");
-    let read = rpc::cluster_client(channel.clone()).read_index(rpc::proto::cluster::ReadIndexRequest {}).await;
+    let read = rpc::cluster_client(channel.clone()).read_index(rpc::proto::cluster::ReadIndexRequest::default()).await;
     let vote = rpc::raft_client(channel).pre_vote(rpc::proto::raft::VoteRequest::default()).await;
     (code(read.map(drop)), code(vote.map(drop)))
 }

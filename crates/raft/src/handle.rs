@@ -52,6 +52,8 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     disk_full: DiskFull,
     /// Signals that a leader's replication stream to this member has ended.
     pub(crate) stream_ends: tokio::sync::watch::Sender<()>,
+    /// The highest committed index that a follower has waited for.
+    pub(crate) awaited_commit: tokio::sync::watch::Sender<u64>,
 }
 
 /// The components of a member.
@@ -86,8 +88,9 @@ impl<RT: AsyncRuntime> Clone for Raft<RT> {
         let (config, stalls) = (self.config.clone(), self.stalls.clone());
         let (clock, check_quorum) = (self.clock.clone(), self.check_quorum.clone());
         let (handles, stream_ends) = (self.handles.clone(), self.stream_ends.clone());
-        let disk_full = self.disk_full.clone();
-        Raft { inner: self.inner.clone(), config, stalls, clock, check_quorum, handles, disk_full, stream_ends }
+        let (inner, disk_full, awaited_commit) =
+            (self.inner.clone(), self.disk_full.clone(), self.awaited_commit.clone());
+        Raft { inner, config, stalls, clock, check_quorum, handles, disk_full, stream_ends, awaited_commit }
     }
 }
 
@@ -153,6 +156,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             handles,
             disk_full,
             stream_ends: Default::default(),
+            awaited_commit: Default::default(),
         })
     }
 

@@ -32,6 +32,7 @@ mod disk_full;
 mod encrypted_log;
 mod entry_cache;
 mod error;
+mod follower_reads;
 mod grpc;
 mod handle;
 mod log;
@@ -55,6 +56,7 @@ pub use encrypted_log::EncryptedLog;
 pub use error::{
     ApplyError, InitializeError, MembershipError, OpenLogError, ProposeError, ReadError, StartError, WaitError,
 };
+pub use follower_reads::Witness;
 pub use grpc::{Dial, RaftService};
 pub use handle::{Applied, Raft, RaftParts};
 pub use log::{LogStore, MetaKey, SyncCallback};

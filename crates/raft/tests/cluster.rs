@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use swarmlite_raft::{
     COMMAND_BYTES_MAX, Member, MembershipError, ProposeError, Raft, RaftConfig, RaftParts, ReadError, Role, SledLog,
+    Witness,
 };
 
 fn commands(cluster: &Cluster) -> Vec<Bytes> {
@@ -330,6 +331,36 @@ async fn proposal_outcomes_are_reported_accurately() {
     raft.abort().await;
     assert!(matches!(raft.propose(Bytes::new(), limit).await, Err(ProposeError::Stopped(_))));
     assert_eq!(raft.view().role, Role::Stopped);
+}
+
+/// The followers are killed, so that no heartbeat can confirm a read.
+// Promise: api-reads
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_in_the_leaders_term_confirms_its_own_read() {
+    // Long timeouts, so that the leader does not change on a busy host.
+    let mut cluster = Cluster::new(3, RaftConfig::default().with_ticks(1, 100)).await;
+    let written = cluster.write("x").await;
+    cluster.wait_all_applied(written.index).await;
+    let leader = cluster.leader().await;
+    let raft = cluster.node(leader).raft.clone();
+    let witness = cluster.node((leader + 1) % 3).raft.witness().await.unwrap();
+    let other = cluster.node((leader + 2) % 3).raft.read_index_for(witness, LIMIT).await;
+    assert!(matches!(other, Err(ReadError::NotLeader { .. })), "{other:?}");
+    for at in (0..3).filter(|at| *at != leader) {
+        cluster.kill(at);
+    }
+    let limit = Duration::from_millis(100);
+    // A killed member's threads may respond for a moment longer.
+    while raft.read_index(limit).await.is_ok() {}
+    assert_eq!(raft.read_index_for(witness, LIMIT).await, Ok(written.index));
+    for invalid in [
+        Witness { term: witness.term + 1, ..witness },
+        Witness { raft_id: raft.raft_id(), ..witness },
+        Witness { raft_id: 0, term: 0 },
+    ] {
+        let outcome = raft.read_index_for(invalid, limit).await;
+        assert!(matches!(outcome, Err(ReadError::NoQuorum { .. })), "{invalid:?}: {outcome:?}");
+    }
 }
 
 // Promise: raft-patience

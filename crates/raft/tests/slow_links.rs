@@ -374,6 +374,35 @@ async fn late_heartbeat_response_confirms_no_later_read() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn late_append_response_confirms_no_later_read() {
+    let group = Group::new(&RaftConfig::default(), Release::Current).await;
+    sleep(Duration::from_secs(1)).await;
+    let set_rate = |from: u64, to: u64, rate: u64| group.net.link(from, to).bits_per_second.send_replace(rate);
+    let step = Duration::from_millis(20);
+    // Both followers acknowledge an entry, and hear nothing more. Their responses arrive after a read has started. The
+    // first one commits the entry, so the leader issues another append before the second one arrives.
+    for follower in [2, 3] {
+        set_rate(follower, 1, 0);
+    }
+    let read = async {
+        sleep(step).await;
+        group.raft(1).read_index(Duration::from_secs(1)).await
+    };
+    let release = async {
+        sleep(step / 2).await;
+        for follower in [2, 3] {
+            set_rate(1, follower, 0);
+        }
+        for follower in [2, 3] {
+            sleep(step).await;
+            set_rate(follower, 1, FAST);
+        }
+    };
+    let (_, read, ()) = tokio::join!(group.write(10, LIMIT), read, release);
+    assert!(read.is_err(), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn idle_group_replaces_a_silent_leader_within_two_leases() {
     let config = RaftConfig::default();
     let group = Group::new(&config, Release::Current).await;

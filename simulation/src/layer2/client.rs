@@ -69,7 +69,10 @@ impl SimStore {
         }
         let world = self.world();
         let slot = world.slot_of(leader)?;
-        let work = |process: Arc<ManagerProcess>| async move { process.raft.read_index(READ_INDEX_TIMEOUT).await.ok() };
+        let witness = self.raft.witness().await?;
+        let work = move |process: Arc<ManagerProcess>| async move {
+            process.raft.read_index_for(witness, READ_INDEX_TIMEOUT).await.ok()
+        };
         self.raft
             .adaptive_timeout(READ_INDEX_TIMEOUT, call(&world, self.slot, slot, FOREVER, work))
             .await?

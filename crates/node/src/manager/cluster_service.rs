@@ -142,9 +142,13 @@ impl Cluster for ClusterService {
         Ok(Response::new(propose_locally(&self.raft, transaction).await))
     }
 
-    async fn read_index(&self, _: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexResponse>, Status> {
+    async fn read_index(
+        &self,
+        request: Request<pb::ReadIndexRequest>,
+    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         use pb::read_index_response::Outcome;
-        let outcome = match self.raft.read_index(READ_TIMEOUT).await {
+        let pb::ReadIndexRequest { raft_id, term } = request.into_inner();
+        let outcome = match self.raft.read_index_for(raft::Witness { raft_id, term }, READ_TIMEOUT).await {
             Ok(index) => Outcome::Index(index),
             Err(raft::ReadError::NotLeader { leader }) => Outcome::NotLeader(not_leader(leader)),
             Err(e @ (raft::ReadError::NoQuorum { .. } | raft::ReadError::Stopped(_))) => {

@@ -157,7 +157,7 @@ impl RaftStore {
                         Some((id, _)) if id == view.raft_id => {
                             raft.read_index(LEADER_TIMEOUT).await.ok().map(|index| (index, raft.lagging_members()))
                         }
-                        Some((_, member)) => request_read_index(&channels, &member).await,
+                        Some((_, member)) => request_read_index(&raft, &channels, &member).await,
                         None => None,
                     }
                 };
@@ -287,7 +287,11 @@ impl StoreClient for LeaderStore {
 pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Bytes) -> pb::ProposeResponse {
     use pb::propose_response::Outcome;
     let outcome = match raft.propose(transaction, LEADER_TIMEOUT).await {
-        Ok(applied) if applied.response.is_empty() => Outcome::Applied(applied.index),
+        Ok(applied) if applied.response.is_empty() => {
+            // The caller responds to its client once it has applied the entry itself.
+            raft.announce_commit(applied.index);
+            Outcome::Applied(applied.index)
+        }
         Ok(applied) => Outcome::Conflict(applied.response.to_vec()),
         Err(raft::ProposeError::NotLeader { leader } | raft::ProposeError::NotAccepting { leader }) => {
             Outcome::NotLeader(not_leader(leader))
@@ -315,7 +319,7 @@ pub(crate) async fn stay_connected(channels: Channels, mut views: watch::Receive
         let calls = others.map(async |(_, member)| {
             // The only purpose of this call is to open the connection. A follower responds to it immediately.
             let Some(mut client) = cluster_client(&channels, member) else { return };
-            let _connected = timeout(CONNECT_TIMEOUT, client.read_index(pb::ReadIndexRequest {})).await;
+            let _connected = timeout(CONNECT_TIMEOUT, client.read_index(pb::ReadIndexRequest::default())).await;
         });
         futures::future::join_all(calls).await;
         let others = views.wait_for(|now| (&now.nodes, now.leader) != (&view.nodes, view.leader));
@@ -331,9 +335,14 @@ pub(crate) fn not_leader(leader: Option<(u64, Member)>) -> pb::NotLeader {
 }
 
 /// Returns the read index and the lagging members.
-async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64, BTreeSet<u64>)> {
+async fn request_read_index(
+    raft: &Raft<TokioRuntime>,
+    channels: &Channels,
+    leader: &Member,
+) -> Option<(u64, BTreeSet<u64>)> {
+    let raft::Witness { raft_id, term } = raft.witness().await?;
     let mut client = cluster_client(channels, leader)?;
-    match client.read_index(pb::ReadIndexRequest {}).await {
+    match client.read_index(pb::ReadIndexRequest { raft_id, term }).await {
         Ok(response) => {
             let pb::ReadIndexResponse { outcome, behind: lagging } = response.into_inner();
             match outcome? {

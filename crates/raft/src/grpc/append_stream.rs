@@ -10,6 +10,7 @@
 //! responses arrive. Without receipts, each append is sent whole, and the timeout grows with the bytes in flight.
 
 use super::RECEIPTS_HEADER;
+use super::batcher::Batcher;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};
 use super::send_window::SendWindow;
 use crate::types::{decode, encode};
@@ -26,6 +27,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
@@ -42,20 +44,27 @@ const MIN_BYTES_PER_SECOND: u32 = 16 << 10;
 /// An append stream that a peer has accepted.
 pub(super) struct AppendStream<S: Stream> {
     /// openraft's requests, or `None` when it has no more for this stream.
-    input: Option<Peekable<S>>,
+    input: Option<Batcher<Peekable<S>>>,
     /// The channel to the transport, which takes one message at a time. `None` when everything is sent.
     out: Option<mpsc::Sender<proto::AppendRequest>>,
     /// The unsent remainder of the current append.
     rest: Option<Bytes>,
     responses: Streaming<proto::AppendResponse>,
-    /// The sizes of the appends that were taken from openraft and have no response yet.
-    in_flight_sizes: VecDeque<usize>,
+    /// The appends that were taken from openraft and have no response yet.
+    in_flight: VecDeque<InFlight>,
     /// Set if the peer supports receipts.
     window: Option<SendWindow>,
     /// When the current wait for the peer started, as measured by Raft's clock (see `adaptive_clock`).
     waiting_since: InstantOf<C>,
     /// How long the peer may stay unresponsive.
     timeout: Duration,
+}
+
+/// An append that has no response yet.
+struct InFlight {
+    bytes: usize,
+    /// Whether the append has no entries, and only reports the commit index.
+    is_notice: bool,
 }
 
 // === impl AppendStream ===
@@ -70,6 +79,7 @@ where
         request: impl FnOnce(Requests) -> Request<Requests>,
         first: AppendEntriesRequest<C>,
         input: S,
+        awaited_commit: watch::Receiver<u64>,
         timeout: Duration,
     ) -> Result<AppendStream<S>, RpcError> {
         let (mut out, requests) = mpsc::channel(0);
@@ -85,6 +95,7 @@ where
         // waits for the response stream to end, which happens only after the request stream has ended.
         let mut input = input.peekable();
         let ended = rest.is_none() && matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
+        let input = Batcher::new(&first, input, awaited_commit);
         // Dropping the sender here, before the call, signals the end of the stream to the transport.
         let (input, out) = ((!ended).then_some(input), (!ended).then_some(out));
         let call = client.stream_append(request(requests));
@@ -95,7 +106,7 @@ where
             out,
             rest,
             responses: response.into_inner(),
-            in_flight_sizes: [bytes].into(),
+            in_flight: [InFlight { bytes, is_notice: first.entries.is_empty() }].into(),
             window,
             waiting_since: C::now(),
             timeout,
@@ -114,19 +125,19 @@ where
 
     async fn next(&mut self) -> Option<AppendResult> {
         loop {
-            // No response is expected while nothing is in flight.
-            let expects_response = !self.in_flight_sizes.is_empty() || self.out.is_none();
+            let is_idle = self.in_flight.is_empty();
+            let expects_response = !is_idle || self.out.is_none();
             let timeout = self.current_timeout();
             let can_send = self.rest.is_some() && self.window.as_ref().is_none_or(SendWindow::is_open);
             tokio::select! {
                 biased;
                 response = self.responses.message() => match self.on_response(response) {
-                    PeerEvent::Receipt => {}
+                    PeerEvent::Progress => {}
                     PeerEvent::Response(response) => return Some(response),
                     PeerEvent::End => return None,
                 },
                 is_ready = sender_ready(&mut self.out), if can_send => self.send(is_ready),
-                append = next_of(&mut self.input), if self.rest.is_none() && self.input.is_some() => {
+                append = next_of(&mut self.input, is_idle), if self.rest.is_none() && self.input.is_some() => {
                     if let Err(e) = self.enqueue(append) {
                         return Some(Err(e));
                     }
@@ -137,7 +148,8 @@ where
     }
 
     fn current_timeout(&self) -> Duration {
-        let unconfirmed_bytes = if self.window.is_some() { 0 } else { self.in_flight_sizes.iter().sum::<usize>() };
+        let unconfirmed_bytes =
+            if self.window.is_some() { 0 } else { self.in_flight.iter().map(|append| append.bytes).sum::<usize>() };
         self.timeout + Duration::from_secs(unconfirmed_bytes as u64) / MIN_BYTES_PER_SECOND
     }
 
@@ -151,22 +163,29 @@ where
         if let Some(window) = &mut self.window {
             window.on_ack(response.received, Instant::now());
             if response.body.is_empty() {
-                return PeerEvent::Receipt;
+                return PeerEvent::Progress;
             }
         }
-        self.in_flight_sizes.pop_front();
-        PeerEvent::Response(decode("a peer's response", &response.body).map_err(|e| network_error(&e)))
+        self.in_flight.pop_front();
+        let result: AppendResult = decode("a peer's response", &response.body).map_err(|e| network_error(&e));
+        // openraft matches responses to appends by log index, so it would apply this response to the next notice too.
+        // It would conclude that the peer was still in this term when that notice was issued, and could confirm a stale
+        // read. The notice's own response reports the same index.
+        if matches!(result, Ok(Ok(_))) && self.in_flight.front().is_some_and(|next| next.is_notice) {
+            return PeerEvent::Progress;
+        }
+        PeerEvent::Response(result)
     }
 
     /// Accepts openraft's next request, or records the end of its input.
     fn enqueue(&mut self, append: Option<AppendEntriesRequest<C>>) -> Result<(), RpcError> {
-        if self.in_flight_sizes.is_empty() {
+        if self.in_flight.is_empty() {
             self.waiting_since = C::now();
         }
         match append {
             Some(append) => {
                 let body = encode_request(&append)?;
-                self.in_flight_sizes.push_back(body.len());
+                self.in_flight.push_back(InFlight { bytes: body.len(), is_notice: append.entries.is_empty() });
                 self.rest = Some(body);
             }
             None => (self.input, self.out) = (None, None),
@@ -198,7 +217,8 @@ where
 }
 
 enum PeerEvent {
-    Receipt,
+    /// A receipt, or a response that openraft must not see.
+    Progress,
     Response(AppendResult),
     End,
 }
@@ -215,9 +235,12 @@ pub(super) async fn sender_ready<M>(out: &mut Option<mpsc::Sender<M>>) -> bool {
     }
 }
 
-async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
+async fn next_of<S>(input: &mut Option<Batcher<S>>, is_idle: bool) -> Option<AppendEntriesRequest<C>>
+where
+    S: Stream<Item = AppendEntriesRequest<C>> + Unpin,
+{
     match input {
-        Some(input) => input.next().await,
+        Some(input) => input.next(is_idle).await,
         None => None,
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct GrpcNetwork {
     addresses: PeerAddresses,
     channels: ChannelCache,
     check_quorum: Arc<CheckQuorum>,
+    /// See `Raft::announce_commit`.
+    pub(super) awaited_commit: watch::Sender<u64>,
 }
 
 /// The open channels to other members. All [`GrpcPeer`] clients on this node share them.
@@ -65,6 +67,7 @@ pub(crate) struct GrpcPeer {
     check_quorum: Arc<CheckQuorum>,
     append_timeout: Duration,
     snapshot_timeout: Duration,
+    awaited_commit: watch::Receiver<u64>,
     heartbeats: Option<(Route, HeartbeatStream)>,
     /// Whether the last snapshot transfer failed.
     snapshot_failed: bool,
@@ -104,6 +107,7 @@ impl GrpcNetwork {
             addresses,
             channels: ChannelCache { dial, open: Arc::default() },
             check_quorum,
+            awaited_commit: watch::Sender::new(0),
         }
     }
 
@@ -120,6 +124,7 @@ impl GrpcNetwork {
             check_quorum,
             append_timeout,
             snapshot_timeout,
+            awaited_commit: self.awaited_commit.subscribe(),
             heartbeats: None,
             snapshot_failed: false,
         }
@@ -301,7 +306,8 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // stream. Subscribe before `self.client()` selects the channel, so that no generation change is missed.
             let input = input.take_until(Box::pin(generation_changed(&*self.channels.dial)));
             let request = |requests| self.request_with_receipts(requests);
-            let appends = AppendStream::open(self.client()?, request, first, input, self.append_timeout).await?;
+            let (client, awaited) = (self.client()?, self.awaited_commit.clone());
+            let appends = AppendStream::open(client, request, first, input, awaited, self.append_timeout).await?;
             Ok(Box::pin(appends.responses()) as BoxStream<'s, _>)
         })
     }

@@ -1,6 +1,7 @@
 //! The gRPC transport between members (`proto/raft.proto`).
 
 mod append_stream;
+mod batcher;
 mod client;
 mod error;
 mod fast_failover;
@@ -67,7 +68,8 @@ impl Raft<TokioRuntime> {
         Box::pin(async move {
             let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
             let network = GrpcNetwork::new(&parts.config, dial, addresses.clone(), check_quorum.clone());
-            let raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
+            let mut raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
+            raft.awaited_commit = network.awaited_commit.clone();
             let (clock, config) = (raft.clock.clone(), raft.config.clone());
             let failover = FastFailover { network: network.clone(), raft: raft.inner.clone(), clock, config };
             drop(TokioRuntime::spawn(failover.run(raft.stream_ends.subscribe())));

@@ -53,6 +53,11 @@ impl Reserve {
         self.is_short
     }
 
+    /// Returns whether all of the reserve was allocated at the last attempt.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_supported && !self.is_short
+    }
+
     /// Makes room for a small file outside sled's main file. Fails if neither the disk nor the spare file has space.
     pub(super) fn make_room(&mut self) -> io::Result<()> {
         if self.free_bytes()? >= STEP_BYTES {

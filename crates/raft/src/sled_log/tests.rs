@@ -249,6 +249,19 @@ async fn garbage_db_file_is_reported_as_damage() {
 }
 
 #[tokio::test]
+async fn file_grows_by_whole_segments_and_keeps_its_entries() {
+    let (dir, entry) = (tempfile::tempdir().unwrap(), [7_u8; 20_000]);
+    let log = SledLog::open(dir.path()).await.unwrap();
+    for index in 1..=40 {
+        append(&log, index, &[entry.as_slice()]).await;
+        let len = std::fs::metadata(dir.path().join("log/db")).unwrap().len();
+        assert_eq!(len % writer::SEGMENT_BYTES, 0, "after entry {index}");
+    }
+    drop(log);
+    assert_eq!(all(&SledLog::open(dir.path()).await.unwrap()).await, vec![Bytes::copy_from_slice(&entry); 40]);
+}
+
+#[tokio::test]
 async fn open_reports_a_log_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let _open = SledLog::open(dir.path()).await.unwrap();

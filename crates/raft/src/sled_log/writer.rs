@@ -6,10 +6,12 @@ use super::reserve::Reserve;
 use super::rows;
 use crate::log::MetaKey;
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
+/// The size of sled's segments.
+pub(super) const SEGMENT_BYTES: u64 = 512 << 10;
 /// The maximum estimated bytes that sled may write to its log between two syncs.
 const MAX_UNSYNCED_BYTES: usize = 256 << 10;
 /// The estimated number of bytes that sled writes to its log for each byte of a row. The number is above 1 because sled
@@ -22,8 +24,11 @@ const COST_PER_ROW: usize = 256;
 /// The only writer to sled while the log is open.
 pub(super) struct Writer {
     db: Arc<Db>,
-    /// A separate descriptor for sled's file, because sled's `flush` writes without making the data durable.
+    /// A separate descriptor for sled's file, because sled's `flush` writes without making the data durable. It is
+    /// opened for appending, so it cannot overwrite sled's data.
     file: File,
+    /// The length of the file at the last check of the disk reserve, unless the length has changed since.
+    checked_len: Option<u64>,
     unsynced: usize,
     disk_reserve: Reserve,
 }
@@ -33,9 +38,9 @@ pub(super) struct Writer {
 impl Writer {
     /// Creates a writer for the database in `dir`.
     pub(super) fn new(db: Arc<Db>, dir: &Path, mut disk_reserve: Reserve) -> io::Result<Writer> {
-        let file = File::options().write(true).open(dir.join("db"))?;
+        let file = File::options().append(true).open(dir.join("db"))?;
         disk_reserve.prepare_write(&file)?;
-        Ok(Writer { db, file, unsynced: 0, disk_reserve })
+        Ok(Writer { db, file, checked_len: None, unsynced: 0, disk_reserve })
     }
 
     /// Returns the log's disk reserve.
@@ -51,8 +56,40 @@ impl Writer {
     /// Makes all written data durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.db.flush()?;
+        if let Err(error) = self.fill_last_segment() {
+            tracing::debug!(%error, "cannot extend the Raft log's file in advance");
+        }
         self.file.sync_data()?;
         self.unsynced = 0;
+        Ok(())
+    }
+
+    /// Extends the file with zeros to the end of its last segment, as sled does at startup. sled's next writes then
+    /// change neither the file's length nor its blocks, so a sync has no file system metadata to commit.
+    fn fill_last_segment(&mut self) -> io::Result<()> {
+        let len = self.file_len()?;
+        let missing = len.next_multiple_of(SEGMENT_BYTES) - len;
+        if missing == 0 {
+            return Ok(());
+        }
+        self.checked_len = None;
+        self.file.write_all(&vec![0; missing as usize])
+    }
+
+    /// Returns the length of the file. It avoids `stat`, after which Linux gives the next write a new modification
+    /// time, which is metadata again.
+    fn file_len(&mut self) -> io::Result<u64> {
+        self.file.seek(SeekFrom::End(0))
+    }
+
+    /// Ensures that sled can write until the next sync. A complete reserve stays so while the file keeps its length.
+    fn check_disk_reserve(&mut self) -> io::Result<()> {
+        let len = self.file_len()?;
+        if self.checked_len != Some(len) || !self.disk_reserve.is_complete() {
+            self.checked_len = None;
+            self.disk_reserve.prepare_write(&self.file)?;
+            self.checked_len = Some(len);
+        }
         Ok(())
     }
 
@@ -66,7 +103,7 @@ impl Writer {
             self.sync()?;
         }
         if self.unsynced == 0 {
-            self.disk_reserve.prepare_write(&self.file)?;
+            self.check_disk_reserve()?;
         }
         self.unsynced += cost(bytes);
         Ok(())
