@@ -21,6 +21,7 @@ use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedC
 use crate::validate;
 use engine::{Blame, ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::FileState;
+use futures::FutureExt as _;
 use interrupted::ExitTracker;
 use model::{ContainerStatus, StartFault, Task, TaskCause, TaskId, TaskState, TaskStatus, TemplateContext, Timestamp};
 use readiness::Readiness;
@@ -214,6 +215,8 @@ impl Runner {
     async fn act(&mut self, directive: &TaskDirective, action: Action) -> Result<(), EngineError> {
         match action {
             Action::Inspect => {
+                // This inspection covers the events so far, such as that of the container's start.
+                let _ = self.wakeup.notified().now_or_never();
                 let losses = self.engine_losses();
                 let observed = self.inspect(&directive.task).await?;
                 self.track_exit(&observed, losses).await?;

@@ -1,5 +1,6 @@
 //! All integration tests of this crate in one binary, because linking a binary for each file takes minutes.
 
+mod concurrent_starts;
 mod docker;
 mod docker_fields;
 mod docker_images;

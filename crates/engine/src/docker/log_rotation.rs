@@ -10,26 +10,37 @@ use crate::{Engine as _, EngineError, NewContainer};
 use bollard::models::HostConfigLogConfig;
 use bollard::query_parameters::InspectContainerOptions;
 use model::LogDriver;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Docker's default log driver, which sets no size limit.
 const DEFAULT_DRIVER: &str = "json-file";
 /// The same limits as the defaults of Docker's `local` driver.
 const ROTATION: [(&str, &str); 2] = [("max-size", "20m"), ("max-file", "5")];
+/// The longest wait for another container to reveal the engine's log options. Its creation can take long, for example
+/// while the engine fills a volume.
+const PROBE_WAIT: Duration = Duration::from_secs(5);
 
 impl DockerEngine {
     pub(super) async fn create_with_log_rotation(&self, container: &NewContainer) -> Result<String, EngineError> {
         // Connect first, because a new connection resets `configures_logging`.
         let client = self.client().await?;
+        // Tasks that start together wait for the first one's result, or each would create its container twice.
+        let is_known = self.configures_logging.lock().is_some();
+        let turn = if is_known { None } else { timeout(PROBE_WAIT, self.logging_probe.lock()).await.ok() };
         let configures_logging = *self.configures_logging.lock();
-        if configures_logging != Some(false) {
-            let id = self.create_container(container).await?;
-            if configures_logging.is_some() {
-                return Ok(id);
+        if let Some(is_configured) = configures_logging {
+            drop(turn);
+            if is_configured {
+                return self.create_container(container).await;
             }
+        } else {
+            let id = self.create_container(container).await?;
             let call = client.inspect_container(&id, None::<InspectContainerOptions>);
             let created = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await?;
             let is_configured = !created.host_config.and_then(|host| host.log_config).is_some_and(is_docker_default);
             *self.configures_logging.lock() = Some(is_configured);
+            drop(turn);
             if is_configured {
                 return Ok(id);
             }

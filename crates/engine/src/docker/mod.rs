@@ -93,6 +93,8 @@ pub struct DockerEngine {
     pulls: Arc<pull::RecentPulls>,
     /// Whether the engine has a custom log driver or log options. `None` if that is not known for this connection.
     configures_logging: Arc<Mutex<Option<bool>>>,
+    /// The lock of the container creation that determines `configures_logging`.
+    logging_probe: Arc<tokio::sync::Mutex<()>>,
     /// The directories whose free space is measured. `None` if they are not known for this connection.
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
 }
@@ -164,6 +166,7 @@ impl DockerEngine {
             mapped_hosts_dir: Arc::default(),
             pulls: Arc::default(),
             configures_logging: Arc::default(),
+            logging_probe: Arc::default(),
             data_dirs: Arc::default(),
         })
     }

@@ -38,7 +38,15 @@ const MAX_TRACKED_IMAGES: usize = 256;
 
 /// Recent pulls, keyed by image reference.
 #[derive(Debug, Default)]
-pub(super) struct RecentPulls(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
+pub(super) struct RecentPulls(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<LastPull>>>>);
+
+/// The most recent pull of an image.
+#[derive(Debug, Default)]
+struct LastPull {
+    ended: Option<Instant>,
+    /// The last time that a task finished its pull, or reused this one, with the image on the node.
+    confirmed: Option<Instant>,
+}
 
 /// How much of an image the engine has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,9 +60,8 @@ enum LocalImage {
 // === impl RecentPulls ===
 
 impl RecentPulls {
-    /// Returns the lock that serializes pulls of an image. The value inside the lock is the time at which the last pull
-    /// ended.
-    fn lock_for(&self, image: &str) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
+    /// Returns the lock that serializes pulls of an image.
+    fn lock_for(&self, image: &str) -> Arc<tokio::sync::Mutex<LastPull>> {
         let mut pulls = self.0.lock();
         if pulls.len() >= MAX_TRACKED_IMAGES {
             // Evict unused entries. At worst an image is pulled again.
@@ -108,14 +115,18 @@ impl DockerEngine {
         if self.can_skip_pull(&reference).await? {
             return Ok(());
         }
-        let pulls = self.pulls.lock_for(&reference.full);
+        let (pulls, waiting_since) = (self.pulls.lock_for(&reference.full), Instant::now());
         let mut last = tokio::time::timeout(PULL_TIMEOUT, pulls.lock())
             .await
             .map_err(|_| EngineError::Timeout { call: "pull an image", after: PULL_TIMEOUT })?;
         // Another task may have pulled the image while this task waited for the lock.
+        if last.confirmed.is_some_and(|at| at > waiting_since) {
+            return Ok(());
+        }
         let local = self.local_image(&reference.full).await?;
         let present = local != LocalImage::Missing;
-        if present && last.is_some_and(is_fresh) {
+        if present && last.ended.is_some_and(is_fresh) {
+            last.confirmed = Some(Instant::now());
             return Ok(());
         }
         let pulled = self.pull_with_fallbacks(&reference, registry_auth, local).await;
@@ -125,7 +136,8 @@ impl DockerEngine {
             // The engine failed, so nothing is known about the registry or whether the local image is current.
             return pulled;
         }
-        *last = Some(Instant::now());
+        let now = Instant::now();
+        *last = LastPull { ended: Some(now), confirmed: (pulled.is_ok() || present).then_some(now) };
         match pulled {
             Ok(()) => Ok(()),
             Err(e) if present => {
