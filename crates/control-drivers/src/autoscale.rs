@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 /// The interval between evaluations. Nodes sample the resource usage of autoscaled services at the same interval.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -43,11 +43,11 @@ pub async fn run(
         for error in join_all(proposals).await.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "the autoscaler failed to scale a service; it will retry if still needed");
         }
-        sleep(MIN_PAUSE).await;
+        let earliest = Instant::now() + MIN_PAUSE;
         tokio::select! {
             biased;
-            () = sleep_until(due) => {}
-            Ok(()) = wakes.changed() => {}
+            () = sleep_until(due.max(earliest)) => {}
+            Ok(()) = wakes.changed() => sleep_until(earliest).await,
         }
     }
 }

@@ -8,15 +8,17 @@ use swarmlite_engine::{Engine as _, NewContainer};
 
 const TASKS: usize = 8;
 const LATENCY: Duration = Duration::from_millis(20);
+const HOUR: Duration = Duration::from_secs(3600);
+const CREATED: &str = r#"{"Id":"aa","Warnings":[]}"#;
 const CREATE: &str = "POST /v1.51/containers/create";
 const INSPECT_IMAGE: &str = "GET /v1.51/images/web:1/json";
 const PULL: &str = "POST /v1.51/images/create";
 
-/// Starts an engine that has the image and Docker's default log options. It never creates a container named `slow`.
+/// Starts an engine that has the image and Docker's default log options. The container `slow` takes an hour.
 fn default_engine() -> MockEngine {
     mock_engine(|request| match request {
-        a if a.starts_with(CREATE) && a.contains("name=slow") => MockResponse::Never,
-        a if a.starts_with(CREATE) => MockResponse::Delayed(LATENCY, 201, r#"{"Id":"aa","Warnings":[]}"#),
+        a if a.starts_with(CREATE) && a.contains("name=slow") => MockResponse::Delayed(HOUR, 201, CREATED),
+        a if a.starts_with(CREATE) => MockResponse::Delayed(LATENCY, 201, CREATED),
         "GET /v1.51/containers/aa/json" => {
             MockResponse::Json(200, r#"{"HostConfig":{"LogConfig":{"Type":"json-file","Config":{}}}}"#)
         }
@@ -43,17 +45,19 @@ async fn only_one_container_is_created_twice() {
     assert_eq!((count(&mock, CREATE).await, count(&mock, "DELETE").await), (TASKS + 1, 1));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn slow_first_creation_does_not_block_others() {
     let (mock, slow, other) = (default_engine(), container("slow"), container("web"));
     let later = async {
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        while count(&mock, CREATE).await == 0 {
+            tokio::time::sleep(LATENCY).await;
+        }
         mock.engine.create(&other).await
     };
     tokio::select! {
         biased;
-        ended = mock.engine.create(&slow) => panic!("the other container waited for the slow one: {ended:?}"),
-        created = later => assert_eq!(created.unwrap(), "aa"),
+        ended = mock.engine.create(&slow) => panic!("the slow creation ended: {ended:?}"),
+        created = tokio::time::timeout(Duration::from_secs(60), later) => assert_eq!(created.unwrap().unwrap(), "aa"),
     }
 }
 

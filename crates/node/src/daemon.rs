@@ -9,11 +9,11 @@ pub(crate) mod data_path;
 pub(crate) mod error;
 mod grants;
 pub(crate) mod health_port;
+pub(crate) mod host_interfaces;
 pub(crate) mod proxy;
 mod socket_mounts;
 mod ssh_keys;
 
-use crate::addr::Interfaces;
 use crate::context::{NodeConfig, NodeContext, ReservingLogOpener};
 use crate::daemon::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
 use crate::daemon::dashboard_port::DashboardPort;
@@ -22,6 +22,7 @@ use crate::daemon::data_path::DataPathConfig;
 use crate::daemon::error::DaemonError;
 use crate::daemon::grants::GrantFollower;
 use crate::daemon::health_port::HealthPort;
+use crate::daemon::host_interfaces::HostInterfaces;
 use crate::daemon::proxy::ProxyConfig;
 use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
@@ -34,7 +35,7 @@ use model::GenericResource;
 use seams::{BoxStream, Tasks};
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -157,7 +158,7 @@ pub async fn run_with_socket(
         engine,
         engine_api,
         networks,
-        interfaces: Arc::new(HostInterfaces),
+        interfaces: Arc::new(HostInterfaces::subscribe()),
         raft_logs: Arc::new(ReservingLogOpener { reserve_bytes: config.raft_reserve_bytes }),
         threads: ManagerThreads::real(),
         restic: Some(Arc::new(restic::Restic::new(Layout::new(&config.data_dir).backup_cache()))),
@@ -271,15 +272,4 @@ fn hostname() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
     if name.is_empty() { "localhost".into() } else { name.into() }
-}
-
-pub(crate) struct HostInterfaces;
-
-impl Interfaces for HostInterfaces {
-    fn addresses(&self) -> Vec<(String, IpAddr)> {
-        let mut found: Vec<(String, IpAddr)> =
-            if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|i| (i.name.clone(), i.ip())).collect();
-        found.sort();
-        found
-    }
 }

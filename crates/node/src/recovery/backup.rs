@@ -4,9 +4,9 @@ pub use backup_file::{BACKUP_BYTES_MAX, Backup, BackupError, BackupHeader, Backu
 
 use crate::addr::AddrError;
 use crate::context::{NodeConfig, NodeContext, SledLogOpener};
-use crate::daemon::HostInterfaces;
 use crate::daemon::data_dir::lock;
 use crate::daemon::error::DaemonError;
+use crate::daemon::host_interfaces::HostInterfaces;
 use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
 use crate::recovery::force_new::{ForceNewError, NewManager, open_offline, write_new_group};
@@ -168,7 +168,7 @@ pub async fn restore_on_host(file: &Bytes, key: &BackupKey, config: &NodeConfig)
         engine: Arc::new(engine),
         engine_api: None,
         networks: Arc::default(),
-        interfaces: Arc::new(HostInterfaces),
+        interfaces: Arc::new(HostInterfaces::subscribe()),
         raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::default(),
         restic: None,

@@ -11,6 +11,8 @@ use swarmlite_tests::{ApiClient, Outcome, image, wait};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval for polling tasks. It adds to the measured times.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval for each replica of a larger service. Listing many tasks takes CPU time from the engines that start them.
+const POLL_INTERVAL_PER_REPLICA: Duration = Duration::from_millis(2);
 /// Number of managers.
 pub(crate) const MANAGERS: usize = 3;
 
@@ -124,7 +126,7 @@ pub(crate) async fn wait_running<H: BenchCluster>(
         if tokio::time::Instant::now() >= deadline {
             return Err(format!("only {running} of {replicas} replicas are running after {} s", TIMEOUT.as_secs()));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL.max(POLL_INTERVAL_PER_REPLICA * replicas as u32)).await;
     }
 }
 

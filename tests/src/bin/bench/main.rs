@@ -279,7 +279,8 @@ async fn measure_row<H: BenchCluster>(
             hosts.remove_all().await?;
         }
         9 => {
-            let idle = idle::measure_idle(hosts, Duration::from_secs(rounds.idle_seconds)).await?;
+            // CPU time is counted in ticks of 10 ms, and an idle manager uses about one per second.
+            let idle = idle::measure_idle(hosts, Duration::from_secs(3 * rounds.idle_seconds)).await?;
             let anonymous = format!("{:.1} MB without binary and libraries", idle.anonymous_bytes as f64 / 1e6);
             table.put(column, "memory", Measurement::with_detail(idle.bytes as f64 / 1e6, anonymous));
             table.put(column, "cpu", Measurement::new(idle.cpu * 100.0));
