@@ -139,8 +139,17 @@ fn read_credentials(file: &Path) -> Result<Vec<NodeCredentials>, String> {
     serde_json::from_str(&text).map_err(|e| format!("{}: {e}", file.display()))
 }
 
-/// Runs a node's agent, its data path, or both. For each line on standard input, prints two responses: the process's
-/// current resident memory, and then its peak resident memory.
+/// Copies the credentials of the two measured nodes. Reading those of the whole fleet would add to their memory.
+#[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
+pub(super) fn copy_measured_credentials(from: &Path, to: &Path) -> Result<(), String> {
+    let mut nodes = read_credentials(from)?;
+    nodes.truncate(2);
+    let text = serde_json::to_vec(&nodes).expect("credentials are serializable");
+    std::fs::write(to, text).map_err(|e| format!("failed to write {}: {e}", to.display()))
+}
+
+/// Runs a node's agent, its data path, or both. For each line on standard input, prints three responses: the process's
+/// current resident memory, its peak resident memory, and its anonymous resident memory.
 #[allow(clippy::disallowed_methods)] // the fleet does not run in a simulation
 pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
     let (host, tasks) = (ZoneHost::start().expect("failed to start the runtime"), Tasks::new());
@@ -150,7 +159,7 @@ pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
     }
     for _ in std::io::stdin().lines().map_while(Result::ok) {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        for field in ["VmRSS:", "VmHWM:"] {
+        for field in ["VmRSS:", "VmHWM:", "RssAnon:"] {
             let kib = status.split_whitespace().skip_while(|word| *word != field).nth(1);
             let response = match kib.and_then(|kib| kib.parse::<u64>().ok()) {
                 Some(kib) => FleetResponse::Memory { bytes: kib << 10 },
@@ -214,8 +223,9 @@ async fn start_agent(
     let mut networks = NodeNetworks::default();
     if let NetworkSupport::Combined(dir) | NetworkSupport::Separate(dir) = &network_support {
         // This address is a placeholder, and nothing is sent to it. It must not be a loopback address, or the data path
-        // would treat all containers as local.
-        config.data_path = Some(SocketAddr::new(Ipv4Addr::new(192, 0, 2, 1).into(), 4789));
+        // would treat all containers as local. The managers reject a second node with the same address.
+        let host = if matches!(network_support, NetworkSupport::Combined(_)) { 1 } else { 2 };
+        config.data_path = Some(SocketAddr::new(Ipv4Addr::new(192, 0, 2, host).into(), 4789));
         config.state_file = dir.join("agent");
         // The data path receives no driver requests, because the containers are never attached.
         if let NetworkSupport::Combined(_) = network_support {

@@ -1,7 +1,7 @@
 //! Measures the cost of a large overlay network: manager CPU time to distribute membership updates, and the traffic and
 //! memory per node. A node consists of an agent and a *data path*, the component that implements overlay networks.
 
-use super::agents::Fleet;
+use super::agents::{Fleet, copy_measured_credentials};
 use super::listeners::ReceivedBytes;
 use super::manager::ChildProcess;
 use super::protocol::{FleetRequest, FleetResponse, ScratchDir, manager_addr};
@@ -39,6 +39,8 @@ struct NetworkResults {
 struct ProcessMemory {
     bytes: u64,
     peak_bytes: u64,
+    /// The part that is not code. The rest is mostly shared with the other processes of the same executable.
+    anonymous_bytes: u64,
 }
 
 pub(super) fn main(args: &FleetArgs) -> ExitCode {
@@ -58,8 +60,12 @@ pub(super) fn main(args: &FleetArgs) -> ExitCode {
     }
 }
 
-fn rows(f: &NetworkResults) -> [(String, String); 5] {
-    let memory = |m: &ProcessMemory| format!("{} MiB (peak {} MiB)", m.bytes >> 20, m.peak_bytes >> 20);
+fn rows(f: &NetworkResults) -> [(String, String); 6] {
+    let memory = |processes: &[&ProcessMemory]| {
+        let mib = |field: fn(&ProcessMemory) -> u64| processes.iter().map(|m| field(m)).sum::<u64>() >> 20;
+        let (resident, anonymous, peak) = (mib(|m| m.bytes), mib(|m| m.anonymous_bytes), mib(|m| m.peak_bytes));
+        format!("{resident} MiB ({anonymous} MiB without code, peak {peak} MiB)")
+    };
     let (tasks, new) = (f.tasks, f.new_tasks);
     [
         (
@@ -67,9 +73,10 @@ fn rows(f: &NetworkResults) -> [(String, String); 5] {
             format!("{} bytes", f.told_bytes),
         ),
         ("total manager CPU time".into(), format!("{} ms", f.managers_ms)),
-        ("node memory, agent and data path in one process".into(), memory(&f.combined)),
-        ("node memory, separate agent".into(), memory(&f.agent)),
-        ("node memory, separate data path".into(), memory(&f.data_path)),
+        ("node memory, agent and data path in one process".into(), memory(&[&f.combined])),
+        ("node memory, separate agent".into(), memory(&[&f.agent])),
+        ("node memory, separate data path".into(), memory(&[&f.data_path])),
+        ("node memory, sum of the separate processes".into(), memory(&[&f.agent, &f.data_path])),
     ]
 }
 
@@ -87,10 +94,12 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
     let addrs: Vec<String> = (1..=args.managers).map(manager_addr).collect();
     let received = Arc::<ReceivedBytes>::default();
     let _fleet = Fleet::start(&file, args.zones, addrs.clone(), 2, (args.listeners, received.clone()))?;
+    let measured = dir.path().join("measured.json");
+    copy_measured_credentials(&file, &measured)?;
     let start = |node: &str, part: &str| {
         ChildProcess::spawn(|command| {
             command.args(["fleet-machine", "--part", part, "--dir"]).arg(dir.path().join(node));
-            command.arg("--file").arg(&file).args(addrs.iter().flat_map(|a| ["--addrs", a]))
+            command.arg("--file").arg(&measured).args(addrs.iter().flat_map(|a| ["--addrs", a]))
         })
     };
     let mut combined = start("combined", "combined")?;
@@ -133,8 +142,10 @@ fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
 
 fn process_memory(process: &mut ChildProcess, time_limit: Duration) -> Result<ProcessMemory, String> {
     let bytes = memory_usage(process, time_limit)?;
-    match process.receive(time_limit)? {
-        FleetResponse::Memory { bytes: peak_bytes } => Ok(ProcessMemory { bytes, peak_bytes }),
+    match (process.receive(time_limit)?, process.receive(time_limit)?) {
+        (FleetResponse::Memory { bytes: peak_bytes }, FleetResponse::Memory { bytes: anonymous_bytes }) => {
+            Ok(ProcessMemory { bytes, peak_bytes, anonymous_bytes })
+        }
         _ => Err("unexpected response to the memory request".into()),
     }
 }
