@@ -207,16 +207,14 @@ impl OpenNetwork<'_> {
         }
     }
 
-    async fn index(&self, name: &str) -> io::Result<u32> {
-        let missing = || io::Error::other(format!("the network's interface {name} does not exist"));
-        Ok(self.netlink.link(name).await?.ok_or_else(missing)?.index)
-    }
-
     /// Returns the bridge's index and the tunnel devices.
     async fn links(&mut self, network: Vni) -> io::Result<&(u32, TunnelLinks)> {
         let links = match self.links.take() {
             Some(links) => links,
-            None => (self.index(BRIDGE).await?, tunnel_ports(&self.netlink.links().await?, self.tunnels, network)),
+            None => {
+                let links = self.netlink.links_named(&[BRIDGE, VXLAN, TAP]).await?;
+                (self.netlink.index(BRIDGE).await?, tunnel_ports(&links, self.tunnels, network))
+            }
         };
         Ok(self.links.insert(links))
     }
@@ -260,7 +258,7 @@ impl OpenNetwork<'_> {
 
     async fn create_bridge(&self, bridge: &Bridge) -> io::Result<()> {
         inside(&self.namespace, || BRIDGE_NF_SYSCTLS.iter().try_for_each(|path| switch_off(path))).await?;
-        let loopback = self.index("lo").await?;
+        let loopback = self.netlink.index("lo").await?;
         self.netlink.set_link(LinkUnspec::new_with_index(loopback).up().build()).await?;
         if self.netlink.link(BRIDGE).await?.is_none() {
             sysctl::raise_neighbor_limits().await;
@@ -268,7 +266,7 @@ impl OpenNetwork<'_> {
             let message = LinkBridge::new(BRIDGE).forward_delay(0).mcast_snooping(false).build();
             self.netlink.add_link(message).await?;
         }
-        let index = self.index(BRIDGE).await?;
+        let index = self.netlink.index(BRIDGE).await?;
         let message = LinkUnspec::new_with_index(index).address(bridge.mac.0.to_vec()).mtu(bridge.mtu).up().build();
         self.netlink.set_link(message).await?;
         for (link, address) in self.netlink.addresses().await? {
@@ -297,7 +295,7 @@ impl OpenNetwork<'_> {
         } else {
             self.create_vxlan(network, tunnel).await?;
         }
-        let (bridge, index) = (self.index(BRIDGE).await?, self.index(name).await?);
+        let (bridge, index) = (self.netlink.index(BRIDGE).await?, self.netlink.index(name).await?);
         self.netlink.set_link(LinkUnspec::new_with_index(index).controller(bridge).mtu(tunnel.mtu).build()).await?;
         // The bridge forwards nothing between isolated ports, so no frame can loop or leave again unencrypted.
         // Set this on both tunnels, because the other one may be from an earlier release.
@@ -336,7 +334,7 @@ impl OpenNetwork<'_> {
         let peer = LinkUnspec::new_with_name(&inner).mtu(bridge.mtu).setns_by_fd(self.namespace.as_raw_fd()).build();
         let pair = LinkVeth::new(&outer, &inner).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
         host.add_link(pair.mtu(bridge.mtu).address(veth.mac.0.to_vec()).build()).await?;
-        let index = self.index(&inner).await?;
+        let index = self.netlink.index(&inner).await?;
         let port = LinkUnspec::new_with_index(index).controller(bridge.index).up().build();
         self.netlink.set_link(port).await.map_err(explain_bridge_error)
     }

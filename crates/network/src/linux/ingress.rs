@@ -36,6 +36,8 @@ const FALLBACK_PRIORITY: u32 = 32_768;
 /// The MAC address of the host's end of each veth pair. If the kernel chose one, udev would replace it a moment later
 /// (`MACAddressPolicy=persistent`), and a container that had already resolved its gateway would be cut off.
 const GATEWAY_MAC: Mac = Mac([0x02, 0x53, 169, 254, 83, 83]);
+/// The names of the tunnel devices.
+const TUNNEL_LINKS: [&str; 2] = [MESH_LINK, ENCRYPTED_MESH_LINK];
 
 /// The relevant fields of a kernel route.
 struct KernelRoute {
@@ -194,7 +196,7 @@ async fn create_tap(host: &Netlink, tunnels: &Tunnels, tunnel: &IngressTunnel) -
     tunnels.create(vni, &Tunnel { local, port, mtu, encrypted_for }, &temporary, ENCRYPTED_MESH_LINK).await?;
     tunnels.set_ingress(Some(vni));
     let netlink = Netlink::inside(&temporary).await?;
-    let link = index(&netlink, ENCRYPTED_MESH_LINK).await?;
+    let link = netlink.index(ENCRYPTED_MESH_LINK).await?;
     netlink.set_link(LinkUnspec::new_with_index(link).address(mac.0.to_vec()).mtu(mtu).build()).await?;
     netlink.set_link(LinkUnspec::new_with_index(link).setns_by_fd(of_host.as_raw_fd()).build()).await
 }
@@ -207,10 +209,6 @@ async fn remove_tap(host: &Netlink, tunnels: &Tunnels) -> io::Result<()> {
     host.remove_link(ENCRYPTED_MESH_LINK).await
 }
 
-async fn index(netlink: &Netlink, name: &str) -> io::Result<u32> {
-    Ok(netlink.link(name).await?.ok_or_else(|| io::Error::other(format!("interface {name} does not exist")))?.index)
-}
-
 /// Creates a veth pair. The container's end stays in this namespace until the engine moves it.
 async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer) -> io::Result<()> {
     let (outer, inner) = (name.host_end(), name.container_end());
@@ -218,7 +216,7 @@ async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer)
     let mut pair = LinkVeth::new(&inner, &outer).address(container.mac.0.to_vec());
     let mut peer = LinkUnspec::new_with_name(&outer).address(GATEWAY_MAC.0.to_vec());
     // Both ends get this MTU.
-    if let Some(tunnel) = host.links().await?.into_iter().find(|link| link.name.starts_with(MESH_LINK)) {
+    if let Some(tunnel) = host.links_named(&TUNNEL_LINKS).await?.pop() {
         (pair, peer) = (pair.mtu(tunnel.mtu), peer.mtu(tunnel.mtu));
     }
     host.add_link(pair.set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build()))).build()).await?;
@@ -228,7 +226,7 @@ async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer)
 async fn configure_container(host: &Netlink, name: &VethName, container: &IngressContainer) -> io::Result<()> {
     let name = name.host_end();
     sysctl::set(&name).await?;
-    let link = index(host, &name).await?;
+    let link = host.index(&name).await?;
     host.set_link(LinkUnspec::new_with_index(link).up().build()).await?;
     host.add_address(address_message(link, IpNet::from(IpAddr::from(GATEWAY)))).await?;
     host.put_neighbor(neighbor_entry(link, container.address.into(), Some(container.mac))).await?;
@@ -299,7 +297,10 @@ impl OpenIngress<'_> {
     async fn links(&mut self) -> io::Result<&TunnelLinks> {
         let links = match self.links.take() {
             Some(links) => links,
-            None => tunnel_links(&self.host.links().await?, &self.host.addresses().await?, self.tunnels),
+            None => {
+                let links = self.host.links_named(&TUNNEL_LINKS).await?;
+                tunnel_links(&links, &self.host.addresses().await?, self.tunnels)
+            }
         };
         Ok(self.links.insert(links))
     }
@@ -320,7 +321,7 @@ impl OpenIngress<'_> {
             tunnels.set_encrypting(network, is_encrypting);
         }
         sysctl::set(name).await?;
-        let link = index(host, name).await?;
+        let link = host.index(name).await?;
         host.add_address(address_message(link, IpNet::from(IpAddr::from(tunnel.address)))).await?;
         host.set_link(LinkUnspec::new_with_index(link).up().build()).await
     }

@@ -154,7 +154,34 @@ impl Netlink {
 
     /// Returns the interface with this name.
     pub(super) async fn link(&self, name: &str) -> io::Result<Option<Link>> {
-        Ok(self.links().await?.into_iter().find(|link| link.name == name))
+        let mut message = LinkMessage::default();
+        message.attributes.push(LinkAttribute::IfName(name.to_owned()));
+        let parse = |message: RouteNetlinkMessage| match message {
+            RouteNetlinkMessage::NewLink(link) => Some(Link::from(link)),
+            _ => None,
+        };
+        match self.request_parsed(RouteNetlinkMessage::GetLink(message), NLM_F_ACK, parse).await {
+            // The kernel also matches an interface's alternative names.
+            Ok(links) => Ok(links.into_iter().find(|link| link.name == name)),
+            Err(error) if error.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns those of the named interfaces that exist. The cost does not grow with the number of containers.
+    pub(super) async fn links_named(&self, names: &[&str]) -> io::Result<Vec<Link>> {
+        let mut links = Vec::new();
+        for name in names {
+            let link = self.link(name).await?;
+            links.extend(link);
+        }
+        Ok(links)
+    }
+
+    /// Returns the index of an interface that must exist.
+    pub(super) async fn index(&self, name: &str) -> io::Result<u32> {
+        let link = self.link(name).await?;
+        Ok(link.ok_or_else(|| io::Error::other(format!("interface {name} does not exist")))?.index)
     }
 
     pub(super) async fn add_link(&self, link: LinkMessage) -> io::Result<()> {
