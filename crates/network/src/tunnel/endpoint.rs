@@ -1,12 +1,12 @@
 //! The local end of one network's encrypted tunnel, which moves frames between a TAP device and the shared socket.
 
 use super::batch::Batch;
-use super::fragment::{Defragmenter, Fragment};
-use super::frame::{self, MAX_FRAME_BYTES, Reassembler, Segment};
+use super::fragment::Defragmenter;
+use super::frame::{self, MAX_FRAME_BYTES, Reassembler};
 use super::path::Outgoing;
 use super::path_message::{MessageKind, PathMessage};
 use super::path_mtu::MIN_MTU;
-use super::payload::{Payload, capacity};
+use super::payload::{Payload, capacity, for_each_payload};
 use super::peers::Peers;
 use super::session::{Decryptor, DropReason, ENCRYPTION_OVERHEAD, Encryptor, PacketHeader, SessionHistory, SessionId};
 use super::shared_socket::SharedSocket;
@@ -157,19 +157,10 @@ impl EncryptedTunnel {
         let max_len = route.mtu.map_or(usize::MAX, |mtu| capacity(mtu, node));
         let SendState { encryptor, batch, oversized } = state;
         let send = |datagrams: &[u8], size: usize| self.socket.udp.send(datagrams, size, route.address);
-        for segment in Segment::split(frame, max_len) {
-            if segment.len() <= max_len {
-                let out = batch.append(ENCRYPTION_OVERHEAD + segment.len(), send);
-                self.session(encryptor, &key).encrypt(node, out, |out| segment.write(out));
-                continue;
-            }
-            oversized.clear();
-            segment.write(oversized);
-            for fragment in Fragment::split(oversized, source, max_len) {
-                let out = batch.append(ENCRYPTION_OVERHEAD + fragment.len(), send);
-                self.session(encryptor, &key).encrypt(node, out, |out| fragment.write(out));
-            }
-        }
+        for_each_payload(frame, source, max_len, oversized, |len, write| {
+            let out = batch.append(ENCRYPTION_OVERHEAD + len, send);
+            self.session(encryptor, &key).encrypt(node, out, write);
+        });
         batch.flush(send);
     }
 

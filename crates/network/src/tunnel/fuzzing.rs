@@ -1,28 +1,20 @@
 //! Entry points for the fuzz targets: the plaintext of datagrams, without a tunnel. The product does not use them.
 
-use super::fragment::{Defragmenter, Fragment};
-use super::frame::{self, Reassembler, Segment};
+use super::fragment::Defragmenter;
+use super::frame::{self, Reassembler};
 use super::path_message::PathMessage;
-use super::payload::Payload;
+use super::payload::{Payload, for_each_payload};
 
 /// Splits a frame into encoded segments and fragments of at most `max_len` bytes. `frame` must begin with the offload
 /// header (`struct virtio_net_hdr`).
 pub fn split_frame(frame: &[u8], max_len: usize) -> Vec<Vec<u8>> {
     let Some((_, source)) = frame::mac_addresses(frame) else { return Vec::new() };
     let mut payloads = Vec::new();
-    for segment in Segment::split(frame, max_len) {
+    for_each_payload(frame, source, max_len, &mut Vec::new(), |_, write| {
         let mut bytes = Vec::new();
-        segment.write(&mut bytes);
-        if bytes.len() <= max_len {
-            payloads.push(bytes);
-            continue;
-        }
-        for fragment in Fragment::split(&bytes, source, max_len) {
-            let mut bytes = Vec::new();
-            fragment.write(&mut bytes);
-            payloads.push(bytes);
-        }
-    }
+        write(&mut bytes);
+        payloads.push(bytes);
+    });
     payloads
 }
 

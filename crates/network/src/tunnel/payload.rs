@@ -29,6 +29,28 @@ impl<'a> Payload<'a> {
     }
 }
 
+/// Splits a frame from the MAC address `source` into segments, and fragments those that exceed `max_len` bytes. `emit`
+/// gets the length of each payload, and a function that appends its encoding. `oversized` is a reusable buffer.
+pub(super) fn for_each_payload(
+    frame: &[u8],
+    source: [u8; 6],
+    max_len: usize,
+    oversized: &mut Vec<u8>,
+    mut emit: impl FnMut(usize, &dyn Fn(&mut Vec<u8>)),
+) {
+    for segment in Segment::split(frame, max_len) {
+        if segment.len() <= max_len {
+            emit(segment.len(), &|out: &mut Vec<u8>| segment.write(out));
+            continue;
+        }
+        oversized.clear();
+        segment.write(oversized);
+        for fragment in Fragment::split(oversized, source, max_len) {
+            emit(fragment.len(), &|out: &mut Vec<u8>| fragment.write(out));
+        }
+    }
+}
+
 /// Returns the length of the payload that fills an IP packet of `packet_size` bytes to the address `to`.
 pub(super) fn capacity(packet_size: u16, to: IpAddr) -> usize {
     let ip_header = if to.is_ipv4() { 20 } else { 40 };
