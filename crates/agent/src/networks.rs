@@ -305,9 +305,10 @@ pub(crate) async fn persist(
     mut state: watch::Receiver<ReceivedNetworks>,
     group: Tasks,
 ) {
-    let mut written = Arc::clone(&state.borrow_and_update().desired);
+    // The reference is weak, so that the saved state does not keep outdated endpoints in memory until the next write.
+    let mut written = Arc::downgrade(&state.borrow_and_update().desired);
     loop {
-        let is_unsaved = !Arc::ptr_eq(&state.borrow().desired, &written);
+        let is_unsaved = !written.ptr_eq(&Arc::downgrade(&state.borrow().desired));
         let keep_running = tokio::select! {
             biased;
             () = group.stopped() => false,
@@ -316,15 +317,16 @@ pub(crate) async fn persist(
         };
         let now = state.borrow_and_update().clone();
         let (started_at, stage) = (Instant::now(), now.desired.encryption);
-        if !Arc::ptr_eq(&now.desired, &written) {
+        if !written.ptr_eq(&Arc::downgrade(&now.desired)) {
             match write(&*disk, &path, &now).await {
-                Ok(()) => written = now.desired,
+                Ok(()) => written = Arc::downgrade(&now.desired),
                 Err(error) => tracing::error!(
                     "failed to save the overlay network state to {}, will retry: {error}",
                     path.display()
                 ),
             }
         }
+        drop(now);
         if !keep_running {
             return;
         }

@@ -1,14 +1,14 @@
 //! A copy-on-write table of the endpoints on a node's networks. An endpoint is a container's attachment to a network.
 
+use crate::PagedMap;
 use model::{NetworkId, PackedEndpoint, TaskId};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-/// Endpoints by network and task. Clones of the table share each network's set of endpoints until that set is modified.
+/// Endpoints by network and task. Clones of the table share the parts that neither has modified.
 #[derive(Debug, Clone, Default)]
-pub struct EndpointTable(BTreeMap<NetworkId, Arc<BTreeSet<TaskEntry>>>);
+pub struct EndpointTable(BTreeMap<NetworkId, PagedMap<TaskEntry, ()>>);
 
 /// An endpoint that is compared by its task ID alone, so that a set can index it without a copy of the key.
 #[derive(Debug, Clone)]
@@ -19,13 +19,13 @@ pub(crate) struct TaskEntry(pub(crate) PackedEndpoint);
 impl EndpointTable {
     /// Adds or replaces an endpoint.
     pub fn insert(&mut self, endpoint: PackedEndpoint) {
-        Arc::make_mut(self.0.entry(endpoint.network.clone()).or_default()).replace(TaskEntry(endpoint));
+        self.0.entry(endpoint.network.clone()).or_default().insert(TaskEntry(endpoint), ());
     }
 
     /// Removes a task's endpoint from a network.
     pub fn remove(&mut self, network: &NetworkId, task: &TaskId) {
         let Some(entries) = self.0.get_mut(network) else { return };
-        Arc::make_mut(entries).remove(task.as_str().as_bytes());
+        entries.remove(task.as_str().as_bytes());
         if entries.is_empty() {
             self.0.remove(network);
         }
@@ -38,7 +38,7 @@ impl EndpointTable {
 
     /// Returns a task's endpoint on a network.
     pub fn get(&self, network: &NetworkId, task: &TaskId) -> Option<&PackedEndpoint> {
-        self.0.get(network)?.get(task.as_str().as_bytes()).map(|entry| &entry.0)
+        self.0.get(network)?.get_key(task.as_str().as_bytes()).map(|entry| &entry.0)
     }
 
     /// Returns true if no network has an endpoint.
@@ -48,11 +48,11 @@ impl EndpointTable {
 
     /// Returns all endpoints, ordered by network and task.
     pub fn values(&self) -> impl Iterator<Item = &PackedEndpoint> {
-        self.0.values().flat_map(|entries| entries.iter()).map(|entry| &entry.0)
+        self.0.values().flat_map(|entries| entries.keys()).map(|entry| &entry.0)
     }
 
     pub(crate) fn on(&self, network: &NetworkId) -> impl Iterator<Item = &PackedEndpoint> {
-        self.0.get(network).into_iter().flat_map(|entries| entries.iter()).map(|entry| &entry.0)
+        self.0.get(network).into_iter().flat_map(|entries| entries.keys()).map(|entry| &entry.0)
     }
 
     /// Returns the old and the new version of each endpoint that differs, in one pass over both tables.

@@ -4,7 +4,8 @@
 //! Only packets with Swarmlite's packet marks (fwmarks) use these routes, so the containers' addresses may overlap with
 //! the host's own networks.
 
-use crate::{Mac, VethName};
+use crate::overlay::{TunnelPlan, plan_tunnel};
+use crate::{Mac, PagedMap, VethName};
 use ipnet::Ipv4Net;
 use model::{SharedKey, Vni};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +40,7 @@ pub struct Ingress {
     /// The other nodes, by their address in the tunnel. The receiver has the same peers.
     pub peers: BTreeMap<Ipv4Addr, IngressPeer>,
     /// The routes through the tunnel, each with its next hop. A route through the receiver has [`STALE_ROUTE`].
-    pub routes: BTreeMap<IngressRoute, Ipv4Addr>,
+    pub routes: PagedMap<IngressRoute, Ipv4Addr>,
     /// The policy routing rules.
     pub policies: BTreeSet<RoutingPolicy>,
     /// The state of the host's firewall.
@@ -193,16 +194,13 @@ pub fn plan_changes(desired: &Ingress, observed: &Ingress) -> Vec<IngressChange>
 
 /// Adds the changes of the tunnels, with their peers and routes.
 fn plan_tunnels(tunnel: &IngressTunnel, desired: &Ingress, observed: &Ingress, changes: &mut Vec<IngressChange>) {
-    let removed = observed.routes.keys().filter(|route| !desired.routes.contains_key(route));
+    let removed = observed.routes.keys_not_in(&desired.routes);
     changes.extend(removed.map(|route| IngressChange::RemoveRoute(*route)));
     let removed = observed.peers.iter().filter(|(address, _)| !desired.peers.contains_key(address));
     changes.extend(removed.map(|(address, peer)| IngressChange::RemovePeer(*address, *peer)));
 
-    // A tunnel of the other kind starts as the receiver, so that the old one works until its routes have moved.
-    let is_swap = observed.tunnel.as_ref().is_some_and(|old| old.is_encrypted() != tunnel.is_encrypted());
-    let (same_kind, other_kind) =
-        if is_swap { (&observed.receiver, &observed.tunnel) } else { (&observed.tunnel, &observed.receiver) };
-    let is_new = same_kind.as_ref() != Some(tunnel);
+    let TunnelPlan { is_swap, is_new, other_kind } =
+        plan_tunnel(tunnel, observed.tunnel.as_ref(), observed.receiver.as_ref(), IngressTunnel::is_encrypted);
     if is_new {
         let create = if is_swap { IngressChange::CreateReceiver } else { IngressChange::CreateTunnel };
         changes.push(create(tunnel.clone()));
@@ -225,7 +223,7 @@ fn plan_tunnels(tunnel: &IngressTunnel, desired: &Ingress, observed: &Ingress, c
     match &desired.receiver {
         None if other_kind.is_some() => changes.push(IngressChange::RemoveReceiver),
         None => {}
-        Some(receiver) if other_kind.as_ref() == Some(receiver) => changes.extend(set_keys(receiver, false)),
+        Some(receiver) if other_kind == Some(receiver) => changes.extend(set_keys(receiver, false)),
         Some(receiver) => {
             changes.push(IngressChange::CreateReceiver(receiver.clone()));
             changes.extend(set_keys(receiver, true));
@@ -263,7 +261,7 @@ impl Ingress {
             }
             IngressChange::SwapTunnels => {
                 std::mem::swap(&mut self.tunnel, &mut self.receiver);
-                self.routes.values_mut().for_each(|via| *via = STALE_ROUTE);
+                self.routes.fill(&STALE_ROUTE);
             }
             IngressChange::RemoveReceiver => {
                 if let Some(receiver) = self.receiver.take() {

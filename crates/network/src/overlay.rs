@@ -1,7 +1,7 @@
 //! The state of overlay networks on this node, and a pure function that computes the steps from the observed to the
 //! desired state.
 
-use crate::Mac;
+use crate::{Mac, PagedMap};
 use ipnet::IpNet;
 use model::{SharedKey, Vni};
 use serde::{Deserialize, Serialize};
@@ -27,11 +27,11 @@ pub struct Overlay {
     /// `tunnel` is not, and the reverse.
     pub receiver: Option<Tunnel>,
     /// The MAC addresses of remote containers. This table is used to answer ARP and NDP requests locally.
-    pub neighbors: BTreeMap<IpAddr, Mac>,
+    pub neighbors: PagedMap<IpAddr, Mac>,
     /// The forwarding database (FDB), which maps each remote MAC address to its node's address. In the kernel, a MAC
     /// address needs one entry on the bridge and one on the tunnel. An encrypted receiver needs one too, to check
     /// the sender. The value is `None` if one of them is missing.
-    pub fdb: BTreeMap<Mac, Option<IpAddr>>,
+    pub fdb: PagedMap<Mac, Option<IpAddr>>,
     /// Whether the kernel has neighbor or FDB entries of a tunnel that no longer sends.
     pub has_stale_entries: bool,
     /// The keys of an encrypted tunnel. The first key is used to encrypt. Any of the keys can be used to decrypt.
@@ -122,6 +122,29 @@ pub enum OverlayChange {
     RemoveVeth(VethName),
 }
 
+/// The relation between the desired tunnel and the observed ones. A tunnel of the other kind (encrypted or not) starts
+/// as the receiver, so that the old one works until its entries have moved.
+pub(crate) struct TunnelPlan<'a, T> {
+    /// Whether the tunnel and the receiver exchange their roles.
+    pub(crate) is_swap: bool,
+    /// Whether the desired tunnel must be created.
+    pub(crate) is_new: bool,
+    /// The observed device that has the receiver's role afterward.
+    pub(crate) other_kind: Option<&'a T>,
+}
+
+/// Compares the desired tunnel with the observed tunnel and receiver.
+pub(crate) fn plan_tunnel<'a, T: PartialEq>(
+    desired: &T,
+    tunnel: Option<&'a T>,
+    receiver: Option<&'a T>,
+    is_encrypted: fn(&T) -> bool,
+) -> TunnelPlan<'a, T> {
+    let is_swap = tunnel.is_some_and(|old| is_encrypted(old) != is_encrypted(desired));
+    let (same_kind, other_kind) = if is_swap { (receiver, tunnel) } else { (tunnel, receiver) };
+    TunnelPlan { is_swap, is_new: same_kind != Some(desired), other_kind }
+}
+
 /// Returns the ordered steps from the observed to the desired state. The steps never create a veth pair: a pair is
 /// created only when Docker Engine requests it. A pair that disappears is not recreated, because its container has
 /// exited.
@@ -144,17 +167,14 @@ fn plan_changes(desired: &Overlay, observed: &Overlay, mut add: impl FnMut(Overl
     if let Some(bridge) = new_bridge {
         add(OverlayChange::ConfigureBridge(bridge.clone()));
     }
-    let removed = observed.neighbors.keys().filter(|address| !desired.neighbors.contains_key(address));
+    let removed = observed.neighbors.keys_not_in(&desired.neighbors);
     removed.map(|address| OverlayChange::RemoveNeighbor(*address)).for_each(&mut add);
-    let removed = observed.fdb.keys().filter(|mac| !desired.fdb.contains_key(mac));
+    let removed = observed.fdb.keys_not_in(&desired.fdb);
     removed.map(|mac| OverlayChange::RemoveFdbEntry(*mac)).for_each(&mut add);
     let Some(tunnel) = &desired.tunnel else { return };
 
-    // A tunnel of the other kind starts as the receiver, so that the old one works until its entries have moved.
-    let is_swap = observed.tunnel.as_ref().is_some_and(|old| old.is_encrypted() != tunnel.is_encrypted());
-    let (same_kind, other_kind) =
-        if is_swap { (&observed.receiver, &observed.tunnel) } else { (&observed.tunnel, &observed.receiver) };
-    let is_new = same_kind.as_ref() != Some(tunnel);
+    let TunnelPlan { is_swap, is_new, other_kind } =
+        plan_tunnel(tunnel, observed.tunnel.as_ref(), observed.receiver.as_ref(), Tunnel::is_encrypted);
     if is_new {
         let create = if is_swap { OverlayChange::CreateReceiver } else { OverlayChange::CreateTunnel };
         add(create(tunnel.clone()));
@@ -184,7 +204,7 @@ fn plan_changes(desired: &Overlay, observed: &Overlay, mut add: impl FnMut(Overl
         None if other_kind.is_some() => add(OverlayChange::RemoveReceiver),
         None => {}
         Some(receiver) => {
-            let is_new = other_kind.as_ref() != Some(receiver);
+            let is_new = other_kind != Some(receiver);
             if is_new {
                 add(OverlayChange::CreateReceiver(receiver.clone()));
             }
@@ -221,7 +241,7 @@ pub(crate) fn apply_step(overlays: &mut Overlays, step: &OverlayStep) {
         OverlayChange::CreateReceiver(receiver) => {
             overlay.receiver = Some(receiver.clone());
             if receiver.is_encrypted() {
-                overlay.fdb.values_mut().for_each(|node| *node = None);
+                overlay.fdb.fill(&None);
                 overlay.keys.clear();
             }
         }

@@ -93,8 +93,6 @@ fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
 fn add_remote_endpoints(overlay: &mut Overlay, desired: &DesiredNetworks, state: &DriverState, network: &Network) {
     let remote = remote_addresses(desired, state, network);
     let mac = |endpoint: &PackedEndpoint| Mac::derive(endpoint.addresses().iter().copied());
-    // Use `collect` to save memory. It builds full B-tree nodes, whereas inserting sorted keys one by one leaves them
-    // half empty.
     overlay.neighbors = remote.iter().filter_map(|&(address, endpoint)| Some((*address, mac(endpoint)?))).collect();
     overlay.fdb = remote.iter().filter_map(|&(_, e)| Some((mac(e)?, Some(e.data_path())))).collect();
 }

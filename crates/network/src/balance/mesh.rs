@@ -8,9 +8,9 @@
 use super::ports::{Backends, PortTable, Restrictions, Upstream};
 use super::script::{NftScript, elements, nat_chains};
 use super::{Flow, Rules, isolation, protocol_number};
-use crate::DesiredNetworks;
 use crate::ingress::{TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
 use crate::overlay::CONTAINER_LINKS;
+use crate::{DesiredNetworks, PagedMap};
 use ipnet::{IpNet, Ipv4Net};
 use model::{NetworkId, PortConfig, Protocol, PublishMode, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,13 +63,13 @@ pub struct Mesh {
     /// The sources that may use each restricted port.
     restrictions: Arc<Restrictions>,
     /// All containers on the ingress network, and whether each is ready.
-    containers: Arc<BTreeMap<Ipv4Addr, bool>>,
+    containers: PagedMap<Ipv4Addr, bool>,
     /// The (client, container) address pairs that need masquerading, because replies would not return through this
     /// node. That is the case if the client is the container itself or the node that hosts the container.
     ///
     /// The container's node may have several addresses, but this node knows only the mesh address, so the set lists
     /// only that one. Connections from the other addresses are masqueraded by the container's node instead.
-    masqueraded: Arc<BTreeSet<(Ipv4Addr, Ipv4Addr)>>,
+    masqueraded: PagedMap<(Ipv4Addr, Ipv4Addr), ()>,
     /// The subnets of the other swarm networks. A client in one of these subnets needs masquerading. Otherwise, the
     /// container would reply through the client's network instead of through the mesh.
     networks: BTreeSet<Ipv4Net>,
@@ -122,14 +122,13 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
     let nodes = peers(desired, &network.id);
     let mut ready: BTreeMap<&ServiceId, Vec<(Ipv4Addr, bool)>> = BTreeMap::new();
     let mut has_own = false;
-    let (masqueraded, containers) = (Arc::make_mut(&mut rules.masqueraded), Arc::make_mut(&mut rules.containers));
     for endpoint in desired.endpoints_on(&network.id) {
         let is_here = endpoint.data_path() == desired.data_path;
         has_own |= is_here;
         let node = nodes.get(&endpoint.data_path()).filter(|_| !is_here).map(|node| node.address);
         for address in endpoint.addresses().iter().filter_map(v4) {
-            masqueraded.insert((node.unwrap_or(address), address));
-            containers.insert(address, endpoint.is_ready);
+            rules.masqueraded.insert((node.unwrap_or(address), address), ());
+            rules.containers.insert(address, endpoint.is_ready);
             if endpoint.is_ready {
                 ready.entry(&endpoint.service).or_default().push((address, is_here));
             }
@@ -368,7 +367,7 @@ impl Rules for Mesh {
 {sources}}}
 "
         );
-        elements(&mut text, "add", "hidden", self.masqueraded.iter().map(format_pair));
+        elements(&mut text, "add", "hidden", self.masqueraded.keys().map(format_pair));
         elements(&mut text, "add", "networks", self.networks.iter().map(Ipv4Net::to_string));
         elements(&mut text, "add", "peers", self.peers.iter().map(format_peer_mark));
         self.ports.write_changes(&PortTable::default(), &marking(), &mut text);
@@ -385,8 +384,8 @@ impl Rules for Mesh {
         elements(&mut text, "delete", "peers", removed.map(format_peer_mark));
         let new = self.peers.iter().filter(|(mac, mark)| previous.peers.get(*mac) != Some(mark));
         elements(&mut text, "add", "peers", new.map(format_peer_mark));
-        elements(&mut text, "delete", "hidden", previous.masqueraded.difference(&self.masqueraded).map(format_pair));
-        elements(&mut text, "add", "hidden", self.masqueraded.difference(&previous.masqueraded).map(format_pair));
+        elements(&mut text, "delete", "hidden", previous.masqueraded.keys_not_in(&self.masqueraded).map(format_pair));
+        elements(&mut text, "add", "hidden", self.masqueraded.keys_not_in(&previous.masqueraded).map(format_pair));
         elements(&mut text, "delete", "networks", previous.networks.difference(&self.networks).map(Ipv4Net::to_string));
         elements(&mut text, "add", "networks", self.networks.difference(&previous.networks).map(Ipv4Net::to_string));
         self.ports.write_changes(&previous.ports, &marking(), &mut text);

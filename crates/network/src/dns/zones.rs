@@ -1,9 +1,9 @@
 //! The DNS lookup tables for service discovery, with one zone per network. The cost of an update depends on the size of
 //! the change, not on the size of the network.
 
-use crate::DesiredNetworks;
 use crate::desired::{Difference, differences};
 use crate::endpoints::TaskEntry;
+use crate::{DesiredNetworks, PagedMap};
 use model::{
     EndpointMode, NameKind, NameTable, Network, NetworkId, PackedEndpoint, ServiceId, ServiceRecord, resolve_name,
 };
@@ -36,17 +36,15 @@ struct Zone {
 }
 
 /// An index of containers by the hash of a name or address. Using the hash avoids storing a copy of each name.
-///
-/// Stored entries are always `Some`. `None` sorts before them, so `(hash, None)` is the lower bound of a range search.
 #[derive(Debug, Default)]
-struct ContainerIndex(BTreeSet<(u64, Option<TaskEntry>)>);
+struct ContainerIndex(PagedMap<(u64, TaskEntry), ()>);
 
 /// A service on a network. `record` is `None` if this node has received the service's containers but not yet its
 /// record.
 #[derive(Debug, Default)]
 struct Service {
     record: Option<Arc<ServiceRecord>>,
-    endpoints: BTreeSet<TaskEntry>,
+    endpoints: PagedMap<TaskEntry, ()>,
     /// The container addresses that lookups return.
     task_addresses: Vec<IpAddr>,
 }
@@ -248,14 +246,14 @@ impl Zone {
 
     fn put_endpoint(&mut self, record: &PackedEndpoint) {
         for key in container_keys(&self.network, record) {
-            self.containers.0.replace((key, Some(TaskEntry(record.clone()))));
+            self.containers.0.insert((key, TaskEntry(record.clone())), ());
         }
-        self.services.entry(record.service.clone()).or_default().endpoints.replace(TaskEntry(record.clone()));
+        self.services.entry(record.service.clone()).or_default().endpoints.insert(TaskEntry(record.clone()), ());
     }
 
     fn remove_endpoint(&mut self, record: &PackedEndpoint) {
         for key in container_keys(&self.network, record) {
-            self.containers.0.remove(&(key, Some(TaskEntry(record.clone()))));
+            self.containers.0.remove(&(key, TaskEntry(record.clone())));
         }
         if let Some(service) = self.services.get_mut(&record.service) {
             service.endpoints.remove(record.task_bytes());
@@ -277,7 +275,7 @@ impl Zone {
             return;
         }
         if !self.network.spec.ingress {
-            let containers = service.endpoints.iter().map(|entry| &entry.0);
+            let containers = service.endpoints.keys().map(|entry| &entry.0);
             service.task_addresses = resolvable_addresses(containers).flatten().copied().collect();
             service.task_addresses.shrink_to_fit();
         }
@@ -287,14 +285,14 @@ impl Zone {
         // A standalone container has no task or service, so its records hold substitute IDs. The task ID differs on
         // each network, but `service` is derived from the container's ID. Match it by `service` alone.
         let is_match =
-            |service: &Service| container.is_standalone || service.endpoints.contains(container.task_bytes());
+            |service: &Service| container.is_standalone || service.endpoints.contains_key(container.task_bytes());
         self.services.get(&container.service).is_some_and(is_match)
     }
 
     /// Returns this network's position in the container's list of networks.
     fn order_for(&self, container: &PackedEndpoint) -> usize {
         let here =
-            self.services.get(&container.service).and_then(|service| service.endpoints.get(container.task_bytes()));
+            self.services.get(&container.service).and_then(|service| service.endpoints.get_key(container.task_bytes()));
         here.map_or(0, |here| here.0.network_order)
     }
 
@@ -305,7 +303,7 @@ impl Zone {
     /// Returns the fully qualified name for an address.
     fn name_of(&self, address: IpAddr) -> Option<String> {
         let name = match self.by_vip.get(&address) {
-            Some(service) => service.name.as_str(),
+            Some(service) => service.name.to_string(),
             None => self.container_at(address)?.name(),
         };
         Some(format!("{name}{}", self.suffix))
@@ -341,8 +339,8 @@ impl ContainerIndex {
     /// Returns the containers with this hash, in task order. Hashes can collide, so the caller must still compare the
     /// name or address.
     fn candidates(&self, hash: u64) -> impl Iterator<Item = &PackedEndpoint> {
-        let found = self.0.range((hash, None::<TaskEntry>)..).take_while(move |(other, _)| *other == hash);
-        found.filter_map(|(_, entry)| entry.as_ref().map(|entry| &entry.0))
+        let found = self.0.keys_from(move |(other, _)| *other < hash);
+        found.take_while(move |(other, _)| *other == hash).map(|(_, entry)| &entry.0)
     }
 }
 
@@ -421,8 +419,8 @@ fn names_of(record: &ServiceRecord) -> impl Iterator<Item = String> {
 /// Returns a container's keys in the index: the hashes of its names and addresses. On the ingress network, only
 /// addresses are indexed.
 fn container_keys(network: &Network, record: &PackedEndpoint) -> Vec<u64> {
-    let names = record.names().filter(|_| !network.spec.ingress).map(|name| hash(lower(name)));
-    names.chain(record.addresses().iter().map(hash)).collect()
+    let names = (!network.spec.ingress).then(|| record.names()).into_iter().flatten();
+    names.map(|name| hash(lower(&name))).chain(record.addresses().iter().map(hash)).collect()
 }
 
 fn hash(key: impl Hash) -> u64 {

@@ -95,7 +95,7 @@ impl NetworkMembers {
             members.nodes.insert(e.node().clone(), e.data_path());
             if e.is_ready {
                 let (id, address) = (e.task().to_string(), e.addresses().first().copied());
-                let endpoint = MemberTask { id, name: e.name().to_owned(), address, data_path: e.data_path() };
+                let endpoint = MemberTask { id, name: e.name(), address, data_path: e.data_path() };
                 members.tasks.entry(e.service.clone()).or_default().push(endpoint);
             }
         }

@@ -219,7 +219,7 @@ async fn restarted_daemon_does_not_duplicate_unchanged_endpoints() {
         let received = data_path.daemons.desired().borrow().clone().unwrap();
         copies.push(received.endpoints.get(&front, &id(11)).unwrap().clone());
     }
-    assert!(std::ptr::eq(copies[0].name(), copies[1].name()));
+    assert!(std::ptr::eq(copies[0].task_bytes(), copies[1].task_bytes()));
 }
 
 #[tokio::test]
