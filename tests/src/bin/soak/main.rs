@@ -2,11 +2,13 @@
 //! restarts on five hosts, each with its own Docker Engine. The test fails if the final resource usage has grown beyond
 //! the baseline from the first rounds.
 //!
-//! [`workload`] defines a round, and [`usage`] measures the resources after it.
+//! [`histories`] fills the managers' bounded histories first. [`workload`] defines a round, and [`usage`] measures the
+//! resources after it.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+mod histories;
 mod trend;
 mod usage;
 mod workload;
@@ -17,7 +19,9 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
 use tokio::time::Instant;
 use usage::ResourceUsage;
 
-const USAGE: &str = "cargo xtask soak [--minutes N]   duration of the test (default: 120)";
+const USAGE: &str = "cargo xtask soak [--embedded] [--minutes N]
+  --embedded    simulate the containers and skip the slow steps, to run many rounds in a short time
+  --minutes N   duration of the rounds (default: 120)";
 const DEFAULT_MINUTES: u64 = 120;
 /// The number of rounds that establish the baseline. After these rounds, the task histories are full, and the workload
 /// has disrupted each of its target nodes at least once.
@@ -27,9 +31,11 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    let mut args: Vec<String> = std::env::args().skip(1).collect();
+    let embedded = args.iter().any(|arg| arg == "--embedded");
+    args.retain(|arg| arg != "--embedded");
     let outcome = match parse_minutes(&args) {
-        Ok(minutes) => soak(Duration::from_secs(60 * minutes)).await,
+        Ok(minutes) => soak(Duration::from_secs(60 * minutes), embedded).await,
         Err(error) => Err(error),
     };
     match outcome {
@@ -52,17 +58,19 @@ fn parse_minutes(args: &[String]) -> Outcome<u64> {
 }
 
 // Promise: chaos-day
-async fn soak(time: Duration) -> Outcome<()> {
-    let options = ClusterOptions { managers: 3, workers: 2, private_engines: true, ..ClusterOptions::default() };
+async fn soak(time: Duration, embedded: bool) -> Outcome<()> {
+    let options =
+        ClusterOptions { managers: 3, workers: 2, private_engines: !embedded, embedded, ..ClusterOptions::default() };
     Cluster::start(options).await?.run_scenario(async |cluster| run_rounds(cluster, time).await).await
 }
 
 async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
-    let started = Instant::now();
     workload::set_up(cluster).await?;
-    let mut errors = Vec::new();
+    histories::fill(cluster).await?;
+    let started = Instant::now();
+    let mut errors = round(cluster, 1).await?;
     let mut baseline = ResourceUsage::measure(cluster).await?;
-    for number in 1..=WARM_UP_ROUNDS {
+    for number in 2..=WARM_UP_ROUNDS {
         errors.extend(round(cluster, number).await?);
         baseline = baseline.max_with(ResourceUsage::measure(cluster).await?);
     }

@@ -3,15 +3,12 @@
 use std::time::Duration;
 use swarmlite_tests::Outcome;
 
-/// The time allowed for a manager's caches and histories to reach their full size.
-const WARM_UP: Duration = Duration::from_secs(3600);
 const MAX_GROWTH_PERCENT: f64 = 5.0;
 /// Memory usage varies with log compaction, so each compared value is the median of this many rounds.
 const WINDOW_ROUNDS: usize = 5;
 
 /// Describes the memory growth from the middle of the test to its end. Fails if the growth exceeds
-/// [`MAX_GROWTH_PERCENT`]. That limit applies only if the first half lasted at least [`WARM_UP`]. `samples` has the
-/// elapsed time and the KiB in use after each round.
+/// [`MAX_GROWTH_PERCENT`]. `samples` has the elapsed time and the KiB in use after each round.
 pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
     let middle = samples.last().map_or(Duration::ZERO, |(end, _)| *end / 2);
     let (first, second) = samples.split_at(samples.partition_point(|(at, _)| *at <= middle));
@@ -20,19 +17,20 @@ pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
     };
     let growth = (after / before - 1.0) * 100.0;
     let minute = middle.as_secs() / 60;
-    let text = format!("manager memory since minute {minute}: {before:.1} MiB -> {after:.1} MiB, {growth:+.1}%");
-    if middle < WARM_UP {
-        Ok(format!("{text} (not checked, because the test was shorter than two hours)"))
-    } else if growth <= MAX_GROWTH_PERCENT {
+    let rounds = second.len();
+    let text = format!(
+        "manager memory in the {rounds} rounds since minute {minute}: {before:.1} MiB -> {after:.1} MiB, {growth:+.1}%"
+    );
+    if growth <= MAX_GROWTH_PERCENT {
         Ok(text)
     } else {
         Err(format!("{text}, which exceeds the limit of {MAX_GROWTH_PERCENT}%"))
     }
 }
 
-/// Returns the median of the last [`WINDOW_ROUNDS`] samples, in MiB.
+/// Returns the median of the last [`WINDOW_ROUNDS`] samples in MiB, or `None` if there are fewer.
 fn final_mib(samples: &[(Duration, u64)]) -> Option<f64> {
-    let mut kib: Vec<u64> = samples.iter().rev().take(WINDOW_ROUNDS).map(|(_, kib)| *kib).collect();
+    let mut kib: Vec<u64> = samples.last_chunk::<WINDOW_ROUNDS>()?.iter().map(|(_, kib)| *kib).collect();
     kib.sort_unstable();
     kib.get(kib.len() / 2).map(|kib| *kib as f64 / 1024.0)
 }
@@ -42,14 +40,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lasting_growth_after_the_warm_up_fails() {
+    fn only_lasting_growth_in_the_second_half_fails() {
         let run = |minutes: u64, kib: fn(u64) -> u64| {
             check(&(1..=minutes).map(|minute| (Duration::from_secs(60 * minute), kib(minute))).collect::<Vec<_>>())
         };
         assert!(run(120, |minute| 10_000 + 100 * minute.min(50)).unwrap().ends_with("+0.0%"));
         assert!(run(120, |minute| if minute == 120 { 20_000 } else { 10_000 }).is_ok());
         assert!(run(120, |minute| 10_000 + 10 * minute).unwrap_err().contains("+5.7%"));
-        assert!(run(30, |minute| 10_000 + 100 * minute).unwrap().contains("not checked"));
-        assert!(run(1, |_| 10_000).unwrap().contains("too short"));
+        assert!(run(30, |minute| 10_000 + 100 * minute).unwrap_err().contains("15 rounds"));
+        assert!(run(8, |_| 10_000).unwrap().contains("too short"));
     }
 }

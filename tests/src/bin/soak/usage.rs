@@ -4,7 +4,7 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
-use swarmlite_tests::{Cluster, Outcome};
+use swarmlite_tests::{Cluster, Node, Outcome};
 
 /// A script that counts a host's kernel objects and the resources of each Swarmlite process. It prints `NAME COUNT`
 /// lines.
@@ -31,6 +31,8 @@ const MEMORY_TOLERANCE_PERCENT: u64 = 40;
 const TASK_TOLERANCE: u64 = 2;
 /// The allowed increase in threads. Tokio's blocking pool keeps idle threads for a while.
 const THREAD_TOLERANCE: u64 = 16;
+/// The name of the directory with the saved logs of removed tasks.
+const SAVED_LOGS: &str = "assignments.logs";
 
 /// Resource counts, keyed by owner and resource, such as `manager1 rules`.
 pub(crate) struct ResourceUsage(BTreeMap<String, u64>);
@@ -54,7 +56,12 @@ impl ResourceUsage {
             // Count containers across all hosts, because the cron job's tasks run on varying nodes.
             let containers = length(&host.api().get("/containers/json?all=1").await?);
             *counts.entry("all containers".into()).or_default() += containers;
-            counts.insert(format!("{name} data files"), count_files(&node.data_dir()));
+        }
+        for node in &cluster.nodes {
+            counts.insert(format!("{} data files", node.name()), count_files(&node.data_dir()));
+            if cluster.private_engines.is_empty() {
+                counts.insert(format!("{} daemon KiB", node.name()), daemon_kib(node)?);
+            }
         }
         for path in ["services", "tasks", "networks", "secrets", "configs", "nodes"] {
             counts.insert(format!("swarm {path}"), length(&cluster.nodes[0].api().get(&format!("/{path}")).await?));
@@ -122,7 +129,17 @@ fn length(list: &Value) -> u64 {
     list.as_array().map_or(0, Vec::len) as u64
 }
 
+/// Returns the anonymous resident memory of a daemon that has no host of its own.
+fn daemon_kib(node: &Node) -> Outcome<u64> {
+    let status = node.pid().and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok());
+    let status = status.unwrap_or_default();
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse().ok());
+    kib.ok_or_else(|| format!("the daemon of {} is not running", node.name()))
+}
+
+/// Counts files, except the saved logs of removed tasks, which accumulate for days until they reach their own limit.
 fn count_files(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| entry.file_name() != SAVED_LOGS);
     entries.map(|entry| if entry.path().is_dir() { count_files(&entry.path()) } else { 1 }).sum()
 }

@@ -58,12 +58,13 @@ pub(crate) async fn set_up(cluster: &Cluster) -> Outcome<()> {
     spec["UpdateConfig"] = json!({ "Parallelism": 2, "Monitor": 500_000_000u64 });
     api.post("/services/create", &spec).await?;
     let tick = ["service", "create", "--detach", "--name", "tick", "--mode", "cron-job", "--schedule", "* * * * *"];
-    Cli::swarmlite().ok(&cluster.nodes[0], &[&tick[..], &[image::WEB_1, "say", "tick"]].concat()).await?;
+    Cli::swarmlite().ok(&cluster.nodes[0], &[&tick[..], short_command(cluster)].concat()).await?;
     wait_converged(cluster).await
 }
 
 /// Runs every operation once, and returns the errors. An external client sends web requests during all steps before the
-/// network partition. None of those requests may fail.
+/// network partition. None of those requests may fail. With the embedded engine, a round has no such client, and none
+/// of the steps that need real hosts or take a fixed time.
 pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<String> {
     let target = FAULT_TARGETS[number % FAULT_TARGETS.len()];
     let mut errors = Vec::new();
@@ -72,20 +73,25 @@ pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<Strin
             errors.push(format!("{step}: {error}"));
         }
     };
-    let started_client = start_client(cluster);
+    let is_real = has_real_engines(cluster);
+    let started_client = is_real.then(|| start_client(cluster));
     record("stack deployment", deploy_stack(cluster).await);
     record("rolling update", update(cluster, number).await);
     record("job", run_job(cluster).await);
-    record("log and event streams", abandon_streams(cluster).await);
+    if is_real {
+        record("log and event streams", abandon_streams(cluster).await);
+    }
     record("node drain", drain(cluster, target).await);
     record("daemon crash", restart(cluster, target).await);
-    let planned = match started_client {
-        Ok(client) => client.stop().await.and_then(|stats| stats.check_no_failures("external requests")),
-        Err(error) => Err(error),
-    };
-    record("planned operations", planned);
-    record("network partition", partition(cluster, target).await);
-    record("power cut", power_cycle(cluster, target).await);
+    if let Some(started_client) = started_client {
+        let planned = match started_client {
+            Ok(client) => client.stop().await.and_then(|stats| stats.check_no_failures("external requests")),
+            Err(error) => Err(error),
+        };
+        record("planned operations", planned);
+        record("network partition", partition(cluster, target).await);
+        record("power cut", power_cycle(cluster, target).await);
+    }
     record("leave and rejoin", leave_and_rejoin(cluster).await);
     errors
 }
@@ -95,6 +101,15 @@ pub(crate) async fn wait_converged(cluster: &Cluster) -> Outcome<()> {
     cluster.wait_all_ready().await?;
     let nodes = cluster.nodes.len();
     wait_running_tasks(&cluster.nodes[0].api(), "web", nodes, TIMEOUT, |_| true).await.map(drop)
+}
+
+fn has_real_engines(cluster: &Cluster) -> bool {
+    !cluster.private_engines.is_empty()
+}
+
+/// Returns the image and the arguments of a task that succeeds at once.
+fn short_command(cluster: &Cluster) -> &'static [&'static str] {
+    if has_real_engines(cluster) { &[image::WEB_1, "say", "done"] } else { &["localhost/exit:0"] }
 }
 
 fn start_client(cluster: &Cluster) -> Outcome<ExternalClient> {
@@ -122,7 +137,7 @@ async fn update(cluster: &Cluster, number: usize) -> Outcome<()> {
 async fn run_job(cluster: &Cluster) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let create = ["service", "create", "--name", "job", "--mode", "replicated-job", "--replicas", "5"];
-    cli.ok(node, &[&create[..], &[image::WEB_1, "say", "done"]].concat()).await?;
+    cli.ok(node, &[&create[..], short_command(cluster)].concat()).await?;
     cli.ok(node, &["service", "rm", "job"]).await.map(drop)
 }
 
@@ -179,7 +194,14 @@ async fn leave_and_rejoin(cluster: &mut Cluster) -> Outcome<()> {
     let (api, old) = (cluster.nodes[0].api(), cluster.nodes[LEAVING_NODE].id.clone());
     cluster.nodes[LEAVING_NODE].api().post("/swarm/leave", &Value::Null).await?;
     cluster.nodes[LEAVING_NODE].join(&remote, &token).await?;
-    wait::until("the node that left is removed", TIMEOUT, || async { Ok(api.delete(&format!("/nodes/{old}")).await?) })
-        .await?;
+    // Wait instead of retrying the removal. Each rejection would grow a part of the audit log that cannot be filled in
+    // advance, because it has a rate limit.
+    let path = format!("/nodes/{old}");
+    wait::until("the node that left is down", TIMEOUT, || async {
+        let node = api.get(&path).await?;
+        if node["Status"]["State"] == "down" { Ok(()) } else { Err(node["Status"].to_string()) }
+    })
+    .await?;
+    wait::until("the node that left is removed", TIMEOUT, || async { Ok(api.delete(&path).await?) }).await?;
     wait_converged(cluster).await
 }
