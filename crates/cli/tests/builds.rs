@@ -129,6 +129,7 @@ async fn push_sends_the_image_that_had_the_name_first() {
     let fixture = Fixture::new("{}");
     let run = finish(fixture.command("image push shop:latest")).await;
     assert_eq!(run.stdout.trim(), own_reference(), "{}", run.stderr);
+    assert_eq!(fixture.removed_image().await, "empty", "the image that lost its name is not deleted");
 }
 
 #[tokio::test]

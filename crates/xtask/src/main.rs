@@ -61,6 +61,7 @@ cargo xtask compare [--write]             compare responses with a real Docker S
 cargo xtask bench [--quick] [--rows 1,2]  measure speed and size, and compare them with Docker Swarm
 cargo xtask bench --help                  list the benchmark options
 cargo xtask soak [--minutes N]            run mixed operations and faults for two hours to detect leaks
+cargo xtask soak --embedded               run faster rounds with simulated containers
 cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release, node by node
 cargo xtask package                       build a Debian package and an archive for this host
 cargo xtask dist [--target NAME]…         build and sign a release for Linux and macOS

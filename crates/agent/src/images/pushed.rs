@@ -3,7 +3,7 @@
 
 use crate::disk;
 use engine::{Engine, EngineError};
-use futures::future::{Either, select};
+use futures::future::{Either, select, try_join_all};
 use images::{Downloader, ImageError, Manifest, UnpackedSizes};
 use model::{Digest, PUSHED_IMAGE_PREFIX};
 use std::pin::pin;
@@ -119,9 +119,9 @@ async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -
     // If the image was built on this node, Docker's classic image store already has it, with the digest of its config
     // as the image ID.
     candidates.push(manifest.config.to_string());
+    let requests: Vec<_> = candidates.iter().map(|candidate| engine.image_layers(candidate)).collect();
     let mut most = 0;
-    for candidate in candidates {
-        let layers = engine.image_layers(&candidate).await?.unwrap_or_default();
+    for layers in try_join_all(requests).await?.into_iter().flatten() {
         let shared = layers.iter().zip(&manifest.layers).take_while(|(local, layer)| *local == layer.diff_id.as_str());
         most = most.max(shared.count());
     }

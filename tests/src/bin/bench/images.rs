@@ -91,7 +91,7 @@ async fn measure_rows(cluster: &Cluster, plan: &BenchPlan, table: &mut ResultTab
         bench.measure_delivery(if plan.quick { 1 } else { 3 }, table).await?;
     }
     if plan.rows.contains(&CHANGE_ROW) {
-        bench.measure_change(if plan.quick { 1 } else { 5 }, table).await?;
+        bench.measure_change(if plan.quick { 5 } else { 15 }, table).await?;
     }
     Ok(())
 }
@@ -160,17 +160,23 @@ impl ImageBench<'_> {
             self.create_service(method, THREE_NODES, 3).await?;
         }
         let (mut times, mut most_sent) = ([Vec::new(), Vec::new()], 0_u64);
+        let (mut methods, mut push_times) = (METHODS, [Vec::new(), Vec::new()]);
         for version in 1..=rounds {
-            for method in METHODS {
+            // Neither method may always run in the aftermath of the other.
+            methods.reverse();
+            for method in methods {
                 self.build(method, version).await?;
                 let (image, started) = (self.image(method, version), start_timer(self.registry_dir)?);
                 most_sent = most_sent.max(self.push(method, version).await?.unwrap_or_default());
+                push_times[method as usize].push(started.elapsed());
                 self.swarmlite(&format!("service update --detach --image {image} {}", method.name())).await?;
                 self.wait_running(&image, 3).await?;
                 times[method as usize].push(started.elapsed());
             }
         }
         put_times(table, "image-change", times);
+        let [pushed, registry] = push_times.map(|times| Measurement::median(&times).value);
+        eprintln!("    the push alone takes {pushed:.3} s to the swarm, and {registry:.3} s to the registry");
         let layer = self.compressed_layer_bytes(rounds)?;
         let detail = format!("{most_sent} bytes for a layer of {layer}, worst of {rounds}");
         table.put(

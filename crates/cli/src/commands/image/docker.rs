@@ -61,10 +61,11 @@ pub(crate) struct PrivateTag {
 
 /// Waits for the end of its input, which lists additional tags of the image, and then removes those tags and the tag
 /// `$1`. Removing an image's last tag would delete the image and its build cache, so `$1` is first moved to an empty
-/// image.
+/// image. If that fails, the tag stays. Checking for another name instead would not be safe, because the name can move
+/// before the removal.
 const REMOVE_TAGS: &str = r#"for tag in $(cat); do docker rmi --no-prune "$tag"; done
 docker image inspect "$1" || exit
-head -c 1024 /dev/zero | docker import - "$1"
+head -c 1024 /dev/zero | docker import - "$1" || exit
 docker rmi --no-prune "$1""#;
 
 impl PrivateTag {
@@ -183,5 +184,20 @@ impl ImageBuilder {
             );
         }
         Err(io::Error::other(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tag_is_removed_only_after_it_has_moved() {
+        for (failing, expected) in [("none", "image\nimport\nrmi\n"), ("import", "image\nimport\n")] {
+            let script = format!("docker() {{ echo \"$1\"; [ \"$1\" != {failing} ]; }}\n{REMOVE_TAGS}");
+            let mut command = std::process::Command::new("sh");
+            let output = command.args(["-c", &script, "sh", "tag"]).stdin(Stdio::null()).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+        }
     }
 }
