@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
-use crate::{end_to_end, package, run, tools};
+use crate::{docker, end_to_end, newer_engine, package, run, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -36,8 +36,8 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
 --baseline PATH    in row 29, let root use this earlier build; without it, both users are audited
 
 Docker Swarm, Nomad, and rows 3 to 5, 9, 12, 13, 15, 16, 18 to 27 and 29 to 32, require root: they start temporary
-engines in network namespaces. Without root, rows 3 to 5, 9, 12 and 13 use the engine of DOCKER_HOST or
-/var/run/docker.sock.
+engines in network namespaces. All products then use the Docker Engine of Debian unstable, which is downloaded into the
+target directory. Without root, rows 3 to 5, 9, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
 
 /// The variable that passes the output of the scheduler benchmark to the harness.
@@ -86,12 +86,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         Some(_) => run::cargo(&["build", "--release", "--package", "swarmlite-tests", "--bin", "swarmlite-bench"]),
     };
     run::show(&mut build)?;
-    if options.engines && run::is_root() && !run::is_installed("dockerd") {
-        // Not fatal: the harness reports the rows that it could not measure.
-        if let Err(reason) = tools::ensure_dockerd() {
-            eprintln!("{reason}");
-        }
-    }
+    let engine = if options.engines && run::is_root() { install_engine() } else { None };
     if options.volumes && run::is_root() {
         for tool in [("rsync", "rsync"), ("sshd", "openssh-server"), ("tc", "iproute2"), ("restic", "restic")] {
             if let Err(reason) = tools::ensure(&[tool]) {
@@ -101,6 +96,9 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     }
     let mut bench = Command::new(run::target().join("release/swarmlite-bench"));
     end_to_end::set_test_env(bench.args(&options.harness_args), std::env::var("DOCKER_HOST").ok().as_deref(), true);
+    if let Some(install_root) = &engine {
+        bench.env("PATH", docker::path_with(install_root));
+    }
     if let Some(binary) = &options.binary {
         bench.env(end_to_end::ENV_BINARY, binary);
     }
@@ -115,9 +113,16 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     }
     if options.migration && run::is_root() {
         let binary = options.binary.unwrap_or_else(|| run::target().join("release/swarmlite"));
-        bench.env(ENV_MIGRATION, run_migration(&binary)?);
+        bench.env(ENV_MIGRATION, run_migration(&binary, engine.as_deref())?);
     }
     run::show(&mut bench)
+}
+
+/// Returns the directory of a current Docker Engine, which uses the installed engine's `runc`. A failure is not fatal,
+/// because the harness reports the version that it used and the rows that it could not measure.
+fn install_engine() -> Option<PathBuf> {
+    let installed = tools::ensure_dockerd().and_then(|()| newer_engine::ensure_unpacked());
+    installed.inspect_err(|reason| eprintln!("warning: failed to install a current Docker Engine: {reason}")).ok()
 }
 
 /// Builds Swarmlite without encryption at rest, and copies the binary so that the normal build does not overwrite it.
@@ -142,10 +147,11 @@ fn run_fleet_benchmark() -> Result<String, String> {
 }
 
 /// Runs the package test that migrates a Docker swarm to Swarmlite, and returns the test's output.
-fn run_migration(binary: &Path) -> Result<String, String> {
+fn run_migration(binary: &Path, engine: Option<&Path>) -> Result<String, String> {
     eprintln!("migrating a Docker swarm (this takes minutes) …");
     package::ensure_container_tools()?;
     let mut test = run::cargo(&["test", "--workspace", "--test=package", "--", "--ignored", "--nocapture"]);
+    test.envs(engine.map(|install_root| (newer_engine::ENV_INSTALL_ROOT, install_root)));
     run::output(test.arg("migrate::first_attempt").env(end_to_end::ENV_BINARY, binary))
 }
 
@@ -185,7 +191,7 @@ impl Options {
                     options.migration &= rows.contains(&"24");
                     options.unsealed &= rows.contains(&"11");
                     options.volumes = rows.iter().any(|row| ["18", "19", "20", "21", "30", "31"].contains(row));
-                    options.engines = rows.iter().any(|row| !["8", "10", "11", "14", "29"].contains(row));
+                    options.engines = rows.iter().any(|row| !["8", "11", "14", "29"].contains(row));
                     options.harness_args.extend([name.to_string(), value]);
                 }
                 _ => options.harness_args.extend([name.to_string(), value]),
@@ -213,8 +219,8 @@ mod tests {
         let options = parse("--quick --rows=1,8 --format json").expect("valid arguments");
         assert_eq!(options.harness_args, ["--quick", "--rows", "1,8", "--format", "json"]);
         assert!(options.schedule && options.engines && options.binary.is_none());
-        let options = parse("--rows 10 --binary /bin/sh").expect("valid arguments");
-        assert_eq!(options.harness_args, ["--rows", "10"]);
+        let options = parse("--rows 29 --binary /bin/sh").expect("valid arguments");
+        assert_eq!(options.harness_args, ["--rows", "29"]);
         assert!(!options.schedule && !options.unsealed && !options.engines && options.binary.is_some());
         assert!(parse("--rows 11").expect("valid arguments").unsealed && parse("").expect("valid arguments").unsealed);
         assert!(!parse("--no-lite").expect("valid arguments").schedule);

@@ -15,6 +15,8 @@ const SUITE: &str = "sid";
 const FALLBACK_SUITE: &str = "stable";
 /// The packages to unpack. The installed `runc` is kept, because a newer one needs a newer C library.
 const PACKAGES: [&str; 2] = ["docker.io", "containerd"];
+/// The variable that passes the result of [`ensure_unpacked`] to the migration tests.
+pub(crate) const ENV_INSTALL_ROOT: &str = "SWARMLITE_TEST_NEWER_ENGINE";
 
 /// Returns the directory that contains the engine's `usr/bin` and `usr/sbin`, and downloads the engine if necessary.
 pub(crate) fn ensure_unpacked() -> Result<PathBuf, String> {

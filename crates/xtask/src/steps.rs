@@ -282,7 +282,7 @@ fn package(context: Context) -> StepResult {
 fn migrate(context: Context) -> StepResult {
     let mut command = context.test_command("package")?;
     package::ensure_container_tools().map_err(Outcome::failed)?;
-    command.env("SWARMLITE_TEST_NEWER_ENGINE", newer_engine::ensure_unpacked().map_err(Outcome::failed)?);
+    command.env(newer_engine::ENV_INSTALL_ROOT, newer_engine::ensure_unpacked().map_err(Outcome::failed)?);
     command.args(end_to_end::test_args("package")).arg("migrate::swarm_of_");
     Ok(context.tests(end_to_end::set_test_env(&mut command, None, false)))
 }

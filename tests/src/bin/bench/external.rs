@@ -6,7 +6,8 @@ use crate::plan::BenchPlan;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::Value;
 use std::path::PathBuf;
-use swarmlite_tests::{Outcome, node};
+use std::process::Command;
+use swarmlite_tests::{Outcome, node, programs};
 
 /// The environment variable in which `cargo xtask bench` passes the output of the scheduler benchmark.
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
@@ -89,6 +90,13 @@ fn parse_time(printed: &str, tasks: u32) -> Outcome<f64> {
         [time, "ms", ..] => time.parse::<f64>().map(|ms| ms / 1e3).map_err(|_| format!("invalid time `{time}`")),
         _ => Err(format!("the scheduler benchmark has no result for {tasks} tasks")),
     }
+}
+
+/// Returns the version of the `dockerd` that the temporary engines run.
+pub(crate) fn dockerd_version() -> Option<String> {
+    let printed = programs::output(Command::new(dockerd()?).arg("--version")).ok()?;
+    // For example, `Docker version 28.5.2+dfsg4, build 3ef3c07`.
+    String::from_utf8_lossy(&printed).strip_prefix("Docker version ")?.split([',', '+']).next().map(String::from)
 }
 
 fn dockerd() -> Option<PathBuf> {

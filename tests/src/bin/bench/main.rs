@@ -94,6 +94,8 @@ async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
         return fail(&format!("failed to create {}: {error}", dir.display()));
     }
     let mut table = ResultTable::new();
+    // Without root, the harness starts no engine.
+    table.docker_version = external::dockerd_version().filter(|_| rustix::process::geteuid().is_root());
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
         eprintln!("failed to install signal handlers");

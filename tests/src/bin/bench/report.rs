@@ -37,6 +37,7 @@ fn markdown(table: &ResultTable) -> String {
         let _ = writeln!(text, "| {} | {} | {}{missed} |", line.description, cells.join(" | "), line.target);
     }
     let _ = writeln!(text, "\nAll results are from one run on {} cores.", table::cores());
+    text.push_str(&table.docker_note());
     if table.has_column(Product::Nomad) {
         let settings = nomad::TUNED_HEARTBEATS.join("` and `");
         let _ = writeln!(text, "Nomad is version {}. Its tuned cluster has `{settings}`.", nomad::VERSION);

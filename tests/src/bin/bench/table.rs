@@ -56,6 +56,8 @@ pub(crate) struct ResultTable {
     /// One message for each failed attempt to measure a row. The cells do not show every failure, because one
     /// successful pass is enough to fill a cell.
     failures: Vec<String>,
+    /// The version of all temporary engines, and therefore of Docker Swarm.
+    pub(crate) docker_version: Option<String>,
 }
 
 /// Returns the one-minute load average.
@@ -185,6 +187,12 @@ impl ResultTable {
         self.cells.keys().any(|(product, _)| *product == column)
     }
 
+    /// Returns a line that names the version of Docker, or an empty string.
+    pub(crate) fn docker_note(&self) -> String {
+        let note = |version: &str| format!("Docker Swarm and the engines of all products are version {version}.\n");
+        self.docker_version.as_deref().map(note).unwrap_or_default()
+    }
+
     /// Renders the failures as a Markdown list, or returns an empty string.
     pub(crate) fn failure_list(&self) -> String {
         if self.failures.is_empty() {
@@ -241,7 +249,7 @@ impl ResultTable {
             self.initial_load,
             load_average()
         ));
-        text + &self.failure_list()
+        text + &self.docker_note() + &self.failure_list()
     }
 
     fn load(&self, column: Product, row: u8) -> String {
@@ -295,6 +303,7 @@ impl ResultTable {
             .collect();
         json!({
             "cores": cores(),
+            "docker_version": self.docker_version,
             "load_average": { "start": self.initial_load, "end": load_average() },
             "rows": rows,
             "failures": self.failures,
