@@ -11,18 +11,9 @@ use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, wait};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A Swarmlite cluster that stops when it is dropped. Its nodes either share one Docker Engine or use the embedded
-/// (simulated) engine. When run as root, each node has its own network namespace.
+/// A Swarmlite cluster that stops when it is dropped. When run as root, each node has its own network namespace.
 pub(crate) struct SwarmliteCluster {
     cluster: Cluster,
-    /// The engine, if this cluster started its own.
-    _private: Option<OwnedEngine>,
-}
-
-struct OwnedEngine {
-    engine: PrivateEngine,
-    _network: Network,
-    _dir: tempfile::TempDir,
 }
 
 // === impl SwarmliteCluster ===
@@ -37,15 +28,16 @@ impl SwarmliteCluster {
     pub(crate) async fn embedded_with(workers: usize, binary: Option<PathBuf>) -> Outcome<Self> {
         let options =
             ClusterOptions { workers, network: network_kind(), embedded: true, binary, ..ClusterOptions::default() };
-        Ok(Self { cluster: Cluster::start(options).await?, _private: None })
+        Ok(Self { cluster: Cluster::start(options).await? })
     }
 
-    /// Starts a cluster on a private Docker Engine or, without root, on the existing engine.
+    /// Starts a cluster with one Docker Engine per node, like those of the other products. Without root, the nodes
+    /// share the existing engine.
     pub(crate) async fn on_docker(workers: usize) -> Outcome<Self> {
-        let private = if network_kind() == NetworkKind::Namespaces { Some(OwnedEngine::start().await?) } else { None };
-        let docker_host = private.as_ref().map(|private| private.engine.address());
-        let options = ClusterOptions { workers, network: network_kind(), docker_host, ..ClusterOptions::default() };
-        Ok(Self { cluster: Cluster::start(options).await?, _private: private })
+        let network = network_kind();
+        let private_engines = network == NetworkKind::Namespaces;
+        let options = ClusterOptions { workers, network, private_engines, ..ClusterOptions::default() };
+        Ok(Self { cluster: Cluster::start(options).await? })
     }
 }
 
@@ -64,16 +56,6 @@ impl HostPair for Cluster {
 
     fn network(&self) -> &Network {
         Cluster::network(self)
-    }
-}
-
-impl OwnedEngine {
-    async fn start() -> Outcome<Self> {
-        let dir = tempfile::Builder::new().prefix("de-").tempdir().map_err(|error| error.to_string())?;
-        let network = Network::new(NetworkKind::Namespaces, 1)?;
-        let mut engine = PrivateEngine::new(0, dir.path().join("e"));
-        engine.up(&network).await?;
-        Ok(Self { engine, _network: network, _dir: dir })
     }
 }
 
@@ -100,7 +82,8 @@ impl BenchCluster for SwarmliteCluster {
     }
 
     fn engines(&self) -> Vec<String> {
-        self.cluster.engine.iter().map(|engine| engine.host.clone()).collect()
+        let shared = self.cluster.engine.iter().map(|engine| engine.host.clone());
+        shared.chain(self.cluster.private_engines.iter().map(PrivateEngine::address)).collect()
     }
 
     fn keeps_containers(&self) -> bool {
@@ -112,6 +95,10 @@ impl BenchCluster for SwarmliteCluster {
     }
 
     async fn kill_host(&mut self, host: usize) -> Outcome<()> {
+        if !self.cluster.private_engines.is_empty() {
+            self.cluster.cut_power(host);
+            return Ok(());
+        }
         self.cluster.nodes[host].kill()?;
         let engine = self.cluster.engine.clone().ok_or("no engine")?;
         engine.kill_containers_of(&self.cluster.nodes[host].id).await.map(drop)
@@ -129,7 +116,8 @@ impl BenchCluster for SwarmliteCluster {
     }
 
     async fn restart(&mut self, host: usize) -> Outcome<()> {
-        self.cluster.restart(host).await
+        let is_off = self.cluster.private_engines.get(host).is_some_and(|engine| engine.dockerd_pid().is_err());
+        if is_off { self.cluster.power_up(host).await } else { self.cluster.restart(host).await }
     }
 
     async fn wait_ready(&self) -> Outcome<()> {
