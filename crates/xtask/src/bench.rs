@@ -14,7 +14,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     4 tasks restarted by a leader change      9 an idle manager's memory and CPU
                     5 service create until running           10 size of the binary
                     11 cost of encryption at rest            12 a rolling update
-                    13 scale 10 → 60 until running           14 a fleet of 1,000 nodes, simulated
+                    13 scale 10 → 60 until running           14 fleets of up to 5,000 nodes, simulated
                     15 networks between two hosts
                     16 a stack of 50 services                17 HTTPS compared with Traefik and nginx
                     18 volume moves compared with rsync      19 downtime of a database that moves
@@ -43,8 +43,12 @@ target directory. Without root, rows 3 to 5, 9, 12 and 13 use the engine of DOCK
 /// The variable that passes the output of the scheduler benchmark to the harness.
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
 
-/// The variable that passes the results of the fleet simulation to the harness.
-const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
+/// The arguments of each fleet simulation, after the variable that passes its results to the harness.
+const FLEETS: [(&str, &str); 3] = [
+    ("SWARMLITE_BENCH_FLEET", ""),
+    ("SWARMLITE_BENCH_LARGE_FLEET", "--nodes 5000 --most-tasks 0"),
+    ("SWARMLITE_BENCH_LARGE_NETWORK", "--listeners 1 --managers 1 --tasks 100000 --most-tasks 0"),
+];
 
 /// The variable that tells the harness where to find a binary built without encryption at rest.
 const ENV_UNSEALED: &str = "SWARMLITE_BENCH_UNSEALED";
@@ -109,7 +113,9 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
         bench.env(ENV_SCHEDULE, run_scheduler_benchmark()?);
     }
     if options.fleet {
-        bench.env(ENV_FLEET, run_fleet_benchmark()?);
+        for (variable, args) in FLEETS {
+            bench.env(variable, run_fleet_benchmark(args)?);
+        }
     }
     if options.migration && run::is_root() {
         let binary = options.binary.unwrap_or_else(|| run::target().join("release/swarmlite"));
@@ -139,11 +145,12 @@ fn run_scheduler_benchmark() -> Result<String, String> {
     run::output(&mut run::cargo(&["bench", "--quiet", "--package", "swarmlite-control", "--bench", "schedule"]))
 }
 
-/// Simulates a fleet of 1,000 nodes and returns the results as JSON.
-fn run_fleet_benchmark() -> Result<String, String> {
-    eprintln!("running the fleet simulation (this takes minutes) …");
+/// Simulates a fleet and returns the results as JSON.
+fn run_fleet_benchmark(args: &str) -> Result<String, String> {
+    eprintln!("running a fleet simulation (this takes minutes) …");
     run::show(&mut run::cargo(&["build", "--quiet", "--release", "--package", "swarmlite-simulation", "--bins"]))?;
-    run::output(Command::new(run::target().join("release/swarmlite-sim")).args(["fleet", "--json"]))
+    let mut simulator = Command::new(run::target().join("release/swarmlite-sim"));
+    run::output(simulator.args(["fleet", "--json"]).args(args.split_whitespace()))
 }
 
 /// Runs the package test that migrates a Docker swarm to Swarmlite, and returns the test's output.

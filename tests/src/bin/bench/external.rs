@@ -1,6 +1,6 @@
-//! Benchmarks that need no cluster: scheduler speed, binary size, a simulated fleet of 1,000 nodes, and a migration
-//! from Docker Swarm. They fill rows 8, 10, 14 and 24 of the result table. The values come from the output of other
-//! tools and from file sizes.
+//! Benchmarks that need no cluster: scheduler speed, binary size, simulated fleets, and a migration from Docker Swarm.
+//! They fill rows 8, 10, 14 and 24 of the result table. The values come from the output of other tools and from file
+//! sizes.
 
 use crate::plan::BenchPlan;
 use crate::table::{Measurement, Product, ResultTable};
@@ -13,6 +13,10 @@ use swarmlite_tests::{Outcome, node, programs};
 const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
 /// The environment variable with the output of `swarmlite-sim fleet --json`.
 const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
+/// The same for 5,000 nodes.
+const ENV_LARGE_FLEET: &str = "SWARMLITE_BENCH_LARGE_FLEET";
+/// The same for one network with 100,000 endpoints.
+const ENV_LARGE_NETWORK: &str = "SWARMLITE_BENCH_LARGE_NETWORK";
 /// The environment variable with the output of a migration from Docker Swarm.
 const ENV_MIGRATION: &str = "SWARMLITE_BENCH_MIGRATION";
 
@@ -34,10 +38,11 @@ pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
         }
     }
     if !plan.selected(&[14]).is_empty() {
-        if plan.lite
-            && let Err(reason) = record_fleet(table)
-        {
-            table.mark_missing(Product::Lite, 14, &reason);
+        if plan.lite {
+            let recorded = [record_fleet(table), record_large_fleet(table), record_large_network(table)];
+            for reason in recorded.into_iter().filter_map(Result::err) {
+                table.mark_missing(Product::Lite, 14, &reason);
+            }
         }
         if plan.swarm {
             table.mark_missing(Product::Swarm, 14, "the fleet simulation does not support Docker Swarm");
@@ -64,12 +69,36 @@ pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
 }
 
-fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
-    let printed = std::env::var(ENV_FLEET)
+fn fleet_results(variable: &str) -> Outcome<Value> {
+    let printed = std::env::var(variable)
         .map_err(|_| "only `cargo xtask bench` measures it (swarmlite-sim fleet)".to_string())?;
-    let results: Value = serde_json::from_str(&printed).map_err(|error| format!("swarmlite-sim fleet: {error}"))?;
-    let number =
-        |key: &str| results[key].as_f64().ok_or_else(|| format!("the output of swarmlite-sim fleet has no {key}"));
+    serde_json::from_str(&printed).map_err(|error| format!("swarmlite-sim fleet: {error}"))
+}
+
+fn fleet_number(results: &Value, key: &str) -> Outcome<f64> {
+    results[key].as_f64().ok_or_else(|| format!("the output of swarmlite-sim fleet has no {key}"))
+}
+
+fn record_large_fleet(table: &mut ResultTable) -> Outcome<()> {
+    let results = fleet_results(ENV_LARGE_FLEET)?;
+    let detected = fleet_number(&results, "detected_ms")? / 1e3;
+    let total = detected + fleet_number(&results, "replanned_ms")? / 1e3;
+    let detail = format!("detected after {detected:.1} s");
+    table.put(Product::Lite, "fleet-lost-large", Measurement::with_detail(total, detail));
+    Ok(())
+}
+
+/// Records the memory of the agent and the data path as separate processes, as in production.
+fn record_large_network(table: &mut ResultTable) -> Outcome<()> {
+    let results = fleet_results(ENV_LARGE_NETWORK)?;
+    let bytes = fleet_number(&results[0]["agent"], "bytes")? + fleet_number(&results[0]["data_path"], "bytes")?;
+    table.put(Product::Lite, "fleet-network", Measurement::new(bytes / 1e6));
+    Ok(())
+}
+
+fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
+    let results = fleet_results(ENV_FLEET)?;
+    let number = |key: &str| fleet_number(&results, key);
     let (lost, detected) = (number("lost_tasks")?, number("detected_ms")? / 1e3);
     let detail = format!("{lost:.0} tasks, detected after {detected:.1} s");
     table.put(Product::Lite, "fleet-lost", Measurement::with_detail(number("replanned_ms")? / 1e3, detail));

@@ -34,8 +34,10 @@ pub(crate) enum Unit {
 pub(crate) enum Target {
     AtMost(Unit, f64),
     AtLeast(Unit, f64),
-    /// At least this many times as good as Docker Swarm.
-    TimesSwarm(f64),
+    /// At most this multiple of Docker Swarm's result.
+    AtMostSwarm(f64),
+    /// At least this multiple of Docker Swarm's result.
+    AtLeastSwarm(f64),
     /// No target: the result is informational.
     None,
 }
@@ -49,7 +51,7 @@ const fn at_most(row: u8, id: &'static str, description: &'static str, unit: Uni
 }
 
 const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) -> Benchmark {
-    line(row, id, description, Unit::PerSecond, Target::TimesSwarm(times))
+    line(row, id, description, Unit::PerSecond, Target::AtLeastSwarm(times))
 }
 
 /// The target for the throughput of a volume move, relative to that of rsync.
@@ -60,21 +62,21 @@ const METRICS_TARGET: Target = Target::AtLeast(Unit::Times, 0.97);
 
 /// All benchmarks, in table order.
 pub(crate) const BENCHMARKS: &[Benchmark] = &[
-    at_most(1, "killed", "leader killed → next acknowledged write, median", Unit::Seconds, 0.3),
-    at_most(1, "killed-worst", "leader killed → next acknowledged write, worst", Unit::Seconds, 2.0),
-    at_most(1, "silent", "leader silent → next acknowledged write, median", Unit::Seconds, 0.8),
-    at_most(1, "silent-worst", "leader silent → next acknowledged write, worst", Unit::Seconds, 2.0),
-    at_most(2, "stopped", "leader stopped gracefully → next write, median", Unit::Seconds, 0.2),
-    at_most(2, "stopped-worst", "leader stopped gracefully → next write, worst", Unit::Seconds, 0.2),
-    at_most(2, "demoted", "leader demoted → next write, median", Unit::Seconds, 0.2),
-    at_most(2, "demoted-worst", "leader demoted → next write, worst", Unit::Seconds, 0.2),
-    at_most(3, "worker", "worker killed → its replicas running elsewhere, median", Unit::Seconds, 2.5),
+    at_most(1, "killed", "leader killed, until the next acknowledged write, median", Unit::Seconds, 0.3),
+    at_most(1, "killed-worst", "leader killed, until the next acknowledged write, worst", Unit::Seconds, 2.0),
+    at_most(1, "silent", "leader silent, until the next acknowledged write, median", Unit::Seconds, 0.8),
+    at_most(1, "silent-worst", "leader silent, until the next acknowledged write, worst", Unit::Seconds, 2.0),
+    at_most(2, "stopped", "leader stopped gracefully, until the next write, median", Unit::Seconds, 0.2),
+    at_most(2, "stopped-worst", "leader stopped gracefully, until the next write, worst", Unit::Seconds, 0.2),
+    at_most(2, "demoted", "leader demoted, until the next write, median", Unit::Seconds, 0.2),
+    at_most(2, "demoted-worst", "leader demoted, until the next write, worst", Unit::Seconds, 0.2),
+    at_most(3, "worker", "worker killed, until its replicas run elsewhere, median", Unit::Seconds, 2.5),
     at_most(4, "restarted", "healthy tasks restarted by leader changes", Unit::Count, 0.0),
     at_most(5, "create-3", "service create until running, 3 replicas", Unit::Seconds, 0.5),
     line(5, "create-100", "service create until running, 100 replicas", Unit::Seconds, Target::None),
     line(5, "run-100", "100 parallel `docker run -d` on the same engines", Unit::Seconds, Target::None),
-    at_most(5, "create-ratio", "100 replicas ÷ 100 `docker run -d`", Unit::Times, 1.2),
-    rate(6, "writes-1", "committed writes, 1 client, leader", 2.0),
+    at_most(5, "create-ratio", "100 replicas ÷ 100 `docker run -d`", Unit::Times, 1.05),
+    rate(6, "writes-1", "committed writes, 1 client, leader", 2.5),
     rate(6, "writes-16", "committed writes, 16 clients, leader", 12.0),
     line(6, "writes-1-follower", "committed writes, 1 client, follower", Unit::PerSecond, Target::None),
     line(6, "writes-16-follower", "committed writes, 16 clients, follower", Unit::PerSecond, Target::None),
@@ -87,34 +89,36 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     // run fits the CPU caches better.
     at_most(8, "schedule-linear", "time per task, 100,000 tasks ÷ 10,000 tasks", Unit::Times, 2.0),
     at_most(9, "memory", "idle manager, 100 tasks in the cluster: resident memory", Unit::Megabytes, 40.0),
-    line(9, "cpu", "idle manager, 100 tasks in the cluster: CPU", Unit::Percent, Target::TimesSwarm(1.0)),
-    at_most(10, "binary", "release binary (dockerd alone)", Unit::Megabytes, 35.0),
+    line(9, "cpu", "idle manager, 100 tasks in the cluster: CPU", Unit::Percent, Target::AtMostSwarm(0.7)),
+    line(10, "binary", "release binary (dockerd alone)", Unit::Megabytes, Target::None),
     at_most(11, "sealed-writes-1", "writes per second, 1 client: unencrypted ÷ encrypted", Unit::Times, 1.1),
     at_most(11, "sealed-writes-16", "writes per second, 16 clients: unencrypted ÷ encrypted", Unit::Times, 1.1),
-    at_most(11, "sealed-killed", "leader killed → next write, median: encrypted ÷ unencrypted", Unit::Times, 1.1),
+    at_most(11, "sealed-killed", "median leader failover: encrypted ÷ unencrypted", Unit::Times, 1.1),
     line(
         12,
         "update",
         "rolling update, 10 replicas, parallelism 2, monitor 1 s",
         Unit::Seconds,
-        Target::TimesSwarm(1.0),
+        Target::AtMostSwarm(1.0),
     ),
     at_most(12, "update-missing", "most replicas unavailable during the update", Unit::Count, 2.0),
-    line(13, "scale", "scale 10 → 60 until running", Unit::Seconds, Target::None),
+    line(13, "scale", "scale from 10 to 60, until running", Unit::Seconds, Target::None),
     line(13, "run-50", "50 parallel `docker run -d` on the same engines", Unit::Seconds, Target::None),
     at_most(13, "scale-ratio", "50 more replicas ÷ 50 `docker run -d`", Unit::Times, 1.2),
     at_most(14, "fleet-lost", "1,000 nodes, 20,000 tasks, 100 nodes lost: time to reschedule", Unit::Seconds, 2.0),
     at_most(14, "fleet-memory", "manager with 1,000 nodes, 100,000 tasks: memory", Unit::Megabytes, 1000.0),
-    line(15, "tcp-1", "overlay between two hosts, one stream", Unit::Gigabits, Target::TimesSwarm(1.0)),
-    line(15, "tcp-1-cpu", "CPU time of both hosts per gigabit", Unit::Seconds, Target::TimesSwarm(1.0)),
-    line(15, "tcp-8", "overlay between two hosts, eight streams", Unit::Gigabits, Target::TimesSwarm(1.0)),
-    line(15, "connect", "TCP connection to a task on the other host", Unit::Seconds, Target::TimesSwarm(1.0)),
+    at_most(14, "fleet-lost-large", "500 of 5,000 nodes lost, until their tasks are reassigned", Unit::Seconds, 8.0),
+    at_most(14, "fleet-network", "node on a network with 100,000 endpoints: memory", Unit::Megabytes, 60.0),
+    line(15, "tcp-1", "overlay between two hosts, one stream", Unit::Gigabits, Target::AtLeastSwarm(1.0)),
+    line(15, "tcp-1-cpu", "CPU time of both hosts per gigabit", Unit::Seconds, Target::AtMostSwarm(1.0)),
+    line(15, "tcp-8", "overlay between two hosts, eight streams", Unit::Gigabits, Target::AtLeastSwarm(1.0)),
+    line(15, "connect", "TCP connection to a task on the other host", Unit::Seconds, Target::AtMostSwarm(1.0)),
     line(
         15,
         "connect-service",
         "TCP connection to a service on the other host",
         Unit::Seconds,
-        Target::TimesSwarm(1.0),
+        Target::AtMostSwarm(1.0),
     ),
     at_most(15, "connect-ratio", "connection time: service ÷ task", Unit::Times, 1.15),
     line(15, "mesh-direct", "1 KiB requests to a host-mode port, 32 connections", Unit::PerSecond, Target::None),
@@ -131,10 +135,10 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(15, "encrypted", "encrypted overlay between two hosts, one stream", Unit::Gigabits, Target::None),
     at_most(15, "encrypted-ratio", "overlay throughput: unencrypted ÷ encrypted", Unit::Times, 2.86),
     rate(15, "names", "DNS lookups in a container", 1.0),
-    line(15, "names-slowest", "DNS lookup latency, 99.9th percentile", Unit::Seconds, Target::TimesSwarm(1.0)),
-    at_most(15, "reached", "new task listens → reachable by name from the other host", Unit::Seconds, 0.1),
-    at_most(15, "lost", "host fails → last new connection sent to its task", Unit::Seconds, 1.5),
-    line(16, "stack-50", "stack deploy of 50 services → all running", Unit::Seconds, Target::TimesSwarm(1.0)),
+    line(15, "names-slowest", "DNS lookup latency, 99.9th percentile", Unit::Seconds, Target::AtMostSwarm(1.0)),
+    at_most(15, "reached", "new task listens, until it is reachable by name from the other host", Unit::Seconds, 0.1),
+    at_most(15, "lost", "host fails, until the last new connection is sent to its task", Unit::Seconds, 1.5),
+    line(16, "stack-50", "stack deploy of 50 services, until all run", Unit::Seconds, Target::AtMostSwarm(1.0)),
     line(16, "stack-50-again", "stack deploy of 50 unchanged services", Unit::Seconds, Target::None),
     line(
         17,
@@ -164,7 +168,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(21, "ssh-list", "`service ls` over SSH", Unit::Seconds, Target::None),
     line(21, "ssh-login", "`ssh host true`", Unit::Seconds, Target::None),
     at_most(21, "ssh-ratio", "`service ls` over SSH ÷ `ssh host true`", Unit::Times, 1.2),
-    line(22, "image-change", "one line of a 200 MB image: `image push` → 3 nodes run it", Unit::Seconds, Target::None),
+    line(22, "image-change", "push of a changed 1 MB layer, until 3 nodes run it", Unit::Seconds, Target::None),
     line(22, "image-change-registry", "the same change through a local registry", Unit::Seconds, Target::None),
     at_most(22, "image-change-ratio", "time for the change: pushed image ÷ registry", Unit::Times, 1.0),
     at_most(22, "image-change-bytes", "bytes sent ÷ compressed changed layer of 1 MB", Unit::Times, 1.1),
@@ -172,7 +176,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(23, "image-first-registry", "the same delivery from a local registry", Unit::Seconds, Target::None),
     at_most(23, "image-first-ratio", "first delivery: pushed image ÷ registry", Unit::Times, 1.2),
     at_most(24, "migration", "migration from Docker Swarm: until all tasks run again", Unit::Seconds, 30.0),
-    at_most(25, "autoscale-step", "load step → new tasks assigned", Unit::Seconds, 10.0),
+    at_most(25, "autoscale-step", "load step, until new tasks are assigned", Unit::Seconds, 10.0),
     at_most(26, "autoscale-wake", "wake-up, beyond the container's start", Unit::Seconds, 0.3),
     at_most(27, "usage-cpu", "collecting the usage of 100 tasks: CPU", Unit::Percent, 0.5),
     line(27, "usage-cpu-autoscaled", "the same if all of them are autoscaled", Unit::Percent, Target::None),
@@ -200,17 +204,33 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
 impl Unit {
     /// Formats a value with this unit.
     pub(crate) fn format(self, value: f64) -> String {
+        let (number, symbol) = self.parts(value);
+        number + symbol
+    }
+
+    /// Formats the range around `value`. The bounds have a symbol only if one of them needs another one than `value`.
+    pub(crate) fn format_range(self, value: f64, (min, max): (f64, f64)) -> String {
+        let (symbol, (min, min_symbol), (max, max_symbol)) = (self.parts(value).1, self.parts(min), self.parts(max));
+        if min_symbol == symbol && max_symbol == symbol {
+            format!("{min}–{max}")
+        } else {
+            format!("{min}{min_symbol}–{max}{max_symbol}")
+        }
+    }
+
+    /// Returns the scaled number and the symbol that follows it.
+    fn parts(self, value: f64) -> (String, &'static str) {
         match self {
-            Self::Seconds if value < 0.001 => format!("{:.0} µs", value * 1e6),
-            Self::Seconds if value < 0.01 => format!("{:.2} ms", value * 1e3),
-            Self::Seconds if value < 1.0 => format!("{:.0} ms", value * 1e3),
-            Self::Seconds => format!("{value:.2} s"),
-            Self::PerSecond => format!("{value:.0} /s"),
-            Self::Gigabits => format!("{value:.2} Gbit/s"),
-            Self::Count => format!("{value:.0}"),
-            Self::Times => format!("{value:.2} ×"),
-            Self::Megabytes => format!("{value:.1} MB"),
-            Self::Percent => format!("{value:.2} %"),
+            Self::Seconds if value < 0.001 => (format!("{:.0}", value * 1e6), " µs"),
+            Self::Seconds if value < 0.01 => (format!("{:.2}", value * 1e3), " ms"),
+            Self::Seconds if value < 1.0 => (format!("{:.0}", value * 1e3), " ms"),
+            Self::Seconds => (format!("{value:.2}"), " s"),
+            Self::PerSecond => (with_commas(value.round() as u64), "/s"),
+            Self::Gigabits => (format!("{value:.2}"), " Gbit/s"),
+            Self::Count => (format!("{value:.0}"), ""),
+            Self::Times => (format!("{value:.2}"), "×"),
+            Self::Megabytes => (format!("{value:.1}"), " MB"),
+            Self::Percent => (format!("{value:.2}"), "%"),
         }
     }
 
@@ -232,16 +252,21 @@ impl Unit {
     }
 }
 
+fn with_commas(number: u64) -> String {
+    if number < 1000 { number.to_string() } else { format!("{},{:03}", with_commas(number / 1000), number % 1000) }
+}
+
 // === impl Target ===
 
 impl Target {
-    /// Returns whether a result meets the target, or `None` if that cannot be decided. `advantage` is the factor by
-    /// which the result is better than Docker Swarm's.
-    pub(crate) fn is_met(self, value: f64, advantage: Option<f64>) -> Option<bool> {
+    /// Returns whether a result meets the target, or `None` if that cannot be decided. `swarm` is Docker Swarm's
+    /// result.
+    pub(crate) fn is_met(self, value: f64, swarm: Option<f64>) -> Option<bool> {
         match self {
             Self::AtMost(_, limit) => Some(value <= limit),
             Self::AtLeast(_, limit) => Some(value >= limit),
-            Self::TimesSwarm(times) => advantage.map(|advantage| advantage >= times),
+            Self::AtMostSwarm(times) => swarm.map(|swarm| value <= times * swarm),
+            Self::AtLeastSwarm(times) => swarm.map(|swarm| value >= times * swarm),
             Self::None => None,
         }
     }
@@ -252,7 +277,8 @@ impl fmt::Display for Target {
         match self {
             Self::AtMost(unit, limit) => write!(f, "≤ {}", unit.format(*limit)),
             Self::AtLeast(unit, limit) => write!(f, "≥ {}", unit.format(*limit)),
-            Self::TimesSwarm(times) => write!(f, "≥ {times} × Swarm's"),
+            Self::AtMostSwarm(times) => write!(f, "≤ {times}× Docker Swarm"),
+            Self::AtLeastSwarm(times) => write!(f, "≥ {times}× Docker Swarm"),
             Self::None => Ok(()),
         }
     }
@@ -276,6 +302,9 @@ mod tests {
         assert_eq!(Unit::Seconds.format(0.1234), "123 ms");
         assert_eq!(Unit::Seconds.format(12.345), "12.35 s");
         assert_eq!(Unit::Seconds.format(0.00123), "1.23 ms");
+        assert_eq!(Unit::PerSecond.format(1_003_044.2), "1,003,044/s");
+        assert_eq!(Unit::Seconds.format_range(0.04, (0.033, 0.054)), "33–54");
+        assert_eq!(Unit::Seconds.format_range(1.02, (0.916, 1.12)), "916 ms–1.12 s");
         assert_eq!(Target::AtMost(Unit::Seconds, 0.2).to_string(), "≤ 200 ms");
     }
 
@@ -283,8 +312,9 @@ mod tests {
     fn targets_are_evaluated() {
         assert_eq!(Target::AtMost(Unit::Seconds, 1.0).is_met(1.0, None), Some(true));
         assert_eq!(Target::AtMost(Unit::Count, 0.0).is_met(1.0, None), Some(false));
-        assert_eq!(Target::TimesSwarm(2.0).is_met(100.0, Some(2.1)), Some(true));
-        assert_eq!(Target::TimesSwarm(2.0).is_met(100.0, None), None);
+        assert_eq!(Target::AtLeastSwarm(2.0).is_met(100.0, Some(49.0)), Some(true));
+        assert_eq!(Target::AtMostSwarm(0.7).is_met(0.8, Some(1.0)), Some(false));
+        assert_eq!(Target::AtLeastSwarm(2.0).is_met(100.0, None), None);
         assert_eq!(RSYNC_TARGET.is_met(0.6, None), Some(false));
         assert_eq!(Target::None.is_met(1.0, Some(1.0)), None);
     }

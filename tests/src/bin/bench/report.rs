@@ -1,6 +1,6 @@
 //! Generates the table and the chart of the benchmarks page from the results of one run.
 
-use crate::lines::Benchmark;
+use crate::lines::{Benchmark, Target};
 use crate::nomad;
 use crate::table::{self, Measurement, Product, ResultTable};
 use std::fmt::Write as _;
@@ -30,11 +30,15 @@ fn markdown(table: &ResultTable) -> String {
     let products: Vec<Product> = Product::ALL.into_iter().filter(|product| table.has_column(*product)).collect();
     let names: Vec<String> = products.iter().map(Product::to_string).collect();
     let mut text = String::from("![Bar chart of the main results in the following table](results.svg)\n\n");
-    let _ = writeln!(text, "| Benchmark | {} | Target |\n|{}", names.join(" | "), "---|".repeat(names.len() + 2));
+    let _ = writeln!(text, "| Measurement | {} | Target |\n|{}", names.join(" | "), "---|".repeat(names.len() + 2));
     for line in table.requested() {
-        let cells: Vec<String> = products.iter().map(|product| table.cell(*product, line)).collect();
-        let missed = if table.meets_target(line) == Some(false) { " (missed)" } else { "" };
-        let _ = writeln!(text, "| {} | {} | {}{missed} |", line.description, cells.join(" | "), line.target);
+        let cells: Vec<String> = products.iter().map(|product| cell(table, *product, line)).collect();
+        let mut description = line.description.to_owned();
+        if let Some(first) = description.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        let target = if line.target == Target::None { "–".into() } else { line.target.to_string() };
+        let _ = writeln!(text, "| {description} | {} | {target} |", cells.join(" | "));
     }
     let _ = writeln!(text, "\nAll results are from one run on {} cores.", table::cores());
     text.push_str(&table.docker_note());
@@ -43,6 +47,17 @@ fn markdown(table: &ResultTable) -> String {
         let _ = writeln!(text, "Nomad is version {}. Its tuned cluster has `{settings}`.", nomad::VERSION);
     }
     text + &table.failure_list()
+}
+
+/// Formats one figure and the range of its samples. A result that misses its target is bold.
+fn cell(table: &ResultTable, product: Product, line: &Benchmark) -> String {
+    let Some(result) = table.measurement(product, line.id) else { return "–".into() };
+    let mut text = line.unit.format(result.value);
+    if product == Product::Lite && table.meets_target(line) == Some(false) {
+        text = format!("**{text}**");
+    }
+    let (min, max) = result.range();
+    if min < max { format!("{text} ({})", line.unit.format_range(result.value, (min, max))) } else { text }
 }
 
 /// Draws one group of bars per benchmark. Each group has its own linear scale, which starts at zero.
@@ -97,8 +112,9 @@ mod tests {
         table.put(Product::Lite, "worker", Measurement::new(3.0));
         table.put(Product::Nomad, "worker", Measurement::median_of(vec![12.0, 24.0, 18.0]));
         let text = markdown(&table);
-        assert!(text.contains("| Benchmark | Swarmlite | Nomad | Target |\n|---|---|---|---|\n"), "{text}");
-        assert!(text.contains("| 3.00 s | 18.00 s (median of 3, 12.00 s to 24.00 s) | ≤ 2.50 s (missed) |"), "{text}");
+        assert!(text.contains("| Measurement | Swarmlite | Nomad | Target |\n|---|---|---|---|\n"), "{text}");
+        assert!(text.contains("\n| Worker killed, "), "{text}");
+        assert!(text.contains("| **3.00 s** | 18.00 s (12.00–24.00) | ≤ 2.50 s |"), "{text}");
         let svg = chart(&table);
         for part in [r#"width="60.0""#, r#"width="360.0""#, "M370.0 -5H610.0"] {
             assert!(svg.contains(part), "{part} is not in {svg}");

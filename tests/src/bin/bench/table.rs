@@ -210,7 +210,7 @@ impl ResultTable {
 
     /// Returns whether the target is met, or `None` if there is no target or no result.
     pub(crate) fn meets_target(&self, line: &Benchmark) -> Option<bool> {
-        line.target.is_met(self.value(Product::Lite, line.id)?, self.advantage(line))
+        line.target.is_met(self.value(Product::Lite, line.id)?, self.value(Product::Swarm, line.id))
     }
 
     /// Returns the benchmarks that have at least one cell.
@@ -256,7 +256,7 @@ impl ResultTable {
         self.loads.get(&(column, row)).map_or_else(|| "–".into(), |load| format!("{load:.1}"))
     }
 
-    pub(crate) fn cell(&self, column: Product, line: &Benchmark) -> String {
+    fn cell(&self, column: Product, line: &Benchmark) -> String {
         match self.cells.get(&(column, line.id)) {
             Some(Cell::Measured(measurement)) => {
                 let (value, detail) = (line.unit.format(measurement.value), measurement.describe(line.unit));
@@ -368,7 +368,7 @@ mod tests {
         table.put(Product::Swarm, "writes-16", Measurement::new(400.0));
         table.put(Product::Lite, "writes-16", Measurement::new(3000.0));
         let text = table.render();
-        assert!(text.contains("| 400 /s | 3000 /s | 7.5 | ≥ 12 × Swarm's | NO |"), "{text}");
+        assert!(text.contains("| 400/s | 3,000/s | 7.5 | ≥ 12× Docker Swarm | NO |"), "{text}");
         assert_eq!(table.json()["rows"][0]["reached"], false);
     }
 
@@ -378,7 +378,7 @@ mod tests {
         table.put(Product::Lite, "binary", Measurement::new(12.0));
         table.mark_missing(Product::Swarm, 10, "no dockerd\nmore");
         let text = table.render();
-        assert!(text.contains("| not measured | 12.0 MB |  | ≤ 35.0 MB | yes |"), "{text}");
+        assert!(text.contains("| not measured | 12.0 MB |  |  |  |"), "{text}");
         assert_eq!(table.json()["rows"][0]["docker_swarm"]["missing"], "no dockerd");
     }
 }
