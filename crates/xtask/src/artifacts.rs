@@ -10,12 +10,16 @@
 use crate::{run, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// The targets that the end-to-end steps need. They are built first, so that these steps can run while the remaining
 /// targets compile.
 pub(crate) const END_TO_END: &[&str] = &["--bin=swarmlite", "--test=conformance", "--test=browser", "--test=chaos"];
 /// Every binary and every test.
 pub(crate) const ALL: &[&str] = &["--bins", "--tests"];
+/// The settings with which one build takes the least CPU time. Incremental compilation and several codegen units only
+/// shorten a rebuild. Neither setting affects dependencies.
+const SINGLE_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
 
 /// An executable that contains tests.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,7 +55,25 @@ impl TestExecutable {
 
 /// Returns a command that builds `targets` and prints a JSON message for each artifact. See [`test_executables`].
 pub(crate) fn build_command(targets: &[&str]) -> Command {
-    run::cargo(&[&["build", "--workspace", "--message-format=json-render-diagnostics"], targets].concat())
+    test_cargo(&[&["build", "--workspace", "--message-format=json-render-diagnostics"], targets].concat())
+}
+
+/// Returns a `cargo` command for a step of `cargo xtask test`. If there is no incremental build to reuse, as in a fresh
+/// clone, the command uses [`SINGLE_BUILD`], except for the variables that the user has set.
+pub(crate) fn test_cargo(args: &[&str]) -> Command {
+    // Decided once, so that all steps of a run share their builds.
+    static IS_INCREMENTAL: LazyLock<bool> = LazyLock::new(|| has_incremental_build(&run::target()));
+    let mut command = run::cargo(args);
+    if !*IS_INCREMENTAL {
+        command.envs(SINGLE_BUILD.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    }
+    command
+}
+
+/// Returns whether cargo has compiled a crate of the product incrementally. xtask itself does not count.
+fn has_incremental_build(target: &Path) -> bool {
+    let mut caches = std::fs::read_dir(target.join("debug/incremental")).into_iter().flatten().flatten();
+    caches.any(|cache| cache.file_name().to_string_lossy().starts_with("swarmlite"))
 }
 
 /// Builds the named binaries and shows cargo's progress.
@@ -87,6 +109,17 @@ fn json_string<'a>(object: &'a str, key: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn build_of_xtask_alone_is_not_reused() {
+        let target = run::target().join("xtask/test-incremental");
+        run::empty_directory(&target).unwrap();
+        assert!(!has_incremental_build(&target));
+        for (cache, expected) in [("xtask-1a", false), ("swarmlite_model-2b", true)] {
+            run::empty_directory(&target.join("debug/incremental").join(cache)).unwrap();
+            assert_eq!(has_incremental_build(&target), expected, "{cache}");
+        }
+    }
 
     #[test]
     fn only_test_executables_are_extracted() {

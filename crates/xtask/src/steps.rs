@@ -143,7 +143,8 @@ fn fmt(context: Context) -> StepResult {
 
 fn clippy(context: Context) -> StepResult {
     tools::ensure_component("clippy", "clippy").map_err(Outcome::failed)?;
-    Ok(context.check(&mut run::cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"])))
+    let args = ["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
+    Ok(context.check(&mut artifacts::test_cargo(&args)))
 }
 
 fn advisories(_: Context) -> StepResult {
