@@ -30,7 +30,7 @@ pub(super) fn compile(targets: &[Target], public_key: &str) -> Result<(), String
     for target in targets.iter().filter(|target| target.kind == Kind::LinuxClient) {
         add_startup_placeholders(&rust, *target)?;
     }
-    // Linking uses one core, so each command builds all targets that have the same features.
+    // The last crates compile on one core, so each command builds all targets that have the same features.
     let (daemons, clients): (Vec<Target>, Vec<Target>) = targets.iter().partition(|target| target.kind == Kind::Daemon);
     for group in [daemons, clients] {
         let Some(first) = group.first() else { continue };
