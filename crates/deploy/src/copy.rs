@@ -91,7 +91,7 @@ pub async fn load_project(
 pub async fn list_copies(ctx: &dyn Context) -> Result<Vec<StackCopy>, CommandError> {
     match ctx.client().get(COPIES_PATH, &[]).await {
         Err(ClientError::Daemon { status: 404, .. }) => Err(CommandError::text(
-            "the daemon does not support stack copies: upgrade all nodes to a Swarmlite release later than 0.2.0",
+            "the daemon does not support stack copies: upgrade all nodes to Swarmlite 0.3.0 or later",
         )),
         result => Ok(result?),
     }

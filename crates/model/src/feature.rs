@@ -45,7 +45,7 @@ features! {
     UsersFiles: 3, "users files for basic authentication";
     VolumeOperations: 3, "volume operations";
     Volumes: 3, "volume records";
-    // The release after 0.2.0.
+    // Release 0.3.0.
     AccessControl: 4, "grants and the audit log";
     AllowFrom: 4, "restricting a published port to source addresses";
     AnonymousVolumes: 4, "passing anonymous volumes on to another task";

@@ -58,8 +58,8 @@ pub(crate) fn build_command(targets: &[&str]) -> Command {
     test_cargo(&[&["build", "--workspace", "--message-format=json-render-diagnostics"], targets].concat())
 }
 
-/// Returns a `cargo` command for a step of `cargo xtask test`. If there is no incremental build to reuse, as in a fresh
-/// clone, the command uses [`SINGLE_BUILD`], except for the variables that the user has set.
+/// Returns a `cargo` command for a debug build of the workspace. If there is no incremental build to reuse, as in a
+/// fresh clone, the command uses [`SINGLE_BUILD`], except for the variables that the user has set.
 pub(crate) fn test_cargo(args: &[&str]) -> Command {
     // Decided once, so that all steps of a run share their builds.
     static IS_INCREMENTAL: LazyLock<bool> = LazyLock::new(|| has_incremental_build(&run::target()));
@@ -78,7 +78,7 @@ fn has_incremental_build(target: &Path) -> bool {
 
 /// Builds the named binaries and shows cargo's progress.
 pub(crate) fn build_binaries(names: &[&str]) -> Result<(), String> {
-    let mut command = run::cargo(&["build", "--workspace"]);
+    let mut command = test_cargo(&["build", "--workspace"]);
     run::show(command.args(names.iter().flat_map(|name| ["--bin", name])))
 }
 

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: builds Swarmlite and the benchmark harness in release mode, and runs the harness.
 
-use crate::{docker, end_to_end, newer_engine, package, run, tools};
+use crate::{artifacts, docker, end_to_end, newer_engine, package, run, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -157,7 +157,7 @@ fn run_fleet_benchmark(args: &str) -> Result<String, String> {
 fn run_migration(binary: &Path, engine: Option<&Path>) -> Result<String, String> {
     eprintln!("migrating a Docker swarm (this takes minutes) …");
     package::ensure_container_tools()?;
-    let mut test = run::cargo(&["test", "--workspace", "--test=package", "--", "--ignored", "--nocapture"]);
+    let mut test = artifacts::test_cargo(&["test", "--workspace", "--test=package", "--", "--ignored", "--nocapture"]);
     test.envs(engine.map(|install_root| (newer_engine::ENV_INSTALL_ROOT, install_root)));
     run::output(test.arg("migrate::first_attempt").env(end_to_end::ENV_BINARY, binary))
 }

@@ -92,7 +92,7 @@ pub(crate) fn compare_command(args: &[String]) -> Result<Command, String> {
 
 fn run_test_target(name: &str, args: &[String]) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite"])?;
-    let mut test = run::cargo(&["test", "--workspace", "--test", name, "--", "--include-ignored"]);
+    let mut test = artifacts::test_cargo(&["test", "--workspace", "--test", name, "--", "--include-ignored"]);
     with_engine(|host| run::show(set_test_env(test.args(test_args(name)).args(args), Some(host), false)))
 }
 

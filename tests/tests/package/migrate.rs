@@ -373,5 +373,6 @@ async fn swarm_of_a_newer_engine() -> Outcome<()> {
 #[tokio::test]
 #[ignore = "requires root"]
 async fn first_attempt_migrates_untouched_swarm() -> Outcome<()> {
-    Swarm::start(None).await?.measured_migration().await
+    let engine = std::env::var(ENV_NEWER_ENGINE).ok();
+    Swarm::start(engine.as_deref()).await?.measured_migration().await
 }

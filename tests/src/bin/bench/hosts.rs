@@ -46,6 +46,11 @@ pub(crate) trait BenchCluster: 'static {
     /// Stops the swarm and removes everything that it created.
     async fn tear_down(self) -> Outcome<()>;
 
+    /// Returns the processes that count toward a manager's resource usage.
+    fn processes(&self, host: usize) -> Outcome<Vec<u32>> {
+        Ok(vec![self.pid(host)?])
+    }
+
     /// Returns the path and the body of the `POST` request that creates a service of the test image.
     fn create_request(name: &str, replicas: usize) -> (&'static str, Value) {
         ("/services/create", service_spec(name, image::WEB_1, replicas as u64))

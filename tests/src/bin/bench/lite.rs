@@ -3,6 +3,7 @@
 use crate::hosts::BenchCluster;
 use crate::networks::HostPair;
 use rustix::process::Signal;
+use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 use swarmlite_tests::network::{Network, NetworkKind};
@@ -79,6 +80,23 @@ impl BenchCluster for SwarmliteCluster {
 
     fn pid(&self, host: usize) -> Outcome<u32> {
         self.cluster.nodes[host].pid().ok_or_else(|| "the daemon is not running".into())
+    }
+
+    /// Includes the data path and the proxy. They outlive a daemon, so they need not be the current one's children.
+    fn processes(&self, host: usize) -> Outcome<Vec<u32>> {
+        let daemon = self.pid(host)?;
+        if self.cluster.private_engines.is_empty() {
+            // These nodes share one PID namespace, and run no data path.
+            return Ok(vec![daemon]);
+        }
+        let identity = |pid: u32| {
+            let link = |name: &str| fs::read_link(format!("/proc/{pid}/{name}")).ok();
+            link("exe").zip(link("ns/pid"))
+        };
+        let of_daemon = identity(daemon).ok_or("failed to read the daemon's executable and PID namespace")?;
+        let entries = fs::read_dir("/proc").map_err(|error| format!("failed to list the processes: {error}"))?;
+        let pids = entries.flatten().filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok());
+        Ok(pids.filter(|pid| identity(*pid).as_ref() == Some(&of_daemon)).collect())
     }
 
     fn engines(&self) -> Vec<String> {

@@ -43,7 +43,7 @@ pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliErro
     let mut versions: Vec<StackVersion> = match ctx.client.get(&path, &[]).await {
         Err(ClientError::Daemon { status: 404, .. }) => {
             return Err(CliError::text(
-                "the daemon does not support `stack history`: upgrade it to a Swarmlite release later than 0.2.0",
+                "the daemon does not support `stack history`: upgrade it to Swarmlite 0.3.0 or later",
             ));
         }
         result => result?,
