@@ -177,12 +177,12 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     match layer3::run(seed, RunOptions { print: args.trace, bug: args.inject_bug }) {
         Ok(summary) => {
             eprintln!(
-                "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {} false alarms, {:?}",
+                "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {} running nodes marked down, {:?}",
                 summary.fingerprint,
                 summary.elapsed.as_secs_f64(),
                 summary.operations,
                 summary.leader_changes,
-                summary.false_alarms,
+                summary.running_marked_down,
                 summary.faults
             );
             eprintln!("{}", summary.coverage);

@@ -8,7 +8,7 @@ use crate::status::{self, ReportedStatus};
 use crate::{DispatcherBugs, GRACE_PERIODS, MASS_FAILURE_PERIODS, MAX_DESCRIPTION_BYTES, ReportError};
 use model::{Node, NodeDescription, NodeId, Timestamp};
 use parking_lot::Mutex;
-use rpc::proto::cluster::{Accepted, ReportRequest, SessionReport};
+use rpc::proto::cluster::{Accepted, ReportRequest};
 use seams::Clock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl LeaderReports {
     pub async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {
         let not_leader = || ReportError::NotLeader { leader_addr: String::new() };
         let leader_state = self.leader_state.lock().clone().ok_or_else(not_leader)?;
-        let (mut rejected, needs_description) = self.record(&leader_state, &request.sessions);
+        let (mut rejected, needs_description) = self.record(&leader_state, &request);
         let reports: Vec<ReportedStatus> = request.statuses.iter().filter_map(ReportedStatus::from_manager).collect();
         rejected += u32::try_from(request.statuses.len() - reports.len()).unwrap_or(u32::MAX);
         if !reports.is_empty() {
@@ -120,12 +120,12 @@ impl LeaderReports {
     }
 
     /// Records session reports. Returns the number rejected, and the nodes whose description must be resent.
-    fn record(&self, leader_state: &LeaderState, reports: &[SessionReport]) -> (u32, Vec<String>) {
+    fn record(&self, leader_state: &LeaderState, request: &ReportRequest) -> (u32, Vec<String>) {
         let snapshot = leader_state.store.local();
         let now = Instant::now();
         let (mut rejected, mut needs_description) = (0, Vec::new());
         let mut sessions = leader_state.sessions.lock();
-        for report in reports {
+        for report in &request.sessions {
             // Reject nodes that are not in the swarm, so that `sessions` cannot grow without bound.
             let Some(node) = report.node_id.parse().ok().filter(|id| snapshot.node(id).is_some()) else {
                 rejected += 1;
@@ -145,8 +145,11 @@ impl LeaderReports {
                 );
             }
         }
+        for node in request.overdue.iter().filter_map(|id| id.parse::<NodeId>().ok()) {
+            sessions.record_overdue(&node, now);
+        }
         drop(sessions);
-        if !reports.is_empty() {
+        if !request.sessions.is_empty() || !request.overdue.is_empty() {
             leader_state.session_reported.notify_one();
         }
         (rejected, needs_description)

@@ -91,6 +91,8 @@ pub enum ReportError {
 pub struct DispatcherBugs {
     /// Never marks a node down.
     pub count_down_as_ready: BugSwitch,
+    /// Marks a node down before its next heartbeat is due.
+    pub shorten_timeout: BugSwitch,
     /// Disables the [`MassFailureGuard`], which delays marking nodes down while most nodes are unresponsive.
     pub disable_mass_failure_guard: BugSwitch,
     /// Sends an agent all its assignments from this manager's stale state, even if the agent already has assignments

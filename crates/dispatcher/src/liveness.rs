@@ -9,6 +9,10 @@
 //!
 //! A suspected node is marked down after the short timeout, also called the grace period ([`GRACE_PERIODS`]). Other
 //! nodes normally get the long timeout ([`LONG_GRACE_PERIODS`]).
+//!
+//! In a large swarm, the *period* that timeouts count is longer than the *interval* at which agents send heartbeats, so
+//! that busy managers lose no nodes. The leader counts intervals instead if it can rule out the managers as the cause:
+//! the node's own manager reports that the node is missing, and the other nodes' heartbeats arrive on time.
 
 use crate::{DispatcherBugs, FIRST_SESSION_TIMEOUT, GRACE_PERIODS, LONG_GRACE_PERIODS, MASS_FAILURE_PERIODS};
 use model::{Feature, Node, NodeDescription, NodeId, NodeState, Role, Timestamp};
@@ -24,8 +28,8 @@ use tokio::time::Instant;
 const MAX_CHANGES: usize = 500;
 /// The default heartbeat period.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
-/// In a large swarm, the default heartbeat period is multiplied by `nodes / NODES_PER_PERIOD`, rounded down. This
-/// limits the managers' load.
+/// In a large swarm, the default heartbeat period is multiplied by `nodes / NODES_PER_PERIOD`, rounded down. When
+/// thousands of agents reconnect or start tasks at the same time, the managers need that long to serve them.
 const NODES_PER_PERIOD: usize = 1000;
 /// If at least this many nodes have recently had a late heartbeat, the leader assumes that the managers or their
 /// network are overloaded. The threshold is `nodes / NODES_PER_LATE_NODE` if that is larger. Overload extends every
@@ -35,6 +39,11 @@ const NODES_PER_LATE_NODE: usize = 200;
 /// The number of gossiping nodes that must fail together to confirm an outage. During a confirmed outage, the short
 /// timeout also applies to nodes that do not take part in gossip.
 const MIN_OUTAGE_SAMPLE: usize = 5;
+/// The number of nodes that must fail together to be marked down in one transaction.
+const MIN_GROUP_NODES: usize = 10;
+/// The largest share of unresponsive nodes at which a large swarm counts timeouts in intervals. The margin below the
+/// mass-failure guard's half means that many late heartbeats arrive first when a partition heals.
+const MAX_LOST_PERCENT: usize = 40;
 
 /// If a node still sends heartbeats after gossip has suspected it for this long, gossip does not reach the node.
 const WITHOUT_GOSSIP_AFTER: Duration = Duration::from_secs(10);
@@ -75,8 +84,12 @@ pub struct SessionRecord {
     pub closed: bool,
     /// Whether the agent's side ended the session without a goodbye message after its last heartbeat.
     aborted: bool,
+    /// The time of the latest report, since the last heartbeat, in which a manager listed the node as overdue.
+    overdue_at: Option<Instant>,
     /// When a heartbeat last arrived a whole period late.
     late_at: Option<Instant>,
+    /// When a heartbeat last arrived after [`GRACE_PERIODS`] default intervals or more.
+    delayed_at: Option<Instant>,
     /// The start of gossip's current suspicion.
     suspected_since: Option<Instant>,
     /// Whether that suspicion is no evidence of a failure, because heartbeats have continued.
@@ -166,8 +179,8 @@ enum NodeDecision {
     Ready,
     /// The node closed its session gracefully.
     Disconnected,
-    /// The node is down after `silence` without a heartbeat.
-    Down { silence: Duration, reason: &'static str },
+    /// The node is down after `silence` without a heartbeat, which is at least its `timeout`.
+    Down { silence: Duration, timeout: Duration, reason: &'static str },
 }
 
 // === impl SessionRecords ===
@@ -190,7 +203,9 @@ impl SessionRecords {
             last_heartbeat: last,
             closed: report.closed,
             aborted: report.aborted,
+            overdue_at: None,
             late_at: None,
+            delayed_at: None,
             suspected_since: None,
             lacks_gossip: false,
             addr: report.addr.clone(),
@@ -203,9 +218,14 @@ impl SessionRecords {
         if last >= session.last_heartbeat && !(report.aborted && session.closed) {
             let period = Duration::from_millis(report.grace_ms) / GRACE_PERIODS;
             let gap = now.saturating_duration_since(session.last_heartbeat);
-            if !period.is_zero() && gap >= period * 2 && !session.closed && !report.aborted {
+            let was_expected = !period.is_zero() && !session.closed && !report.aborted;
+            if was_expected && gap >= period * 2 {
                 session.late_at = Some(now);
             }
+            if was_expected && gap >= DEFAULT_PERIOD * GRACE_PERIODS {
+                session.delayed_at = Some(now);
+            }
+            session.overdue_at = None;
             session.lacks_gossip |= session.suspected_since.is_some_and(|since| last >= since + WITHOUT_GOSSIP_AFTER);
             session.aborted = report.aborted;
             session.last_heartbeat = last;
@@ -227,15 +247,24 @@ impl SessionRecords {
         description.is_none()
     }
 
+    /// Records that a manager misses the heartbeats of a node that has a session with it. This has no effect if the
+    /// node has recently sent a heartbeat to another manager.
+    pub fn record_overdue(&mut self, node: &NodeId, now: Instant) {
+        if let Some(session) = self.0.get_mut(node)
+            && now.saturating_duration_since(session.last_heartbeat) >= overdue_after(DEFAULT_PERIOD)
+        {
+            session.overdue_at = Some(now);
+        }
+    }
+
     /// Returns the addresses of two hosts that both claim to be this node, if a warning is due. This happens when a
     /// host is cloned while it is a member. Cloned managers are not detected, because a manager's address is read from
     /// the store and not from its connection.
     pub fn detect_clone(&mut self, node: &NodeId, now: Instant) -> Option<[String; 2]> {
         let session = self.0.get_mut(node)?;
-        let within = |at: Option<Instant>, time| at.is_some_and(|at| now.saturating_duration_since(at) < time);
         let is_cloned = session.address_changes.count >= CLONE_ADDRESS_CHANGES
-            && within(session.address_changes.last, CLONE_CHANGE_WINDOW);
-        if !is_cloned || within(session.address_changes.warned_at, CLONE_WARNING_INTERVAL) {
+            && is_within(session.address_changes.last, CLONE_CHANGE_WINDOW, now);
+        if !is_cloned || is_within(session.address_changes.warned_at, CLONE_WARNING_INTERVAL, now) {
             return None;
         }
         session.address_changes.warned_at = Some(now);
@@ -254,7 +283,7 @@ impl SessionRecords {
         for (id, session) in &mut self.0 {
             if snapshot.node(id).is_some_and(|node| node.status.state != NodeState::Down) {
                 session.last_heartbeat = session.last_heartbeat.checked_add(silence).map_or(now, |at| at.min(now));
-                session.aborted = false;
+                (session.aborted, session.overdue_at) = (false, None);
             }
         }
     }
@@ -273,11 +302,25 @@ impl SessionRecords {
     }
 }
 
+// === impl SessionRecord ===
+
+impl SessionRecord {
+    /// Returns whether the node's manager saw its session abort, or still lists it as overdue. A goodbye does not
+    /// count: when thousands of daemons restart together, the managers need the long timeouts to accept them again.
+    fn is_missed(&self, now: Instant) -> bool {
+        !self.closed && (self.aborted || is_within(self.overdue_at, overdue_after(DEFAULT_PERIOD), now))
+    }
+}
+
+fn is_within(at: Option<Instant>, window: Duration, now: Instant) -> bool {
+    at.is_some_and(|at| now.saturating_duration_since(at) < window)
+}
+
 // === impl AddressChanges ===
 
 impl AddressChanges {
     fn add(&mut self, from: String, now: Instant) {
-        let is_soon = self.last.is_some_and(|at| now.saturating_duration_since(at) < CLONE_CHANGE_WINDOW);
+        let is_soon = is_within(self.last, CLONE_CHANGE_WINDOW, now);
         self.count = if is_soon { self.count.saturating_add(1) } else { 1 };
         (self.from, self.last) = (from, Some(now));
     }
@@ -286,11 +329,17 @@ impl AddressChanges {
 // === impl SwarmConditions ===
 
 impl SwarmConditions {
-    fn observe(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: Duration) -> SwarmConditions {
+    /// `was_late` returns whether one of a session's recent heartbeats was late for this `period`.
+    fn observe(
+        snapshot: &Snapshot,
+        inputs: LivenessInputs<'_>,
+        period: Duration,
+        was_late: impl Fn(&SessionRecord) -> bool,
+    ) -> SwarmConditions {
         let (grace, long) = (period * GRACE_PERIODS, period * LONG_GRACE_PERIODS);
         let (mut late, mut sampled, mut suspected, mut is_manager_missing) = (0, 0, 0, false);
         for (id, session) in inputs.sessions.0.iter().filter(|(_, session)| !session.closed) {
-            let is_recently_late = session.late_at.is_some_and(|at| inputs.now.saturating_duration_since(at) < long);
+            let is_recently_late = was_late(session);
             let silence = inputs.now.saturating_duration_since(session.last_heartbeat);
             late += usize::from(is_recently_late);
             // A manager whose own heartbeat was recently late still counts as missing. It has only just returned, and
@@ -308,6 +357,16 @@ impl SwarmConditions {
             is_manager_missing,
             is_outage_confirmed: sampled >= MIN_OUTAGE_SAMPLE && suspected == sampled && !is_manager_missing,
         }
+    }
+
+    /// Returns the conditions for timeouts that count heartbeat intervals, or `None` if too many heartbeats are late
+    /// or overdue for such timeouts.
+    fn if_punctual(snapshot: &Snapshot, inputs: LivenessInputs<'_>, interval: Duration) -> Option<SwarmConditions> {
+        // An agent's attempt to reconnect to a busy manager can take longer than the long timeout.
+        let was_late = |s: &SessionRecord| is_within(s.delayed_at, interval * 2 * LONG_GRACE_PERIODS, inputs.now);
+        let conditions = SwarmConditions::observe(snapshot, inputs, interval, was_late);
+        let MassFailureGuard { unresponsive, ready } = count_unresponsive(snapshot, inputs, interval);
+        (!conditions.is_overloaded && unresponsive * 100 <= ready * MAX_LOST_PERCENT).then_some(conditions)
     }
 }
 
@@ -334,12 +393,18 @@ pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
 
 // === Failure detection ===
 
-/// Returns the interval between a node's heartbeats.
+/// Returns the interval between a node's heartbeats. Managers up to 0.2.0 request [`heartbeat_period`] instead.
+pub(crate) fn heartbeat_interval(snapshot: &Snapshot) -> Duration {
+    // A zero interval would make every loop spin. The API rejects it, but an old store may contain it.
+    snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period).max(Duration::from_millis(10))
+}
+
+/// Returns the unit of the timeouts. It is longer than [`heartbeat_interval`] only in a large swarm with the default
+/// setting.
 pub(crate) fn heartbeat_period(snapshot: &Snapshot) -> Duration {
-    match snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period) {
+    match heartbeat_interval(snapshot) {
         DEFAULT_PERIOD => DEFAULT_PERIOD * size_factor(snapshot),
-        // A zero period would make every loop spin. The API rejects it, but an old store may contain it.
-        configured => configured.max(Duration::from_millis(10)),
+        configured => configured,
     }
 }
 
@@ -382,15 +447,16 @@ fn has_crashed(snapshot: &Snapshot, node: &NodeId, inputs: LivenessInputs<'_>) -
 /// Nodes that fail together reach their timeouts up to one heartbeat period apart. All of them must be overdue before
 /// the first one times out, so this time must be at least one period shorter than the grace period. Subtracting 1.25
 /// periods leaves a margin, and the result is still longer than the interval between a healthy node's reports.
-fn overdue_after(period: Duration) -> Duration {
+pub(crate) fn overdue_after(period: Duration) -> Duration {
     period * GRACE_PERIODS - period * 5 / 4
 }
 
 /// Evaluates the liveness of every node.
 pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> LivenessDecision {
-    let period = heartbeat_period(snapshot);
+    let (interval, period) = (heartbeat_interval(snapshot), heartbeat_period(snapshot));
     let guard = mass_failure_guard(snapshot, inputs, period);
-    let conditions = SwarmConditions::observe(snapshot, inputs, period);
+    let was_late = |session: &SessionRecord| is_within(session.late_at, period * LONG_GRACE_PERIODS, inputs.now);
+    let conditions = SwarmConditions::observe(snapshot, inputs, period, was_late);
     let mut decision = LivenessDecision {
         transaction: Transaction::new(inputs.wall),
         wake_at: None,
@@ -398,13 +464,24 @@ pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> Liv
         is_overloaded: conditions.is_overloaded,
     };
     let waits_longest = guard.is_some() || conditions.is_overloaded;
-    for node in snapshot.nodes() {
-        let node_decision = match evaluate_node(snapshot, node, inputs, conditions, period) {
+    // A new leader has no earlier heartbeats to compare with, so it cannot tell whether the managers are busy.
+    let may_count_intervals = interval < period
+        && inputs.now.saturating_duration_since(inputs.leader_since) >= period * GRACE_PERIODS
+        && inputs.sessions.0.values().any(|session| session.is_missed(inputs.now));
+    let punctual = if may_count_intervals { SwarmConditions::if_punctual(snapshot, inputs, interval) } else { None };
+    let decide = |node: &Node| {
+        let is_missed = || inputs.sessions.get(&node.id).is_some_and(|session| session.is_missed(inputs.now));
+        let (conditions, unit) = punctual.filter(|_| is_missed()).map_or((conditions, period), |c| (c, interval));
+        match evaluate_node(snapshot, node, inputs, conditions, unit) {
             NodeDecision::Down { silence, .. } if waits_longest && silence < period * MASS_FAILURE_PERIODS => {
                 NodeDecision::Wait(Some(inputs.now + (period * MASS_FAILURE_PERIODS - silence)))
             }
             node_decision => node_decision,
-        };
+        }
+    };
+    let mut decisions: Vec<(&Arc<Node>, NodeDecision)> = snapshot.nodes().map(|node| (node, decide(node))).collect();
+    wait_for_group(&mut decisions, inputs, interval);
+    for (node, node_decision) in decisions {
         if let Some(at) = apply_decision(&mut decision.transaction, node, node_decision, inputs) {
             decision.wake_at = Some(decision.wake_at.map_or(at, |w| w.min(at)));
         }
@@ -414,6 +491,32 @@ pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> Liv
         }
     }
     decision
+}
+
+/// Postpones marking nodes down until those that failed with them have timed out too, for at most 1.25 intervals.
+///
+/// Their last heartbeats are up to one interval apart. If they were marked down one after another, the scheduler would
+/// move tasks from the first ones to the last ones, and each of its plans would conflict with the next node change.
+fn wait_for_group(decisions: &mut [(&Arc<Node>, NodeDecision)], inputs: LivenessInputs<'_>, interval: Duration) {
+    let overdue_by = |(_, decision): &(&Arc<Node>, NodeDecision)| match decision {
+        NodeDecision::Down { silence, timeout, .. } => Some(silence.saturating_sub(*timeout)),
+        _ => None,
+    };
+    let Some(longest) = decisions.iter().filter_map(overdue_by).max() else { return };
+    let deadline = inputs.now + (interval * 5 / 4).saturating_sub(longest);
+    let follows = |(node, decision): &&(&Arc<Node>, NodeDecision)| {
+        matches!(decision, NodeDecision::Wait(Some(at)) if *at < deadline)
+            && time_since_heartbeat(&node.id, inputs).0 >= overdue_after(interval)
+    };
+    let (due, following) = (decisions.iter().filter_map(overdue_by).count(), decisions.iter().filter(follows).count());
+    if following == 0 || due + following < MIN_GROUP_NODES {
+        return;
+    }
+    for (_, decision) in decisions {
+        if matches!(decision, NodeDecision::Down { .. }) {
+            *decision = NodeDecision::Wait(Some(deadline));
+        }
+    }
 }
 
 /// Returns the time since the node's last heartbeat, and whether this leader has received any heartbeat from the node.
@@ -434,11 +537,17 @@ fn evaluate_node(
     let (silence, has_heartbeat) = time_since_heartbeat(&node.id, inputs);
     let (closed, aborted) = inputs.sessions.get(&node.id).map_or((false, false), |s| (s.closed, s.aborted));
     let at = |bound: Duration| NodeDecision::Wait(Some(inputs.now + bound.saturating_sub(silence)));
-    if has_heartbeat && !closed && !aborted && silence < period * GRACE_PERIODS {
+    let is_down = node.status.state == NodeState::Down;
+    if inputs.injected_bugs.shorten_timeout.is_on() && has_heartbeat && !is_down && silence >= period / 2 {
+        return NodeDecision::Down { silence, timeout: silence, reason: "heartbeat failure" };
+    }
+    // A node may have been marked down after a timeout in intervals. Its old heartbeat must not make it ready again.
+    let max_silence = GRACE_PERIODS * if is_down { heartbeat_interval(snapshot) } else { period };
+    if has_heartbeat && !closed && !aborted && silence < max_silence {
         let is_up_to_date = node.status.state == NodeState::Ready && is_description_stored(node, inputs);
         return if is_up_to_date { at(period * GRACE_PERIODS) } else { NodeDecision::Ready };
     }
-    if node.status.state == NodeState::Down || inputs.injected_bugs.count_down_as_ready.is_on() {
+    if is_down || inputs.injected_bugs.count_down_as_ready.is_on() {
         return NodeDecision::Wait(None);
     }
     if closed && node.status.state == NodeState::Ready {
@@ -451,7 +560,9 @@ fn evaluate_node(
         let age = wall.since(created).max(created.since(wall));
         let remaining = (FIRST_SESSION_TIMEOUT * size_factor(snapshot)).saturating_sub(age.min(silence));
         return if remaining.is_zero() {
-            NodeDecision::Down { silence, reason: "heartbeat failure for node in \"unknown\" state" }
+            // The node has no tasks, so it need not wait for a group.
+            let reason = "heartbeat failure for node in \"unknown\" state";
+            NodeDecision::Down { silence, timeout: Duration::ZERO, reason }
         } else {
             NodeDecision::Wait(Some(inputs.now + remaining))
         };
@@ -481,7 +592,7 @@ fn evaluate_node(
     } else {
         period * long
     };
-    if silence >= timeout { NodeDecision::Down { silence, reason } } else { at(timeout) }
+    if silence >= timeout { NodeDecision::Down { silence, timeout, reason } } else { at(timeout) }
 }
 
 /// Returns whether the store already has the session's address and description.
@@ -557,6 +668,10 @@ fn mass_failure_guard(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: D
     if inputs.injected_bugs.disable_mass_failure_guard.is_on() {
         return None;
     }
+    Some(count_unresponsive(snapshot, inputs, period)).filter(|count| count.unresponsive * 2 > count.ready)
+}
+
+fn count_unresponsive(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: Duration) -> MassFailureGuard {
     let ready = || snapshot.nodes().filter(|n| n.status.state == NodeState::Ready);
     let unresponsive = ready()
         .filter(|n| {
@@ -565,6 +680,5 @@ fn mass_failure_guard(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: D
             !closed && (!has_heartbeat || silence >= overdue_after(period) || has_crashed(snapshot, &n.id, inputs))
         })
         .count();
-    let ready = ready().count();
-    (unresponsive * 2 > ready).then_some(MassFailureGuard { unresponsive, ready })
+    MassFailureGuard { unresponsive, ready: ready().count() }
 }

@@ -1,6 +1,7 @@
 //! Sends task statuses and session reports from a manager to the leader. Each kind of report has its own loop. Updates
 //! that arrive while a report is in flight are batched into the next report.
 
+use crate::liveness::{heartbeat_interval, heartbeat_period, overdue_after};
 use crate::pace;
 use crate::sessions::Sessions;
 use crate::status::ReportedStatus;
@@ -10,6 +11,7 @@ use rpc::proto::cluster::ReportRequest;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use store::StoreClient;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::Status;
@@ -103,7 +105,7 @@ async fn send_statuses(
             statuses.extend(more);
             batch.push(next);
         }
-        let outcome = send(&*leader, ReportRequest { statuses, sessions: Vec::new() }, batch[0].deadline).await;
+        let outcome = send(&*leader, ReportRequest { statuses, ..Default::default() }, batch[0].deadline).await;
         for waiting in batch {
             pending.fetch_sub(waiting.reports.len(), Ordering::Relaxed);
             let _receiver_dropped = waiting.done.send(outcome.clone());
@@ -128,8 +130,8 @@ async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Insta
 }
 
 /// Reports this manager's agent sessions to the leader. A session that opens, closes or changes is reported
-/// immediately. Heartbeats are reported four times per heartbeat period. After a leader change, all sessions are
-/// reported again.
+/// immediately. Heartbeats are reported four times per heartbeat interval. After a leader change, all sessions are
+/// reported again. In a large swarm, the reports also list the nodes whose heartbeats are overdue.
 ///
 /// If the leader is unreachable for [`CUT_OFF_PERIODS`] periods, all sessions are closed so that the agents move to
 /// other managers. This manager then sends empty reports to detect when the leader is reachable again. If the leader
@@ -139,7 +141,7 @@ pub(crate) async fn send_sessions(
     sessions: Arc<Mutex<Sessions>>,
     sessions_changed: Arc<Notify>,
     mut term: watch::Receiver<u64>,
-    period: impl Fn() -> Duration + Send,
+    store: Arc<dyn StoreClient>,
 ) {
     let mut term_open = true;
     let mut last_contact = Instant::now();
@@ -147,8 +149,10 @@ pub(crate) async fn send_sessions(
     // Whether the last report failed. Elapsed time alone does not prove that the leader is unreachable, because this
     // process may have been stalled.
     let mut has_failed = false;
+    let (interval, period) = (|| heartbeat_interval(&store.local()), || heartbeat_period(&store.local()));
+    let (mut last_pass, mut last_stall) = (Instant::now(), Instant::now());
     loop {
-        let due = Instant::now() + period() / 4;
+        let due = Instant::now() + interval() / 4;
         let open = sessions.lock().count();
         pace::throttle(open).await;
         tokio::select! {
@@ -160,15 +164,23 @@ pub(crate) async fn send_sessions(
             () = sessions_changed.notified() => {}
             () = tokio::time::sleep_until(due) => {}
         }
-        let batch = sessions.lock().report(Instant::now(), period() * GRACE_PERIODS);
+        let now = Instant::now();
+        let batch = sessions.lock().report(now, period() * GRACE_PERIODS);
+        if now - std::mem::replace(&mut last_pass, now) > interval() {
+            last_stall = now;
+        }
+        // After a stall, the heartbeats that seem to be overdue may only be unread.
+        let limit = overdue_after(interval());
+        let lists_overdue = interval() < period() && now - last_stall >= limit;
+        let overdue = if lists_overdue { sessions.lock().overdue(now, limit) } else { Vec::new() };
         let unreachable_for = last_contact.elapsed();
         if denied || has_failed && unreachable_for >= period() * CUT_OFF_PERIODS {
             sessions.lock().cut_off();
-        } else if batch.reports.is_empty() {
+        } else if batch.reports.is_empty() && overdue.is_empty() {
             last_contact = Instant::now();
             continue;
         }
-        let request = ReportRequest { statuses: Vec::new(), sessions: batch.reports.clone() };
+        let request = ReportRequest { statuses: Vec::new(), sessions: batch.reports.clone(), overdue };
         let outcome = tokio::time::timeout(REPORT_TIMEOUT, leader.report(request)).await;
         has_failed = !matches!(outcome, Ok(Ok(_)));
         match outcome {

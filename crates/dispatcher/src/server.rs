@@ -100,11 +100,9 @@ impl Dispatcher {
         tasks.spawn("dispatcher statuses", send_statuses);
         let sessions: Arc<Mutex<Sessions>> = Arc::default();
         let sessions_changed: Arc<Notify> = Arc::default();
-        let (for_period, for_reports) = (store.clone(), sessions.clone());
-        let period = move || heartbeat_period(&for_period.local());
         tasks.spawn(
             "dispatcher sessions",
-            send_sessions(leader, for_reports, sessions_changed.clone(), term.clone(), period),
+            send_sessions(leader, sessions.clone(), sessions_changed.clone(), term.clone(), store.clone()),
         );
         let encoder = Encoder::default();
         let shared = Shared {
@@ -371,13 +369,11 @@ impl Shared {
     ) -> Result<(), Status> {
         let mut wake = self.notifier.session(node);
         let mut last_sent = None;
-        let (mut is_woken, mut period) = (true, Duration::ZERO);
+        let mut is_woken = true;
         let mut extended_until = Instant::now();
         loop {
             let snapshot = self.store.local();
-            // The heartbeat period depends on the number of nodes. A change in that number does not wake this session,
-            // so check the period on every iteration.
-            is_woken |= std::mem::replace(&mut period, heartbeat_period(&snapshot)) != period;
+            let period = heartbeat_period(&snapshot);
             // Do not rebuild the session message for every heartbeat, because heartbeats do not change it.
             if std::mem::take(&mut is_woken) || snapshot.node(node).is_none() {
                 let message = match session_update::for_member(&snapshot, node, id) {

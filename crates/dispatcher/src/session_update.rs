@@ -3,7 +3,7 @@
 //!
 //! Thousands of sessions call these functions, so the functions must not iterate over all nodes.
 
-use crate::liveness::{gossips, heartbeat_period};
+use crate::liveness::{gossips, heartbeat_interval};
 use crate::needs;
 use control::canary::traffic_percent;
 use control::routing;
@@ -61,7 +61,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
     SessionMessage {
         session_id: id.to_owned(),
         managers: managers.collect(),
-        heartbeat_period_ms: u64::try_from(heartbeat_period(snapshot).as_millis()).unwrap_or(u64::MAX),
+        heartbeat_period_ms: u64::try_from(heartbeat_interval(snapshot).as_millis()).unwrap_or(u64::MAX),
         desired_role: String::new(),
         gossip_keys: keys.unwrap_or_default(),
         root_certificate_pem: cluster.map(|c| c.trusted_roots_pem()).unwrap_or_default(),

@@ -160,6 +160,14 @@ impl Sessions {
         self.by_node.len()
     }
 
+    /// Returns the IDs of the nodes that have a session, but have sent no heartbeat for `limit`. Returns none if that
+    /// is true of most sessions. The likely cause is then this manager's network, and its agents are about to move.
+    pub(crate) fn overdue(&self, now: Instant, limit: Duration) -> Vec<String> {
+        let overdue = self.by_node.iter().filter(|(_, s)| now.saturating_duration_since(s.last) >= limit);
+        let ids: Vec<String> = overdue.map(|(node, _)| node.to_string()).collect();
+        if ids.len() * 2 > self.by_node.len() { Vec::new() } else { ids }
+    }
+
     /// Returns whether a session opened, closed or changed since the last acknowledged report. Such changes should be
     /// reported immediately.
     pub(crate) fn has_urgent_changes(&self) -> bool {
@@ -314,6 +322,16 @@ mod tests {
             sessions.acknowledge(&batch, &[]);
         }
         assert_eq!(counts, [(100, 21), (79, 21), (58, 21), (37, 21), (16, 16)], "(heartbeats, descriptions)");
+    }
+
+    // Promise: node-down-large
+    #[tokio::test(start_paused = true)]
+    async fn manager_that_misses_most_sessions_lists_none() {
+        let (mut sessions, start, second) = (Sessions::default(), Instant::now(), Duration::from_secs(1));
+        for (n, at) in [(1, start), (2, start + second), (3, start + second * 2)] {
+            sessions.open(&model::testing::id(n), "s".into(), String::new(), NodeDescription::default(), at).unwrap();
+        }
+        assert_eq!([1, 2, 3].map(|n| sessions.overdue(start + second * n, second * 2).len()), [0, 1, 0]);
     }
 
     // Promise: limit-sessions

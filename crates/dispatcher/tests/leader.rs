@@ -46,7 +46,7 @@ fn running(task: u64) -> ReportRequest {
         task_id: id::<model::TaskId>(task).to_string(),
         status,
     };
-    ReportRequest { statuses: vec![report], sessions: Vec::new() }
+    ReportRequest { statuses: vec![report], ..Default::default() }
 }
 
 /// A deposed leader receives no heartbeats, so it considers all nodes down. A task status that it accepted may also be
@@ -101,7 +101,7 @@ async fn stalled_leader_lets_nodes_reconnect() {
     let (gossip, suspected) = watch::channel(std::collections::BTreeSet::new());
     let report = |n: u64, aborted: bool| {
         let session = SessionReport { node_id: id::<model::NodeId>(n).to_string(), aborted, ..Default::default() };
-        reports.report(ReportRequest { statuses: Vec::new(), sessions: vec![session] })
+        reports.report(ReportRequest { sessions: vec![session], ..Default::default() })
     };
     let states = async {
         let mut states = Vec::new();

@@ -234,6 +234,9 @@ async fn injected_bugs_change_the_decision() {
     let gone = case(NodeState::Ready, Some(60_000), false, true);
     let blind = DispatcherBugs { count_down_as_ready: BugSwitch::ON, ..Default::default() };
     assert_eq!(evaluate(&[GOOD, GOOD, gone], led, blind).0, vec![]);
+    let hasty = DispatcherBugs { shorten_timeout: BugSwitch::ON, ..Default::default() };
+    let healthy = case(NodeState::Ready, Some(700), false, false);
+    assert_eq!(evaluate(&[GOOD, GOOD, healthy], led, hasty).0, vec![(3, NodeState::Down)]);
     let unguarded = DispatcherBugs { disable_mass_failure_guard: BugSwitch::ON, ..Default::default() };
     let soon = case(NodeState::Ready, Some(3000), false, true);
     assert_eq!(evaluate(&[GOOD, soon, soon], led, unguarded).0.len(), 2);
@@ -448,7 +451,8 @@ impl Swarm {
     }
 
     fn heartbeats(&mut self, nodes: Range<usize>, seconds: impl IntoIterator<Item = u64>) {
-        let report = SessionReport { grace_ms: 3000, ..SessionReport::default() };
+        let grace_ms = 3000 * (self.ids.len() as u64 / 1000).max(1);
+        let report = SessionReport { grace_ms, ..SessionReport::default() };
         for second in seconds {
             for id in &self.ids[nodes.clone()] {
                 self.sessions.record(id, &report, None, self.started + Duration::from_secs(second));
@@ -487,6 +491,62 @@ async fn gossip_confirms_an_outage_for_nodes_outside_it() {
         let mut swarm = Swarm::new(500);
         swarm.heartbeats(0..500 - expired, 1..=3);
         assert_eq!(swarm.marked_down(3, 500 - lost..500), expected, "{name}");
+    }
+}
+
+// Promise: node-down-large
+#[tokio::test(start_paused = true)]
+async fn large_swarm_counts_intervals_only_with_evidence() {
+    // The lost nodes send their last heartbeat at second `lost_at`, and are last listed as overdue at `listed_at`.
+    for (name, lost, lost_at, listed_at, delayed, expected) in [
+        ("their managers miss them", 100, 6, 12, 0, 100),
+        ("their manager no longer lists them", 100, 6, 9, 0, 0),
+        ("the leader is new", 100, 2, 8, 0, 0),
+        ("a few other heartbeats were delayed", 100, 6, 12, 14, 100),
+        ("many other heartbeats were delayed", 100, 6, 12, 15, 0),
+        ("almost half of the nodes are unresponsive", 1300, 6, 12, 0, 0),
+    ] {
+        let mut swarm = Swarm::new(3000);
+        let (healthy, now) = (3000 - lost, lost_at + 6);
+        swarm.heartbeats(0..healthy - delayed, 1..=now);
+        swarm.heartbeats(healthy - delayed..healthy, 3..=now);
+        swarm.heartbeats(healthy..3000, 1..=lost_at);
+        for id in &swarm.ids[healthy..] {
+            swarm.sessions.record_overdue(id, swarm.started + Duration::from_secs(listed_at));
+        }
+        assert_eq!(swarm.marked_down(now, 0..0), expected, "{name}");
+    }
+}
+
+// Promise: node-down-large
+#[tokio::test(start_paused = true)]
+async fn large_swarm_gives_a_restarting_node_the_long_timeout() {
+    let mut swarm = Swarm::new(2000);
+    swarm.heartbeats(0..1999, 1..=6);
+    let goodbye = SessionReport { closed: true, ..SessionReport::default() };
+    swarm.sessions.record(&swarm.ids[1999], &goodbye, None, swarm.started);
+    // A node is marked down only after it has been stored as disconnected.
+    let mut node = Node::clone(swarm.snapshot.node(&swarm.ids[1999]).expect("a member"));
+    node.status.state = NodeState::Disconnected;
+    let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(0)));
+    store.restore(&Store::encode(&swarm.snapshot)).expect("it was just written");
+    tx.update(node);
+    store.apply(2, &tx).expect("nothing changed meanwhile");
+    swarm.snapshot = store.snapshot();
+    assert_eq!(swarm.marked_down(6, 0..0), 0);
+    swarm.heartbeats(0..1999, 7..=12);
+    assert_eq!(swarm.marked_down(12, 0..0), 1);
+}
+
+// Promise: node-down-large
+#[tokio::test(start_paused = true)]
+async fn nodes_that_fail_together_are_marked_down_together() {
+    for (name, first, later, at_six) in [("a group", 5, 5, 0), ("too few for a group", 5, 4, 5)] {
+        let mut swarm = Swarm::new(50);
+        swarm.heartbeats(0..50 - first, [1]);
+        swarm.heartbeats(0..50 - first - later, 2..=6);
+        assert_eq!(swarm.marked_down(6, 0..0), at_six, "{name}");
+        assert_eq!(swarm.marked_down(7, 0..0), first + later, "{name}");
     }
 }
 
@@ -530,9 +590,9 @@ async fn abort_of_an_older_session_keeps_the_goodbye() {
 #[tokio::test(start_paused = true)]
 async fn outage_is_unconfirmed_while_a_manager_is_overdue() {
     let mut swarm = Swarm::new(500);
-    swarm.heartbeats(0..1, [1]);
-    swarm.heartbeats(1..480, 1..=3);
-    assert_eq!(swarm.marked_down(3, 480..500), 10, "non-gossiping nodes may only have lost their manager");
+    swarm.heartbeats(0..1, 1..=2);
+    swarm.heartbeats(1..480, 1..=4);
+    assert_eq!(swarm.marked_down(4, 480..500), 10, "non-gossiping nodes may only have lost their manager");
 }
 
 #[tokio::test(start_paused = true)]

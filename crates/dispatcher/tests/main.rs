@@ -6,6 +6,7 @@ mod attacks;
 mod common;
 mod exec;
 mod grants;
+mod large_swarm;
 mod leader;
 mod liveness;
 mod logs;

@@ -91,6 +91,7 @@ fn corpus() -> Vec<Vec<u8>> {
             status: status(TaskState::Failed),
         }],
         sessions: vec![session],
+        overdue: vec![id::<model::NodeId>(2).to_string()],
     };
     let updates = pb::UpdateTaskStatusRequest { session_id: "s".into(), updates: vec![update] }.encode_to_vec();
     let mut framed = vec![2, 0];

@@ -76,7 +76,7 @@ enum NetworkSupport {
 
 /// Nodes that fail together.
 struct Zone {
-    /// `None` after the zone has failed. Stopping its runtime makes all its nodes unresponsive.
+    /// `None` after the zone has failed.
     host: Option<ZoneHost>,
     node_count: usize,
 }
@@ -122,7 +122,7 @@ impl Fleet {
     /// Stops a zone without closing its sessions, like a power cut. Returns the number of nodes in the zone.
     pub(super) fn fail_zone(&mut self, zone: usize) -> usize {
         let Some(zone) = self.zones.get_mut(zone) else { return 0 };
-        zone.host.take().into_iter().for_each(|host| host.runtime.shutdown_background());
+        zone.host.take().into_iter().for_each(ZoneHost::freeze);
         zone.node_count
     }
 }
@@ -248,7 +248,7 @@ async fn start_agent(
     if let NetworkSupport::CountUpdates(received) = network_support {
         tasks.spawn("listener", count_network_updates(agent.session(), link, received));
     }
-    // Keeps the agent alive until the zone's runtime stops.
+    // Keeps the agent alive.
     tasks.clone().spawn("machine", async move {
         let _kept = (agent, sender, tasks);
         std::future::pending::<()>().await;

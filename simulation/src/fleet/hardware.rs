@@ -10,6 +10,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
@@ -51,6 +52,17 @@ impl ZoneHost {
             Builder::new_multi_thread().worker_threads(1).on_thread_start(lower_priority).enable_all().build();
         let runtime = runtime.map_err(|e| format!("failed to start the runtime: {e}"))?;
         Ok(ZoneHost { runtime, writes: Arc::new(Semaphore::new(CONCURRENT_WRITES_MAX)) })
+    }
+
+    /// Blocks the zone's only thread for good. Dropping the runtime would close the nodes' connections, which would
+    /// tell the managers more than a power cut does.
+    pub(super) fn freeze(self) {
+        self.runtime.spawn(std::future::poll_fn(|_| -> Poll<()> {
+            loop {
+                std::thread::park();
+            }
+        }));
+        std::mem::forget(self.runtime);
     }
 
     /// Returns the I/O environment for the node with this index.

@@ -3,6 +3,7 @@
 
 use super::agent_state::{self, Position, SecretChecker};
 use super::commit_events;
+use super::fault_reach::FaultReach;
 use super::host::{DATA_DIR, FOREIGN_CONTAINER, SimHost};
 use super::network_checker::NetworkChecker;
 use super::volume_user;
@@ -40,7 +41,7 @@ pub(super) struct Checker {
     roles: BTreeMap<String, (u64, Role)>,
     last_leader: Option<String>,
     leader_changes: u64,
-    false_alarms: usize,
+    running_marked_down: usize,
     /// The workload events in the commits so far.
     pub events: Vec<WorkloadEvent>,
 }
@@ -59,6 +60,10 @@ pub(super) struct ActiveFaults<'a> {
     /// The hosts isolated by an active `FaultKind::BigCut`, which cuts off more than half of the nodes. No other
     /// partition exists at the same time.
     pub big_cut: Option<&'a BTreeSet<usize>>,
+    /// The hosts that active and recent faults can affect.
+    pub reach: &'a FaultReach,
+    /// The simulated time.
+    pub now: Duration,
 }
 
 // === impl Checker ===
@@ -78,7 +83,7 @@ impl Checker {
             roles: BTreeMap::new(),
             last_leader: None,
             leader_changes: 0,
-            false_alarms: 0,
+            running_marked_down: 0,
             events: Vec::new(),
         }
     }
@@ -90,8 +95,8 @@ impl Checker {
 
     /// Returns how often a node was marked down while its daemon was running. A paused or partitioned daemon counts as
     /// running.
-    pub(super) fn false_alarms(&self) -> usize {
-        self.false_alarms
+    pub(super) fn running_marked_down(&self) -> usize {
+        self.running_marked_down
     }
 
     /// Returns the latest state that any manager has applied.
@@ -198,7 +203,8 @@ impl Checker {
                         commit.deltas.iter().filter_map(|d| d.after.as_ref()).for_each(|object| self.observe(object));
                         self.trace_commit(&commit);
                         self.events.extend(commit_events::events(&commit, &self.log.state()));
-                        self.false_alarms += self.running_hosts_marked_down(&commit, faults).len();
+                        self.running_marked_down += self.running_hosts_marked_down(&commit, faults).len();
+                        violations.extend(self.check_false_alarm(&commit, faults));
                         violations.extend(self.check_mass_failure_guard(&commit, faults));
                         violations.extend(self.check_adoption(&commit));
                     }
@@ -281,6 +287,14 @@ impl Checker {
         });
         let host = |id: &NodeId| self.hosts.iter().position(|m| self.names.get(id) == Some(&m.name));
         marked_down.filter_map(|id| host(&id)).filter(|i| !faults.down.contains(i)).collect()
+    }
+
+    /// Checks that a node is marked down only if a fault affects it or its path to the leader.
+    // Promise: no-false-alarm
+    fn check_false_alarm(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Option<Violation> {
+        let mut marked_down = self.running_hosts_marked_down(commit, faults).into_iter();
+        let name = &self.hosts[marked_down.find(|i| !faults.reach.affects(*i, faults.now))?].name;
+        Some(Violation::new("no-false-alarm", format!("{name} was marked down although no fault affects it")))
     }
 
     /// Checks the mass failure guard. While a partition cuts off more than half of the nodes, none of those nodes may

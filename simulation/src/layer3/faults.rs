@@ -1,6 +1,7 @@
 //! Injects faults into a simulated cluster. The seed selects a subset of the fault kinds for each run, so that runs
 //! exercise different combinations of faults. It also determines the time, target and duration of each fault.
 
+use super::fault_reach::FaultReach;
 use super::host::{DaemonSignal, SimHost};
 use super::net::UdpFaults;
 use crate::event;
@@ -98,6 +99,7 @@ pub struct FaultInjector {
     /// For the active [`FaultKind::BigCut`]: the isolated hosts, and the partition's key in `cuts`.
     big_cut: Option<(BTreeSet<usize>, u64)>,
     counts: BTreeMap<FaultKind, u64>,
+    reach: FaultReach,
 }
 
 /// The action that ends a fault.
@@ -125,6 +127,7 @@ impl FaultInjector {
             enabled = FAULT_KINDS.into_iter().filter(|_| rand.chance(share)).collect();
         }
         FaultInjector {
+            reach: FaultReach::new(hosts.len(), managers),
             hosts,
             managers,
             rand,
@@ -168,6 +171,11 @@ impl FaultInjector {
         self.big_cut.as_ref().map(|(side, _)| side)
     }
 
+    /// Returns the hosts that the faults so far can affect.
+    pub(super) fn reach(&self) -> &FaultReach {
+        &self.reach
+    }
+
     /// Repairs the faults that have expired, and injects the next one if it is due.
     pub fn tick(&mut self, sim: &mut Sim<'_>, now: Duration) {
         self.repair_due(sim, now);
@@ -184,6 +192,7 @@ impl FaultInjector {
     /// Repairs all faults, and permanently stops the hosts in `stay_down`.
     pub fn repair_all(&mut self, sim: &mut Sim<'_>, stay_down: &BTreeSet<usize>) {
         event!("world", "faults end; permanently down: {:?}", self.names(stay_down));
+        stay_down.iter().for_each(|i| self.reach.add_host(*i, Duration::MAX));
         for (_, repair_action) in std::mem::take(&mut self.repairs) {
             self.repair(sim, repair_action, stay_down);
         }
@@ -205,7 +214,16 @@ impl FaultInjector {
     }
 
     fn schedule_repair(&mut self, now: Duration, low_ms: u64, high_ms: u64, repair_action: Repair) {
-        self.repairs.push((now + self.rand.millis(low_ms, high_ms), repair_action));
+        let end = now + self.rand.millis(low_ms, high_ms);
+        match repair_action {
+            Repair::Up(i) | Repair::Release(i) | Repair::Uplink(i) | Repair::Disk(i) => self.reach.add_host(i, end),
+            Repair::Cut(n) => self.cuts[&n].iter().for_each(|link| self.reach.add_link(*link, end)),
+            Repair::Latency => self.reach.add_global(end),
+            Repair::Engine(i) => self.reach.add_local(i, end),
+            // Datagrams carry only gossip, which must not be enough to mark a node as down.
+            Repair::Datagrams(_) => {}
+        }
+        self.repairs.push((end, repair_action));
     }
 
     fn random_host(&self) -> usize {
@@ -229,6 +247,7 @@ impl FaultInjector {
             FaultKind::Stall => {
                 let by = self.rand.millis(200, 8000);
                 event!(self.hosts[i].name, "stalls for {by:?}");
+                self.reach.add_host(i, now + by);
                 self.hosts[i].send_signal(DaemonSignal::Stall(by))
             }
             FaultKind::Latency => {
@@ -273,9 +292,13 @@ impl FaultInjector {
                 let by = i64::try_from(self.rand.between(0, 7_200_000)).unwrap_or(0) - 3_600_000;
                 event!(self.hosts[i].name, "its clock jumps by {by} ms");
                 self.hosts[i].clock.jump(by);
+                self.reach.add_host(i, Duration::MAX);
                 true
             }
-            FaultKind::EngineCalls => self.break_engine_calls(i),
+            FaultKind::EngineCalls => {
+                self.reach.add_local(i, Duration::MAX);
+                self.break_engine_calls(i)
+            }
             FaultKind::EngineDown => self.stop_engine(now, i),
             FaultKind::Containers => self.break_container(i),
         }

@@ -10,6 +10,7 @@ mod disk;
 mod drills;
 mod encryption;
 mod expiry;
+mod fault_reach;
 mod faults;
 mod host;
 mod host_network;

@@ -80,6 +80,8 @@ pub enum Bug {
     AdoptNothing,
     /// The leader never marks a node as down.
     CountDownAsReady,
+    /// The leader marks a node as down before its next heartbeat is due.
+    ShortenTimeout,
     /// The leader marks nodes as down even while most nodes are unresponsive, when it should wait.
     ForgetBrake,
     /// Managers accept a removed node.
@@ -136,8 +138,8 @@ pub struct Summary {
     pub operations: usize,
     /// The number of leader changes.
     pub leader_changes: u64,
-    /// The number of times that a node was marked down while its daemon was running.
-    pub false_alarms: usize,
+    /// The number of times that a node was marked down while its daemon was running, as in a partition.
+    pub running_marked_down: usize,
     /// The number of faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How often each workload event, such as a volume move, occurred.
@@ -188,12 +190,13 @@ struct Scenario {
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 22] = [
+    pub const ALL: [Bug; 23] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
         Bug::AdoptNothing,
         Bug::CountDownAsReady,
+        Bug::ShortenTimeout,
         Bug::ForgetBrake,
         Bug::AcceptRemoved,
         Bug::GrantEverything,
@@ -221,6 +224,7 @@ impl Bug {
             Bug::StaleAssignments => "stale-assignments",
             Bug::AdoptNothing => "adopt-nothing",
             Bug::CountDownAsReady => "count-down-as-ready",
+            Bug::ShortenTimeout => "shorten-timeout",
             Bug::ForgetBrake => "forget-brake",
             Bug::AcceptRemoved => "accept-removed",
             Bug::GrantEverything => "grant-everything",
@@ -256,6 +260,7 @@ impl Bug {
     fn exposing_faults(self) -> &'static [FaultKind] {
         match self {
             Bug::AckBeforeSync => &[FaultKind::SlowDisk, FaultKind::SlowDisk, FaultKind::PowerAll],
+            Bug::ShortenTimeout => &[FaultKind::Datagrams],
             Bug::ForgetBrake => &[FaultKind::BigCut],
             Bug::DropChecks
             | Bug::StaleAssignments
@@ -293,6 +298,7 @@ impl Bug {
             }
             Bug::AdoptNothing => bugs.agent.adopt_nothing = BugSwitch::ON,
             Bug::CountDownAsReady => bugs.dispatcher.count_down_as_ready = BugSwitch::ON,
+            Bug::ShortenTimeout => bugs.dispatcher.shorten_timeout = BugSwitch::ON,
             Bug::ForgetBrake => bugs.dispatcher.disable_mass_failure_guard = BugSwitch::ON,
             Bug::AcceptRemoved => bugs.accept_removed = BugSwitch::ON,
             Bug::GrantEverything => bugs.dispatcher.grant_everything = BugSwitch::ON,
@@ -403,7 +409,7 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
         elapsed: sim.elapsed(),
         operations: run.run_state.lock().history.len(),
         leader_changes: run.checker.leader_changes(),
-        false_alarms: run.checker.false_alarms(),
+        running_marked_down: run.checker.running_marked_down(),
         faults: run.injector.counts().iter().map(|(k, n)| (*k, *n)).collect(),
         coverage,
     };
@@ -621,7 +627,8 @@ impl SimRun {
     }
 
     fn check_safety(&mut self, now: Duration) -> Result<(), Failure> {
-        let faults = ActiveFaults { down: self.injector.down(), big_cut: self.injector.big_cut() };
+        let injector = &self.injector;
+        let faults = ActiveFaults { down: injector.down(), big_cut: injector.big_cut(), reach: injector.reach(), now };
         let mut found = self.checker.check_step(&faults);
         found.append(&mut self.intruder_violations.lock());
         found.extend(self.encryption.step(&self.checker.state(), &self.hosts));
