@@ -266,6 +266,10 @@ impl Scope<'_> {
             return Err(Denial::needs_admin(format!("use the template in the name of volume {source:.100}"))
                 .or(format!("use only .Service.Name, {placeholders}")));
         };
+        if !is_plain_name(source) {
+            return Err(Denial::needs_admin(format!("mount volume {source:.100}, whose name has special characters"))
+                .or("use only letters, digits, '_', '.' and '-', starting with a letter or digit"));
+        }
         let (pattern, is_own) = match is_complete {
             true => (start.clone(), start.parse::<VolumeName>().is_ok_and(|volume| self.may_mount(&volume))),
             false => (format!("{start}*"), self.may_mount_all(&start)),
@@ -385,6 +389,16 @@ fn has_only_fields(template: &str) -> bool {
         let field = part.split_once("}}").and_then(|(action, _)| action.trim().strip_prefix('.'));
         field.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric()))
     })
+}
+
+/// Returns true if a volume name has only the local driver's characters outside its placeholders. The engine offers a
+/// name to every volume plugin, which may read it as a path or as options, and so reach another stack's data.
+fn is_plain_name(source: &str) -> bool {
+    let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
+    let mut parts = source.split("{{");
+    !source.starts_with(['_', '.', '-'])
+        && parts.next().is_some_and(is_plain)
+        && parts.all(|part| part.split_once("}}").is_some_and(|(_, text)| is_plain(text)))
 }
 
 /// Returns the start of a templated volume name that is the same for all tasks, and whether that is the whole name.

@@ -72,6 +72,32 @@ fn volume_with_driver_options_cannot_be_reused_by_name() {
     assert!(Scope::new(&state, &grant()).check(Transaction::new(Timestamp(2)).remove(&agent.id, 1)).is_err());
 }
 
+// Promise: access-roles
+#[test]
+fn volume_name_that_a_plugin_could_interpret_is_denied() {
+    let state = state(Vec::new());
+    let every_volume = [(GrantedName::Stack, "shop"), (GrantedName::Volume, "*")];
+    let names = every_volume.map(|(kind, name)| (kind, [name.parse().unwrap()].into())).into();
+    let grants = [grant(), Grant { names, ..Grant::default() }];
+    for (source, expected) in [
+        ("shop_Data-1.2", true),
+        ("{{.Service.Name}}_data.{{ .Task.Slot }}", true),
+        ("shop_x/../..", false),
+        ("shop_x{{.Task.Slot}}/../blog_data", false),
+        ("{{.Service.Name}}/../blog_data", false),
+        ("shop_x,name=blog_data", false),
+        ("shop_x%2f..", false),
+        ("..", false),
+    ] {
+        let mount = Mount { source: source.to_owned(), target: "/data".to_owned(), ..Mount::default() };
+        let mut transaction = Transaction::new(Timestamp(2));
+        transaction.update(service("shop_web", |c| c.mounts.push(mount)));
+        for grant in &grants {
+            assert_eq!(Scope::new(&state, grant).check(&transaction).is_ok(), expected, "{source}");
+        }
+    }
+}
+
 #[test]
 fn options_that_the_engine_interprets_are_restricted() {
     let state = state(Vec::new());
