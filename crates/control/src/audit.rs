@@ -6,7 +6,7 @@ use model::{Cluster, Feature, Grant, Node, Service, ServiceSpec, StackCopy};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, Snapshot, Transaction};
 
-/// The maximum number of objects that are described for one transaction.
+/// The maximum number of subjects of one transaction.
 const SUBJECTS_MAX: usize = 100;
 
 /// An object that a request concerns.
@@ -26,7 +26,8 @@ pub fn is_kept(state: &Snapshot) -> bool {
     !state.managers().any(|(node, _)| node.is_known_to_lack(Feature::AccessControl))
 }
 
-/// Returns the objects that a user changes with a transaction. Side effects on other objects are left out.
+/// Returns the objects that a user changes with a transaction. Side effects on other objects are left out. If there are
+/// too many objects, the last subject counts the remaining ones.
 pub fn subjects(state: &Snapshot, transaction: &Transaction) -> Vec<Subject> {
     let described = transaction.changes.iter().filter_map(|change| match change {
         Change::Put(new) => match state.get(&new.id()) {
@@ -35,7 +36,14 @@ pub fn subjects(state: &Snapshot, transaction: &Transaction) -> Vec<Subject> {
         },
         Change::Remove(id) => removed(&state.get(id)?),
     });
-    described.take(SUBJECTS_MAX).collect()
+    let mut all: Vec<Subject> = described.collect();
+    if all.len() > SUBJECTS_MAX {
+        let rest = all.split_off(SUBJECTS_MAX - 1);
+        let is_one_stack = rest.iter().all(|subject| subject.stack == rest[0].stack);
+        let stack = if is_one_stack { rest[0].stack.clone() } else { String::new() };
+        all.push(Subject { object: String::new(), stack, detail: format!("{} more objects", rest.len()) });
+    }
+    all
 }
 
 /// Returns true if the transaction writes the object only for the sake of another one.
@@ -220,7 +228,7 @@ fn grant_items(grant: &Grant) -> BTreeSet<String> {
 mod tests {
     use super::*;
     use crate::volume_operations::{Removal, start_remove};
-    use model::{Timestamp, Volume, VolumeCopy, VolumeName, testing};
+    use model::{STACK_LABEL, Timestamp, Volume, VolumeCopy, VolumeName, testing};
     use store::Store;
 
     const NOW: Timestamp = Timestamp(2);
@@ -246,6 +254,29 @@ mod tests {
         assert_eq!(objects(&state, &removal), ["shop_data"]);
         // A `node update` that changes nothing still concerns the node.
         assert_eq!(objects(&state, Transaction::new(NOW).update(Node::clone(state.node(&id).unwrap()))), ["h1"]);
+    }
+
+    // Promise: audit-log
+    #[test]
+    fn last_subject_counts_the_omitted_objects() {
+        let last_of = |stacks: &[&str]| {
+            let mut transaction = Transaction::new(NOW);
+            for (n, stack) in stacks.iter().enumerate() {
+                let mut secret = testing::secret(&format!("s{n}"));
+                secret.spec.labels.insert(STACK_LABEL.to_owned(), (*stack).to_owned());
+                transaction.create(secret);
+            }
+            let all = subjects(&Snapshot::default(), &transaction);
+            assert_eq!(all.len(), SUBJECTS_MAX);
+            let Subject { object, stack, detail } = &all[SUBJECTS_MAX - 1];
+            format!("{object}|{stack}|{detail}")
+        };
+        let mut stacks = vec!["shop"; SUBJECTS_MAX];
+        assert_eq!(last_of(&stacks), "s99|shop|");
+        stacks.push("shop");
+        assert_eq!(last_of(&stacks), "|shop|2 more objects");
+        stacks.push("blog");
+        assert_eq!(last_of(&stacks), "||3 more objects");
     }
 
     #[test]
