@@ -7,7 +7,7 @@ use crate::rejection::{ChangeError, propose_failure};
 use crate::{lookup, secrets};
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{network, secret, service};
-use control::stack_copies;
+use control::stack_copies::{self, CopyError};
 use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
 use ipnet::IpNet;
 use model::{DependencyKind, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, limits};
@@ -150,13 +150,20 @@ impl<'a> DryRun<'a> {
         for spec in services {
             self.check("service", spec.name.clone(), |run| run.put_service(spec, skip_canaries));
         }
-        // The last step of a copy's deployment chooses the volumes to read, which the grant may not cover.
-        if let Some(copy) = copy.filter(|_| self.errors.is_empty())
-            && let Ok(start) = stack_copies::start(&self.store.snapshot(), &copy_name, copy.fresh, None, self.now)
-        {
-            self.check("stack copy", copy_name, |run| run.apply(&start));
+        if let Some(copy) = copy.filter(|_| self.errors.is_empty()) {
+            self.check(ValidationError::STACK_COPY, copy_name.clone(), |run| run.start_copy(&copy_name, copy.fresh));
         }
         self.errors
+    }
+
+    /// Checks the last step of a copy's deployment, which counts its volumes and chooses the ones to read.
+    fn start_copy(&self, stack: &str, is_fresh: bool) -> Result<(), ChangeError> {
+        match stack_copies::start(&self.store.snapshot(), stack, is_fresh, None, self.now) {
+            Ok(start) => self.apply(&start),
+            Err(CopyError::TooManyVolumes(_, reason)) => Err(Failure::new(409, reason).into()),
+            // These errors can name a volume that the client may not see, so the deployment reports them.
+            Err(_) => Ok(()),
+        }
     }
 
     fn check(&mut self, kind: &str, name: String, change: impl FnOnce(&mut Self) -> Result<(), ChangeError>) {

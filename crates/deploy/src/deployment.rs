@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use docker_api::client::{decode, filters_query};
 use docker_api::{
     DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
-    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus, ValidateRequest,
+    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus, ValidateRequest, ValidationError,
 };
 use model::familiar_name;
 use stack::{STACK_LABEL, Stack, StackService};
@@ -393,6 +393,7 @@ impl<'a> Deployment<'a> {
         let new = new_objects(&steps.new_networks, &steps.files);
         let exists = |kind: &str, name: &str| match kind {
             "service" => self.existing.contains_key(name),
+            ValidationError::STACK_COPY => !self.existing.is_empty(),
             _ => !new.contains(&(kind, name)),
         };
         let changes = ValidateRequest {

@@ -34,11 +34,16 @@ bodies! {
 
     /// A change that would be rejected.
     pub struct ValidationError {
-        /// `network`, `secret`, `config` or `service`.
+        /// `network`, `secret`, `config`, `service` or `stack copy`.
         "Kind" kind: String;
         /// The object's name.
         "Name" name: String;
         /// The error that the change would return.
         "Message" message: String;
     }
+}
+
+impl ValidationError {
+    /// The kind of an error about a stack copy as a whole. Its message names no object of another stack.
+    pub const STACK_COPY: &str = "stack copy";
 }

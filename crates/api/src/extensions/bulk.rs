@@ -10,7 +10,7 @@ use control::audit::Subject;
 use control::change::image;
 use convert::lookup;
 use convert::validate::against;
-use docker_api::{Failure, ImportRequest, ValidateRequest, ValidateResponse};
+use docker_api::{Failure, ImportRequest, ValidateRequest, ValidateResponse, ValidationError};
 use model::{AccessRole, STACK_LABEL};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,9 @@ pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, F
             // These errors may name objects of other stacks, unlike the errors among the objects that the user sees.
             let visible = against(view, changes, now, &authorize);
             if visible.is_empty() {
-                let conflicts = errors.iter_mut().filter(|error| !denials.borrow().contains(&error.message));
+                let conflicts = errors.iter_mut().filter(|error| {
+                    error.kind != ValidationError::STACK_COPY && !denials.borrow().contains(&error.message)
+                });
                 conflicts.for_each(|error| changes::HIDDEN_CONFLICT.clone_into(&mut error.message));
             } else {
                 errors = visible;

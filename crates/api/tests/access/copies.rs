@@ -5,7 +5,7 @@ use super::{
     volume,
 };
 use crate::support::TestResponse;
-use model::{BackupInfo, Cluster, STACK_LABEL, StackCopy, Timestamp, Volume};
+use model::{BackupInfo, Cluster, CopiedVolume, STACK_LABEL, StackCopy, Timestamp, Volume, VolumeName};
 use serde_json::{Value, json};
 use store::{Object, StoreClient as _, Transaction};
 
@@ -154,6 +154,27 @@ async fn validation_finds_the_denials_of_later_steps_and_audits_them_under_the_c
     let (actions, validate) =
         (Vec::from_iter(entries.iter().map(|entry| entry.action.as_str())), "stack copy validate");
     assert_eq!(actions, [validate, validate, validate, "stack copy prepare"]);
+}
+
+// Promise: copy-deploy
+#[tokio::test]
+async fn validation_finds_that_all_copies_have_too_many_volumes() {
+    let team = Team::new().await;
+    let mut cluster = Cluster::clone(team.world.store.local().cluster().unwrap());
+    for n in 0..499 {
+        let stack = format!("{OTHER}-{}", n / 50);
+        let name: VolumeName = format!("{stack}_{n}").parse().unwrap();
+        cluster.stack_copies.entry(stack).or_default().volumes.insert(name, CopiedVolume::default());
+    }
+    replace(&team, cluster).await;
+    let services = [member("a", own_volume("shop-pr-1_a")), member("b", own_volume("shop-pr-1_b"))];
+    let request = |services: &[Value]| json!({"CopyName": COPY, "Copy": {"TTL": HOUR}, "Services": services});
+    // The limited user does not see the other copies.
+    for user in [team.root(), team.user("ci")] {
+        assert_eq!(user.validate(request(&services[..1])).await, "");
+        let errors = user.validate(request(&services[..])).await;
+        assert!(errors.contains("at most 500 volumes") && !errors.contains(OTHER), "{errors}");
+    }
 }
 
 // Promise: copy-access

@@ -54,6 +54,9 @@ pub enum CopyError {
     /// The state of the swarm does not allow the request. The second field has the reason and the remedy.
     #[error("cannot deploy stack copy {0}: {1}")]
     Conflict(String, String),
+    /// The copy, or all copies together, would have too many volumes. The second field has the limit and the remedy.
+    #[error("cannot deploy stack copy {0}: {1}")]
+    TooManyVolumes(String, String),
     /// The grant does not allow the request.
     #[error("permission denied")]
     Denied(Denial),
@@ -136,7 +139,8 @@ pub fn start(
     }
     origins.retain(|name, _| !copy.volumes.contains_key(name));
     if !origins.is_empty() {
-        mounts::check_count(&cluster.stack_copies, stack, copy.volumes.len() + origins.len()).map_err(conflict)?;
+        mounts::check_count(&cluster.stack_copies, stack, copy.volumes.len() + origins.len())
+            .map_err(|reason| CopyError::TooManyVolumes(stack.to_owned(), reason))?;
     }
     let mut without_backup = None;
     for (name, origin) in origins {
