@@ -50,7 +50,7 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     /// Lets background tasks detect that the last handle was dropped.
     handles: Arc<()>,
     disk_full: DiskFull,
-    /// Signals that a leader's replication stream to this member has ended.
+    /// Signals that a leader's stream to this member has ended.
     pub(crate) stream_ends: tokio::sync::watch::Sender<()>,
     /// The highest committed index that a follower has waited for.
     pub(crate) awaited_commit: tokio::sync::watch::Sender<u64>,

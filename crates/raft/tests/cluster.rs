@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use swarmlite_raft::{
-    COMMAND_BYTES_MAX, Member, MembershipError, ProposeError, Raft, RaftConfig, RaftParts, ReadError, Role, SledLog,
-    Witness,
+    COMMAND_BYTES_MAX, Member, MembershipError, ProposeError, Raft, RaftConfig, RaftParts, RaftView, ReadError, Role,
+    SledLog, Witness,
 };
 
 fn commands(cluster: &Cluster) -> Vec<Bytes> {
@@ -46,16 +46,40 @@ async fn killed_leader_is_replaced_and_restarts() {
     assert!(pauses.iter().all(|p| *p < Duration::from_secs(5)), "{pauses:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn dead_leader_is_replaced_without_an_election_timeout() {
+/// Starts three members that hold an election only if the leader refuses connections.
+async fn cluster_without_election_timeout() -> Cluster {
     let hour = Duration::from_secs(3600);
     let config = RaftConfig { election_min: hour, election_max: 2 * hour, ..RaftConfig::default() };
     // Followers campaign one after another, with a delay that grows with the heartbeat interval. A long interval
     // therefore rules out a split vote.
-    let mut cluster = Cluster::new(3, RaftConfig { heartbeat: Duration::from_secs(4), ..config }).await;
+    Cluster::new(3, RaftConfig { heartbeat: Duration::from_secs(4), ..config }).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_leader_is_replaced_without_an_election_timeout() {
+    let mut cluster = cluster_without_election_timeout().await;
     let before = cluster.write("before").await;
     cluster.wait_all_applied(before.index).await;
     let leader = cluster.leader().await;
+    cluster.kill(leader);
+    assert!(cluster.write("after").await.index > before.index);
+}
+
+// Until the next write, a follower that has restarted receives only heartbeats.
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_follower_of_an_idle_cluster_notices_a_dead_leader() {
+    let mut cluster = cluster_without_election_timeout().await;
+    let first = cluster.write("first").await;
+    cluster.wait_all_applied(first.index).await;
+    let former_leader = cluster.leader().await;
+    let (id, member) = cluster.kill(former_leader);
+    let before = cluster.write("before").await;
+    let leader = cluster.leader().await;
+    cluster.restart(former_leader, (id, member)).await;
+    cluster.wait_all_applied(before.index).await;
+    let caught_up = Instant::now();
+    let has_heartbeat = |view: &RaftView| view.followers[&id].silent_for.is_some_and(|age| age < caught_up.elapsed());
+    cluster.node(leader).raft.wait_view("a heartbeat response", LIMIT, has_heartbeat).await.unwrap();
     cluster.kill(leader);
     assert!(cluster.write("after").await.index > before.index);
 }

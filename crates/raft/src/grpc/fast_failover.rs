@@ -1,6 +1,6 @@
 //! Starts an election without waiting for a timeout when the leader's process has died.
 //!
-//! The kernel closes the connections of a dead process, and refuses new ones. When the leader's replication stream
+//! The kernel closes the connections of a dead process, and refuses new ones. When a stream from the leader
 //! ends, a follower therefore connects to the leader, and starts an election if the connection is refused. A leader
 //! that is merely slow still accepts connections, so a busy host causes no extra election. The election starts with a
 //! pre-vote, which fails as long as a majority still receives the leader's heartbeats.
@@ -26,10 +26,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// How many times each follower tries to start an election. After that, it waits for the usual election timeout.
 const CAMPAIGNS: u32 = 2;
 
-/// A drop guard that wakes [`FastFailover`] when the replication stream from the leader ends.
+/// A drop guard that wakes [`FastFailover`] when a stream from the leader ends.
 pub(super) struct StreamEndSignal(pub(super) watch::Sender<()>);
 
-/// The background task that checks on the leader whenever its replication stream ends.
+/// The background task that checks on the leader whenever one of its streams ends.
 pub(super) struct FastFailover {
     pub(super) network: GrpcNetwork,
     pub(super) raft: openraft::Raft<C, StateMachineAdapter<TokioRuntime>>,

@@ -136,13 +136,14 @@ impl RaftRpc for RaftService {
         let (progress, progress_rx) = watch::channel(ReceiveProgress::default());
         let raft = self.raft.clone();
         let appends = stream::unfold((request.into_inner(), progress), next_append);
-        let appends = appends.inspect(move |append| raft.on_leader_message(append));
-        // Signal the end of a replication stream, which may mean that the leader has died. The end of a heartbeat
-        // stream says nothing about the leader. `with_receipts` tells the two apart, because only replication streams
-        // request receipts.
-        let end_signal = with_receipts.then(|| StreamEndSignal(self.raft.stream_ends.clone()));
-        let responses = self.raft.inner.stream_append(appends).map(move |response| {
-            let _owned_by_stream = &end_signal;
+        // The end of a stream may mean that the leader has died. Heartbeat streams count too, because a follower of an
+        // idle cluster may have no replication stream. An empty stream only tests the connection.
+        let mut end_signal = None;
+        let appends = appends.inspect(move |append| {
+            raft.on_leader_message(append);
+            end_signal.get_or_insert_with(|| StreamEndSignal(raft.stream_ends.clone()));
+        });
+        let responses = self.raft.inner.stream_append(appends).map(|response| {
             let result = response.map_err(|e| Status::unavailable(format!("Raft has stopped: {e}")))?;
             encode(&result).map_err(|e| Status::internal(e.to_string()))
         });
