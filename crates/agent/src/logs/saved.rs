@@ -262,8 +262,8 @@ fn surplus(mut files: Vec<LogFile>, now: Timestamp) -> Vec<LogFile> {
     let mut surplus = Vec::new();
     let mut services: BTreeMap<ServiceId, (u64, VecDeque<LogFile>)> = BTreeMap::new();
     for file in files {
-        // A file is from the future if the clock was set back.
-        if now.since(file.saved_at).max(file.saved_at.since(now)) > AGE_MAX {
+        // A file from the future stays, because the host may have booted with its clock in the past.
+        if now.since(file.saved_at) > AGE_MAX {
             surplus.push(file);
             continue;
         }
@@ -370,5 +370,11 @@ mod tests {
     fn old_logs_expire() {
         let files = vec![file(1, 1, 100), file(1, 2, 100)];
         assert_eq!(surplus(files, Timestamp(2).plus(AGE_MAX)), [file(1, 1, 100)]);
+    }
+
+    #[test]
+    fn clock_in_the_past_expires_nothing() {
+        let saved_at = Timestamp(1).plus(AGE_MAX * 100);
+        assert_eq!(surplus(vec![LogFile { saved_at, ..file(1, 1, 100) }], Timestamp(1)), []);
     }
 }
