@@ -104,7 +104,8 @@ impl Lab {
         Ok(Lab { dir, machines, images })
     }
 
-    fn image(&self, machine: Machine) -> &Path {
+    /// Returns the directory of a machine's kernel, its SSH keys and the disk that it starts from.
+    pub(crate) fn image(&self, machine: Machine) -> &Path {
         &self.images[usize::from(machine == Machine::Worker)]
     }
 

@@ -133,8 +133,10 @@ pub(crate) async fn reset_all_after_move(swarm: &Swarm) -> Outcome<()> {
 pub(crate) async fn reset_manager_after_restore(swarm: &mut Swarm) -> Outcome<()> {
     swarm.move_database(Machine::Manager).await?;
     let [address, _] = Machine::Worker.addresses();
+    let key = swarm.lab.image(Machine::Worker).join("key").display().to_string();
     let backup = format!(
-        "printf 'RESTIC_PASSWORD=secret\\nSSH_KNOWN_HOSTS=\"%s\"\\nSSH_PRIVATE_KEY=\"%s\"\\n' \"$(cat known-hosts)\" \"$(cat key)\" |
+        "key=$(cat '{key}')
+         printf 'RESTIC_PASSWORD=secret\\nSSH_KNOWN_HOSTS=\"%s\"\\nSSH_PRIVATE_KEY=\"%s\"\\n' \"$(cat known-hosts)\" \"$key\" |
              swarmlite secret create backup -
          swarmlite swarm update --policy backup-repository=sftp:root@{address}:/srv/backups --policy backup-secret=backup
          swarmlite volume backup --quiet {VOLUME}"
