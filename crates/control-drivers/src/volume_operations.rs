@@ -124,7 +124,9 @@ impl Driver {
         let mut changed = self.objects_changed.subscribe();
         let mut removed_since = BTreeMap::new();
         let new_id = || self.new_id();
-        let mut clock = ClockReading { at: Instant::now(), now: self.now(), set_at: None };
+        // A change of leader counts as a jump, because the previous leader's clock may have been wrong.
+        let now = self.now();
+        let mut clock = ClockReading { at: Instant::now(), now, set_at: Some(now) };
         loop {
             let names: Vec<VolumeName> = self.client.local().volumes().map(|volume| volume.id.clone()).collect();
             let (now, clock_set_at) = clock.advance(self.now());

@@ -229,6 +229,7 @@ async fn backups_are_kept_for_a_while_after_a_volume_has_shrunk() {
     for (_, backup, _) in &mut swarm.state().backups {
         backup.time = Timestamp(backup.time.0 / 2);
     }
+    assert!(!deletes_after(40).await, "the clock may be wrong");
     assert!(deletes_after(40).await, "the grace period has ended");
     assert!(!why().contains("were not deleted"));
 }
@@ -259,17 +260,22 @@ async fn clock_jump_does_not_time_out_a_move() {
 
 #[tokio::test(start_paused = true)]
 async fn clock_jump_restarts_the_delay_of_an_automatic_restore() {
-    let labels = [(OnNodeLoss::LABEL, "restore"), ("swarmlite.volume.restore-after", "10m")];
-    let swarm = database(&labels).await;
-    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
-    swarm.set_state("a", NodeState::Down).await;
-    let has_restore = || swarm.operations().iter().any(|o| o.trigger == OperationTrigger::NodeLoss);
-    sleep(MINUTE).await;
-    swarm.set_clock_ahead(MINUTE * 60 * 24);
-    sleep(MINUTE * 9).await;
-    assert!(!has_restore());
-    sleep(MINUTE * 3).await;
-    assert!(has_restore());
+    for is_new_leader in [false, true] {
+        let labels = [(OnNodeLoss::LABEL, "restore"), ("swarmlite.volume.restore-after", "10m")];
+        let mut swarm = database(&labels).await;
+        assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+        swarm.set_state("a", NodeState::Down).await;
+        sleep(MINUTE).await;
+        swarm.set_clock_ahead(MINUTE * 60 * 24);
+        if is_new_leader {
+            swarm.change_leader();
+        }
+        let has_restore = || swarm.operations().iter().any(|o| o.trigger == OperationTrigger::NodeLoss);
+        sleep(MINUTE * 9).await;
+        assert!(!has_restore(), "{is_new_leader}");
+        sleep(MINUTE * 3).await;
+        assert!(has_restore(), "{is_new_leader}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

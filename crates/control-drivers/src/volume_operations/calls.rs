@@ -338,9 +338,11 @@ impl Attempt<'_> {
             let is_large = |backup: &BackupInfo| backup.bytes.is_some_and(|bytes| bytes / SHRINK_FACTOR > latest);
             let first_small = backups.iter().rposition(is_large).and_then(|position| backups.get(position + 1));
             let grace = Duration::from_hours(24 * SHRINK_GRACE_DAYS);
-            if first_small.is_some_and(|backup| self.now.since(backup.time) < grace) {
+            // Count until the previous backup. Otherwise, a clock that is briefly ahead would end the grace period.
+            let previous = backups.iter().nth_back(1).map(|backup| backup.time).unwrap_or_default();
+            if first_small.is_some_and(|backup| previous.since(backup.time) < grace) {
                 return Ok(Some(format!(
-                    "volume {name} is much smaller than in an earlier backup, so old backups are kept for up to \
+                    "volume {name} is much smaller than in an earlier backup, so old backups are kept for \
                      {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
                 )));
             }
