@@ -31,7 +31,6 @@ pub fn next_step(
 /// Returns the cluster after a rotation step. `key` is used only by the step that creates a key.
 pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
     let mut next = cluster.clone();
-    next.security.prune_tokens(now);
     apply_to_keys(&mut next.gossip_keys, step, key);
     match step {
         RotationStep::Stage => {
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
     use crate::keys::key_ring::{ACK_TIMEOUT, MAX_KEYS};
     use model::testing::{self, id};
-    use model::{Node, NodeStatus};
+    use model::{CustomJoinToken, Node, NodeStatus, Role};
     use store::{Store, Transaction};
 
     const T0: Timestamp = Timestamp(1_700_000_000_000_000_000);
@@ -102,6 +101,26 @@ mod tests {
         let held =
             |node: &NodeId| reports.iter().find(|(n, _)| id::<NodeId>(*n) == *node).map(|(_, held)| held.clone());
         next_step(state, |node| Some(held(node).unwrap_or_default()), now)
+    }
+
+    /// A clock that is ahead makes a rotation due, and makes valid tokens look expired.
+    #[test]
+    fn rotation_deletes_no_join_token() {
+        let token = CustomJoinToken {
+            role: Role::Worker,
+            digest: [0; 32],
+            created_at: T0,
+            expires_at: Some(T0),
+            uses_left: None,
+            labels: Default::default(),
+            root_digest: String::new(),
+        };
+        let mut before = cluster(&[1]);
+        before.security.tokens.insert("ci".into(), token);
+        for apply in [apply_step, crate::keys::tunnel_keys::apply_step] {
+            let after = apply(&before, RotationStep::Stage, [2; 32], T0.plus(ROTATION_INTERVAL));
+            assert_eq!(after.security.tokens, before.security.tokens);
+        }
     }
 
     // Promise: gossip-keys

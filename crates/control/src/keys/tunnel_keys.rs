@@ -55,7 +55,6 @@ fn nodes_with_keys(state: &Snapshot, cluster: &Cluster) -> BTreeSet<NodeId> {
 /// Returns the cluster after a rotation step. `key` is used only by the step that creates a key.
 pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
     let mut next = cluster.clone();
-    next.security.prune_tokens(now);
     let ring = &mut next.tunnel_keys;
     let is_first = ring.keys.is_empty();
     apply_to_keys(&mut ring.keys, step, key);

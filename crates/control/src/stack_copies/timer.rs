@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// How long a client may take to build the images and create the services of a copy.
 const DEPLOYMENT_TIMEOUT: Duration = Duration::from_hours(1);
+/// How long a new leader waits if a deadline has long passed, so that a time service can correct a clock that is ahead.
+const TAKEOVER_GRACE: Duration = Duration::from_mins(10);
 
 /// The deadlines of a copy that have passed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,9 +48,11 @@ impl Timer {
         let (earlier, earlier_elapsed) = std::mem::replace(&mut self.reading, (now, elapsed));
         let was_set_back = earlier.plus(elapsed.saturating_sub(earlier_elapsed)).since(now) > CLOCK_JUMP_MIN;
         // A deployment that has just happened gives the copy its whole period, whatever the managers' clocks say.
-        let is_recent = is_renewed && !std::mem::take(&mut self.is_inherited) && !copy.is_drill;
+        let is_takeover = std::mem::take(&mut self.is_inherited);
+        let is_recent = is_renewed && !is_takeover && !copy.is_drill;
         let deadline = |at: Timestamp, period: Duration| {
-            elapsed.saturating_add(if is_recent { period } else { at.since(now).min(period) })
+            let left = if is_takeover && now.since(at) > CLOCK_JUMP_MIN { TAKEOVER_GRACE } else { at.since(now) };
+            elapsed.saturating_add(if is_recent { period } else { left.min(period) })
         };
         let expiry = copy.expires_at.map(|at| deadline(at, copy.ttl.unwrap_or(at.since(copy.created_at))));
         let deployment_end = deadline(copy.renewed_at.plus(DEPLOYMENT_TIMEOUT), DEPLOYMENT_TIMEOUT);
@@ -91,5 +95,11 @@ mod tests {
     fn new_leader_continues_with_the_remaining_time() {
         assert_eq!(expired(true, [(1090, 0), (1100, 10)]), [false, true]);
         assert_eq!(expired(true, [(5, 0), (105, 100)]), [false, true]);
+        assert_eq!(expired(true, [(1102, 0)]), [true]);
+    }
+
+    #[test]
+    fn new_leader_waits_before_it_trusts_a_long_passed_expiry() {
+        assert_eq!(expired(true, [(9000, 0), (9099, 99), (9100, 100)]), [false, false, true]);
     }
 }
