@@ -125,13 +125,17 @@ impl Driver {
         let mut removed_since = BTreeMap::new();
         let new_id = || self.new_id();
         // A change of leader counts as a jump, because the previous leader's clock may have been wrong.
-        let now = self.now();
-        let mut clock = ClockReading { at: Instant::now(), now, set_at: Some(now) };
+        let took_over_at = self.now();
+        let mut clock = ClockReading { at: Instant::now(), now: took_over_at, set_at: None };
+        let mut read_clock = || {
+            let (now, set_at) = clock.advance(self.now());
+            (now, set_at.unwrap_or(took_over_at))
+        };
         loop {
             let names: Vec<VolumeName> = self.client.local().volumes().map(|volume| volume.id.clone()).collect();
-            let (now, clock_set_at) = clock.advance(self.now());
+            let (now, clock_trusted_since) = read_clock();
             let mut scan =
-                Scan { now, clock_set_at, wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
+                Scan { now, clock_trusted_since, wake_at: None, removed_since: &mut removed_since, new_id: &new_id };
             for name in names.iter().map(Some).chain([None]) {
                 // Take a new snapshot, so that it includes the operations that earlier iterations started.
                 let snapshot = self.client.local();
@@ -143,7 +147,7 @@ impl Driver {
                     if !self.propose(transaction, &mut 0).await? {
                         scan.wake_at = Some(scan.now);
                     }
-                    (scan.now, scan.clock_set_at) = clock.advance(self.now());
+                    (scan.now, scan.clock_trusted_since) = read_clock();
                 }
                 tokio::task::coop::consume_budget().await;
             }

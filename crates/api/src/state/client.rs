@@ -109,35 +109,33 @@ impl Api {
 
     /// Adds a request that a client repeats often to the audit log as a command, unless it was recorded recently.
     pub(crate) fn record_repeated_request(&self) {
-        let (request, node) = (self.1.audit.lock(), self.own_hostname().unwrap_or_default());
-        let entry = audit::entry(self.caller(), node, &request.action, request.subject.clone(), self.now());
-        self.0.audit_queue.push_unless_repeated(AuditEntry { section: AuditSection::Commands, ..entry });
+        self.0.audit_queue.push_unless_repeated(self.command_entry());
     }
 
     /// Adds a request whose client has disconnected to the audit log as a command, unless its transaction has an entry.
     pub(crate) fn record_canceled_request(&self) {
-        let (request, node) = (self.1.audit.lock(), self.own_hostname().unwrap_or_default());
-        if !request.is_committed {
-            let entry = audit::entry(self.caller(), node, &request.action, request.subject.clone(), self.now());
-            let (section, status) = (AuditSection::Commands, AuditEntry::CANCELED);
-            self.0.audit_queue.push(AuditEntry { section, status, ..entry });
+        let is_committed = self.1.audit.lock().is_committed;
+        if !is_committed {
+            self.0.audit_queue.push(AuditEntry { status: AuditEntry::CANCELED, ..self.command_entry() });
         }
     }
 
     /// Adds the request to the audit log as a command, or with a status of 400 or more as a rejection. Of all error
     /// messages, only `denial` is recorded, because the others can quote the request.
     pub(crate) fn record_request(&self, status: u16, denial: Option<&str>) {
-        let request = self.1.audit.lock();
-        let (mut subject, is_rejected) = (request.subject.clone(), status >= 400);
-        if is_rejected {
+        let mut entry = self.command_entry();
+        if status >= 400 {
             let reason = denial.map(|text| text.trim_start_matches("permission denied: ").to_owned());
-            subject.detail = reason.unwrap_or_else(|| format!("status {status}"));
+            let detail = reason.unwrap_or_else(|| format!("status {status}"));
+            entry = AuditEntry { section: AuditSection::Rejections, status, detail, ..entry };
         }
-        let entry =
-            audit::entry(self.caller(), self.own_hostname().unwrap_or_default(), &request.action, subject, self.now());
-        self.0.audit_queue.push(match is_rejected {
-            true => AuditEntry { section: AuditSection::Rejections, status, ..entry },
-            false => AuditEntry { section: AuditSection::Commands, ..entry },
-        });
+        self.0.audit_queue.push(entry);
+    }
+
+    /// Returns the entry that records the request as a command.
+    fn command_entry(&self) -> AuditEntry {
+        let (request, node) = (self.1.audit.lock(), self.own_hostname().unwrap_or_default());
+        let entry = audit::entry(self.caller(), node, &request.action, request.subject.clone(), self.now());
+        AuditEntry { section: AuditSection::Commands, ..entry }
     }
 }

@@ -63,8 +63,8 @@ pub struct Scan<'a> {
     /// For each removed node with a current copy, the time at which this leader noticed the removal. The store does not
     /// keep the time of a removal.
     pub removed_since: &'a mut BTreeMap<NodeId, Timestamp>,
-    /// The time to which this leader last saw its clock jump.
-    pub clock_set_at: Option<Timestamp>,
+    /// The time at which this leader took over, or to which it last saw its clock jump.
+    pub clock_trusted_since: Timestamp,
     /// Returns the ID of a new operation.
     pub new_id: &'a (dyn Fn() -> VolumeOperationId + Sync),
 }
@@ -256,10 +256,8 @@ impl Scan<'_> {
         };
         // The time since the loss is unknown after a jump of the clock, so the delay starts again. Otherwise, a clock
         // that is corrected after a power failure would replace the data of a node that is still booting.
-        let lost_at = match self.clock_set_at {
-            Some(set_at) if lost_at < set_at || lost_at.since(self.now) > CLOCK_JUMP_MIN => set_at,
-            _ => lost_at,
-        };
+        let is_uncertain = lost_at < self.clock_trusted_since || lost_at.since(self.now) > CLOCK_JUMP_MIN;
+        let lost_at = if is_uncertain { self.clock_trusted_since } else { lost_at };
         let failed_attempts = failed_attempts(snapshot, name, node, trigger);
         if !self.is_due(lost_at.plus(delay?)) || !self.may_retry(&failed_attempts, RELOCATION_BACKOFF) {
             return None;
