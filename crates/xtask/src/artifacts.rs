@@ -20,6 +20,20 @@ pub(crate) const ALL: &[&str] = &["--bins", "--tests"];
 /// The settings with which one build takes the least CPU time. Incremental compilation and several codegen units only
 /// shorten a rebuild. Neither setting affects dependencies.
 const SINGLE_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
+/// The compiler wrapper that lints the workspace's crates while it compiles them.
+pub(crate) const LINT_WRAPPER: &str = "crates/xtask/compile-and-lint";
+const ENV_WRAPPER: &str = "RUSTC_WORKSPACE_WRAPPER";
+
+/// Whether there is an incremental build to reuse. Decided once, so that all steps of a run share their builds.
+static IS_INCREMENTAL: LazyLock<bool> = LazyLock::new(|| has_incremental_build(&run::target()));
+/// Whether [`test_cargo`] uses [`LINT_WRAPPER`]. An incremental build does not, because cargo would then share no crate
+/// of the workspace with a plain `cargo test`.
+pub(crate) static BUILD_LINTS: LazyLock<bool> = LazyLock::new(|| {
+    !*IS_INCREMENTAL
+        && std::env::var_os(ENV_WRAPPER).is_none()
+        && tools::ensure_component("clippy", "clippy").is_ok()
+        && run::output(Command::new("clippy-driver").arg("--version")).is_ok()
+});
 
 /// An executable that contains tests.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,11 +75,12 @@ pub(crate) fn build_command(targets: &[&str]) -> Command {
 /// Returns a `cargo` command for a debug build of the workspace. If there is no incremental build to reuse, as in a
 /// fresh clone, the command uses [`SINGLE_BUILD`], except for the variables that the user has set.
 pub(crate) fn test_cargo(args: &[&str]) -> Command {
-    // Decided once, so that all steps of a run share their builds.
-    static IS_INCREMENTAL: LazyLock<bool> = LazyLock::new(|| has_incremental_build(&run::target()));
     let mut command = run::cargo(args);
     if !*IS_INCREMENTAL {
         command.envs(SINGLE_BUILD.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    }
+    if *BUILD_LINTS {
+        command.env(ENV_WRAPPER, run::root().join(LINT_WRAPPER));
     }
     command
 }

@@ -142,6 +142,13 @@ fn fmt(context: Context) -> StepResult {
 }
 
 fn clippy(context: Context) -> StepResult {
+    if *artifacts::BUILD_LINTS {
+        // Cargo repeats the warnings of the crates that it has already built. With `--quiet`, it prints nothing else.
+        let mut build = artifacts::test_cargo(&["build", "--workspace", "--all-targets", "--quiet"]);
+        let logged = run::logged(&mut build, context.log_name, context.timeout).map_err(Outcome::failed)?;
+        let is_clean = logged.ok && logged.log.trim().is_empty();
+        return Ok(if is_clean { Outcome::passed(1) } else { Outcome::from_log(0, 1, &logged) });
+    }
     tools::ensure_component("clippy", "clippy").map_err(Outcome::failed)?;
     let args = ["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
     Ok(context.check(&mut artifacts::test_cargo(&args)))

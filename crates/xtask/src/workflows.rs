@@ -1,8 +1,8 @@
-//! The `workflows` step, which checks the GitHub workflows with actionlint, and their scripts with ShellCheck.
+//! The `workflows` step, which checks the GitHub workflows with actionlint, and the CI scripts with ShellCheck.
 
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
-use crate::{run, tools};
+use crate::{artifacts, run, tools};
 use std::process::Command;
 
 /// The conda-forge packages. They are pinned, because new releases add checks.
@@ -17,6 +17,6 @@ pub(crate) fn check(context: Context) -> StepResult {
     // The files are named, because actionlint finds them by itself only in a Git checkout.
     workflows.arg("-shellcheck").arg(&shellcheck).args(run::files(&root.join(".github/workflows"))).current_dir(&root);
     let mut scripts = Command::new(&shellcheck);
-    scripts.args(run::files(&root.join(".github/scripts")));
+    scripts.args(run::files(&root.join(".github/scripts"))).arg(root.join(artifacts::LINT_WRAPPER));
     Ok(context.check(&mut workflows).and(context.logging_to("workflows-scripts").check(&mut scripts)))
 }
