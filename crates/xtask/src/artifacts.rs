@@ -18,7 +18,7 @@ pub(crate) const END_TO_END: &[&str] = &["--bin=swarmlite", "--test=conformance"
 /// Every binary and every test.
 pub(crate) const ALL: &[&str] = &["--bins", "--tests"];
 /// The settings with which one build takes the least CPU time. Incremental compilation and several codegen units only
-/// shorten a rebuild. Neither setting affects dependencies.
+/// shorten a rebuild. They apply to the workspace's crates.
 const SINGLE_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
 /// The compiler wrapper that lints the workspace's crates while it compiles them.
 pub(crate) const LINT_WRAPPER: &str = "crates/xtask/compile-and-lint";
@@ -32,7 +32,7 @@ pub(crate) static BUILD_LINTS: LazyLock<bool> = LazyLock::new(|| {
     !*IS_INCREMENTAL
         && std::env::var_os(ENV_WRAPPER).is_none()
         && tools::ensure_component("clippy", "clippy").is_ok()
-        && run::output(Command::new("clippy-driver").arg("--version")).is_ok()
+        && is_clippy_of_same_compiler()
 });
 
 /// An executable that contains tests.
@@ -83,6 +83,13 @@ pub(crate) fn test_cargo(args: &[&str]) -> Command {
         command.env(ENV_WRAPPER, run::root().join(LINT_WRAPPER));
     }
     command
+}
+
+/// Returns whether `clippy-driver` can use the dependencies that rustc compiles.
+fn is_clippy_of_same_compiler() -> bool {
+    let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
+    let clippy = run::output(run::in_checkout("clippy-driver").args(["--rustc", "-vV"]));
+    clippy.is_ok() && clippy == run::output(run::in_checkout(rustc).arg("-vV"))
 }
 
 /// Returns whether cargo has compiled a crate of the product incrementally. xtask itself does not count.

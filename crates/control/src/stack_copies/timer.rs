@@ -51,7 +51,8 @@ impl Timer {
         let is_takeover = std::mem::take(&mut self.is_inherited);
         let is_recent = is_renewed && !is_takeover && !copy.is_drill;
         let deadline = |at: Timestamp, period: Duration| {
-            let left = if is_takeover && now.since(at) > CLOCK_JUMP_MIN { TAKEOVER_GRACE } else { at.since(now) };
+            let is_doubtful = is_takeover && !copy.is_drill && now.since(at) > CLOCK_JUMP_MIN;
+            let left = if is_doubtful { TAKEOVER_GRACE } else { at.since(now) };
             elapsed.saturating_add(if is_recent { period } else { left.min(period) })
         };
         let expiry = copy.expires_at.map(|at| deadline(at, copy.ttl.unwrap_or(at.since(copy.created_at))));
