@@ -316,7 +316,8 @@ impl Login {
 }
 
 impl ClusterSecurity {
-    /// Deletes expired and used-up tokens. Call it when the cluster object is being changed anyway.
+    /// Deletes expired and used-up tokens. Call it when a request changes the cluster object anyway, but not in an
+    /// automatic change, which a clock that is ahead can trigger.
     ///
     /// The newest [`limits::USED_TOKENS_KEPT`] used-up tokens are kept, because they may still be needed. If a joining
     /// node gets no certificate, its use of the token is refunded. If a joining node misses the manager's response, it

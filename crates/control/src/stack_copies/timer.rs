@@ -47,13 +47,15 @@ impl Timer {
         let is_renewed = std::mem::replace(&mut self.times, times) != times;
         let (earlier, earlier_elapsed) = std::mem::replace(&mut self.reading, (now, elapsed));
         let was_set_back = earlier.plus(elapsed.saturating_sub(earlier_elapsed)).since(now) > CLOCK_JUMP_MIN;
-        // A deployment that has just happened gives the copy its whole period, whatever the managers' clocks say.
         let is_takeover = std::mem::take(&mut self.is_inherited);
-        let is_recent = is_renewed && !is_takeover && !copy.is_drill;
         let deadline = |at: Timestamp, period: Duration| {
-            let is_doubtful = is_takeover && !copy.is_drill && now.since(at) > CLOCK_JUMP_MIN;
-            let left = if is_doubtful { TAKEOVER_GRACE } else { at.since(now) };
-            elapsed.saturating_add(if is_recent { period } else { left.min(period) })
+            let left = match (copy.is_drill, is_takeover) {
+                // A deployment that has just happened gives the copy its whole period, whatever the clocks say.
+                (false, false) if is_renewed => period,
+                (false, true) if now.since(at) > CLOCK_JUMP_MIN => TAKEOVER_GRACE,
+                _ => at.since(now),
+            };
+            elapsed.saturating_add(left.min(period))
         };
         let expiry = copy.expires_at.map(|at| deadline(at, copy.ttl.unwrap_or(at.since(copy.created_at))));
         let deployment_end = deadline(copy.renewed_at.plus(DEPLOYMENT_TIMEOUT), DEPLOYMENT_TIMEOUT);
@@ -76,11 +78,19 @@ impl Timer {
 mod tests {
     use super::*;
 
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::from_unix(Duration::from_secs(seconds))
+    }
+
+    /// Returns a copy that lives for `seconds`, from second 1000.
+    fn copy(seconds: u64) -> StackCopy {
+        let ttl = Some(Duration::from_secs(seconds));
+        StackCopy { ttl, renewed_at: at(1000), expires_at: Some(at(1000 + seconds)), ..StackCopy::default() }
+    }
+
     /// Returns whether a copy that lives from second 1000 to 1100 has expired at each reading of the two clocks.
     fn expired<const N: usize>(is_inherited: bool, readings: [(u64, u64); N]) -> [bool; N] {
-        let at = |seconds| Timestamp::from_unix(Duration::from_secs(seconds));
-        let ttl = Some(Duration::from_secs(100));
-        let copy = StackCopy { ttl, renewed_at: at(1000), expires_at: Some(at(1100)), ..StackCopy::default() };
+        let copy = copy(100);
         let mut timer = Timer::new(is_inherited);
         readings.map(|(now, elapsed)| timer.read(&copy, at(now), Duration::from_secs(elapsed)).is_expired)
     }
@@ -102,5 +112,13 @@ mod tests {
     #[test]
     fn new_leader_waits_before_it_trusts_a_long_passed_expiry() {
         assert_eq!(expired(true, [(9000, 0), (9099, 99), (9100, 100)]), [false, false, true]);
+        let deadlines = Timer::new(true).read(&copy(3600), at(9000), Duration::ZERO);
+        assert_eq!(deadlines, Deadlines { next_in: Some(Duration::from_mins(10)), ..Deadlines::default() });
+    }
+
+    #[test]
+    fn new_leader_removes_an_expired_drill_at_once() {
+        let drill = StackCopy { is_drill: true, ..copy(3600) };
+        assert!(Timer::new(true).read(&drill, at(9000), Duration::ZERO).is_expired);
     }
 }
