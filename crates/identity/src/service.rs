@@ -317,7 +317,7 @@ fn check_release(state: &Snapshot, role: Role, reads_format: u32) -> Result<(), 
              encryption=all; upgrade it first",
         ));
     }
-    if role == Role::Manager && reads_format < Feature::ProtectedFields.format() && state.needs_format_4() {
+    if role == Role::Manager && state.protecting_features().any(|feature| reads_format < feature.format()) {
         return Err(Status::invalid_argument(
             "cannot join as a manager: this node runs an earlier release, which would drop the swarm's grants or other \
              newer settings; upgrade it first, or use the worker token",

@@ -71,6 +71,8 @@ features! {
     StartFailures: 4, "tracking nodes that cannot start tasks";
     TaskChecks: 4, "checking whether tasks can start before a move";
     VolumeReverts: 4, "reverting a volume to a stale copy";
+    // Release 0.4.0.
+    NewerProtectedFields: 5, "the newer stored fields that protect data";
 }
 
 /// The error for a request that needs a feature that a node lacks.

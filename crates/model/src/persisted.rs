@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 /// The newest store format that this release can read. The first release used format 1.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 
 /// The maximum nesting depth of arrays and maps. The deepest object in the model has about 15 levels. The decoder is
 /// recursive, and `rmp_serde` allows 1024 levels by default. With that default, a 2 KB message from a worker could

@@ -133,6 +133,17 @@ impl Snapshot {
             || self.tasks().any(|task| task.parked.is_some())
     }
 
+    /// Returns true if the state has fields of format 5 that a manager must not drop, or cannot decode.
+    pub fn needs_format_5(&self) -> bool {
+        false
+    }
+
+    /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.
+    pub fn protecting_features(&self) -> impl Iterator<Item = Feature> {
+        let newer = self.needs_format_5().then_some(Feature::NewerProtectedFields);
+        newer.into_iter().chain(self.needs_format_4().then_some(Feature::ProtectedFields))
+    }
+
     /// Returns the object of this kind with this name. If there are several, returns the one with the lowest ID.
     pub fn named(&self, kind: Kind, name: &str) -> Option<Object> {
         self.get(self.id_named(kind, name)?)

@@ -108,8 +108,9 @@ impl Store {
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         // The oldest format that can hold the state, so that managers of earlier releases can install the snapshot.
-        let format = if snapshot.needs_format_4() && snapshot.manager_without(Feature::ProtectedFields).is_none() {
-            Feature::ProtectedFields.format()
+        let protecting = snapshot.protecting_features().find(|feature| snapshot.manager_without(*feature).is_none());
+        let format = if let Some(feature) = protecting {
+            feature.format()
         } else if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() > 0 {
             Feature::Volumes.format()
         } else if snapshot.networks().len() > 0 {

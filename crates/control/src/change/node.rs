@@ -65,7 +65,7 @@ pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
         || lacks(Feature::Volumes) && state.volumes().len() > 0
         || lacks(Feature::PushedImages) && state.images().len() > 0
         || lacks(Feature::NewerAlerts) && has_new_alerts
-        || lacks(Feature::ProtectedFields) && state.needs_format_4())
+        || state.protecting_features().any(lacks))
 }
 
 /// Rejects a demotion that would remove the last manager or break the quorum. Also makes the transaction check that the
