@@ -15,6 +15,17 @@ pub struct ImageState {
     pub references: BTreeSet<String>,
 }
 
+impl ImageState {
+    /// Returns a reference in one of the forms of [`ImageState::references`]. The containerd image store keeps the tag
+    /// of `repository:tag@digest`, although only the digest selects the image.
+    pub fn normalize_reference(reference: &str) -> String {
+        let Some((name, digest)) = reference.split_once('@') else { return reference.to_owned() };
+        // A colon before the last slash introduces the registry's port.
+        let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+        format!("{}@{digest}", tagged.map_or(name, |(repository, _)| repository))
+    }
+}
+
 /// The space on one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {

@@ -86,7 +86,7 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let docker = match args[..] {
         ["up"] => ensure()?,
-        ["up", "newer"] => start_newer(&newer_engine::ensure_unpacked()?)?,
+        ["up", "newer"] => start_newer(&newer_engine::ensure_unpacked()?, true)?,
         ["down"] => return stop(PRIVATE),
         ["down", "newer"] => return stop(NEWER),
         _ => return Err("usage: cargo xtask docker up|down [newer]".into()),
@@ -103,10 +103,14 @@ pub(crate) fn ensure() -> Result<Docker, String> {
 }
 
 /// Starts the engine that is unpacked in `install_root`, alongside the host's engine.
-pub(crate) fn start_newer(install_root: &Path) -> Result<Docker, String> {
+pub(crate) fn start_newer(install_root: &Path, uses_containerd_store: bool) -> Result<Docker, String> {
     // A killed run may have left its engine running.
     let _ = stop(NEWER);
-    start(NEWER, Some(install_root))
+    // Unlike the flag `--feature`, the file also works with the engine of Debian's stable release.
+    let file = install_root.join("daemon.json");
+    run::write(&file, &format!(r#"{{"features": {{"containerd-snapshotter": {uses_containerd_store}}}}}"#))?;
+    let mut dockerd = Command::new(install_root.join("usr/sbin/dockerd"));
+    start(NEWER, dockerd.arg("--config-file").arg(file).env("PATH", path_with(install_root)))
 }
 
 /// Installs Docker and the test tools, for tests that start their own engines.
@@ -141,11 +145,11 @@ pub(crate) fn find_or_start() -> Result<Docker, String> {
             return Ok(Docker { host: format!("unix://{SYSTEM_SOCKET}"), started_here: None });
         }
     }
-    start(PRIVATE, None)
+    start(PRIVATE, Command::new("dockerd").env("PATH", tools::path()))
 }
 
-/// Starts the engine that is unpacked in `install_root`. With `None`, starts the host's `dockerd`.
-fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, String> {
+/// Starts `dockerd` with the directories and the network of a private engine.
+fn start(config: EngineConfig, dockerd: &mut Command) -> Result<Docker, String> {
     let (socket, log_file) = (config.socket(), config.log_file());
     for directory in [config.run_dir, config.data_dir] {
         fs::create_dir_all(directory).map_err(|error| format!("failed to create {directory}: {error}"))?;
@@ -153,16 +157,11 @@ fn start(config: EngineConfig, install_root: Option<&Path>) -> Result<Docker, St
     create_bridge(config)?;
     let log = fs::File::create(&log_file).map_err(|error| format!("failed to write {log_file}: {error}"))?;
     let errors = log.try_clone().map_err(|error| error.to_string())?;
-    let (mut dockerd, path) = match install_root {
-        Some(root) => (Command::new(root.join("usr/sbin/dockerd")), path_with(root)),
-        None => (Command::new("dockerd"), tools::path()),
-    };
     dockerd
         .args(["--data-root", &config.data_root(), "--exec-root", &format!("{}/exec", config.run_dir)])
         .args(["--pidfile", &config.pid_file(), "--host", &format!("unix://{socket}")])
         // The containers only connect to this host, so the firewall can stay unchanged.
         .args(["--bridge", config.bridge, "--iptables=false", "--ip-masq=false"])
-        .env("PATH", path)
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)

@@ -95,7 +95,7 @@ pub(crate) const EXTENDED: &[Step] = &[
         on_hosts(c, "operations", &[])
     }),
     step("internet", "DNS failover, encryption of all traffic, and NAT", Foreground, 25, internet),
-    step("newer-engine", "the newest Docker Engine in Debian", Foreground, 10, newer_engine),
+    step("newer-engine", "the newest Docker Engine in Debian, with both image stores", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
     step("package", "the Debian package on a new Debian system", Foreground, 12, package),
     step("migrate", "migrations of real Docker swarms, and their downtime", Foreground, 40, migrate),
@@ -124,8 +124,17 @@ const COPY_TESTS: &[&str] = &["copies::", "debugging::", "drills::", "restores::
 const MIGRATE_TESTS: &[&str] = &["migrate::"];
 
 /// The test modules of `engine` and `agent` that use a real Docker Engine.
-const ENGINE_TEST_MODULES: [&str; 6] =
-    ["docker::", "docker_fields::", "docker_plugins::", "docker_secrets::", "docker_volumes::", "exec::"];
+const ENGINE_TEST_MODULES: [&str; 7] = [
+    "docker::",
+    "docker_fields::",
+    "docker_images::",
+    "docker_plugins::",
+    "docker_secrets::",
+    "docker_volumes::",
+    "exec::",
+];
+/// Those of the modules that handle images, and therefore run with both image stores.
+const IMAGE_TEST_MODULES: [&str; 2] = ["docker::", "docker_images::"];
 /// The conformance test that sets most fields of a service.
 const FIELDS_TEST: &str = "every_field";
 /// The conformance tests of overlay networks. They start their own engines.
@@ -248,16 +257,24 @@ fn newer_engine(context: Context) -> StepResult {
     let install_root =
         newer_engine::ensure_unpacked().map_err(|reason| Outcome::skipped(format!("newer-engine: {reason}")))?;
     docker::ensure_installed().map_err(Outcome::failed)?;
-    let engine = docker::start_newer(&install_root).map_err(Outcome::failed)?;
     let (mut sum, mut listing) = (Outcome::default(), String::new());
-    for test in built.iter().filter(|test| test.target() == "integration") {
-        if let Some(package) = ["engine", "agent"].iter().find(|package| test.package_dir.ends_with(package)) {
-            listing.push_str(&run::output(test.command().arg("--list")).unwrap_or_default());
-            let mut command = test.command();
-            command.args(ENGINE_TEST_MODULES).env("DOCKER_HOST", &engine.host);
-            sum = sum.and(context.logging_to(&format!("newer-engine-{package}")).tests(&mut command));
+    let mut run_modules = |engine: &docker::Docker, store: &str, modules: &[&str]| {
+        let mut sum = Outcome::default();
+        for test in built.iter().filter(|test| test.target() == "integration") {
+            if let Some(package) = ["engine", "agent"].iter().find(|package| test.package_dir.ends_with(package)) {
+                listing.push_str(&run::output(test.command().arg("--list")).unwrap_or_default());
+                let mut command = test.command();
+                command.args(modules).env("DOCKER_HOST", &engine.host);
+                sum = sum.and(context.logging_to(&format!("newer-engine-{package}-{store}")).tests(&mut command));
+            }
         }
-    }
+        sum
+    };
+    let engine = docker::start_newer(&install_root, true).map_err(Outcome::failed)?;
+    sum = sum.and(run_modules(&engine, "containerd", &IMAGE_TEST_MODULES));
+    engine.release();
+    let engine = docker::start_newer(&install_root, false).map_err(Outcome::failed)?;
+    sum = sum.and(run_modules(&engine, "classic", &ENGINE_TEST_MODULES));
     // libtest ignores a filter that matches nothing, so a renamed module would silently stop running here.
     for module in ENGINE_TEST_MODULES.iter().filter(|module| !listing.lines().any(|test| test.starts_with(**module))) {
         sum = sum.and(Outcome::failed(format!("no test matches `{module}`; update ENGINE_TEST_MODULES")));

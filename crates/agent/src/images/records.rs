@@ -47,6 +47,14 @@ impl Record {
 }
 
 impl Records {
+    /// Converts the references that releases up to 0.3.0 saved as the engine spelled them.
+    pub(super) fn normalized(mut self) -> Records {
+        for record in self.0.values_mut() {
+            record.references = record.references.iter().map(|name| ImageState::normalize_reference(name)).collect();
+        }
+        self
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -195,6 +203,18 @@ mod tests {
         assert_eq!(records.next_removal(HOUR, false, now).as_deref(), Some("d"));
         records.forget("d");
         assert_eq!(records.next_removal(HOUR, false, now), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replaced_image_that_an_earlier_release_recorded_goes_at_once() {
+        let (mut saved, now) = (Records::default(), Instant::now());
+        for (id, name) in [("old", "app:1@sha256:1"), ("new", "app:2@sha256:2")] {
+            saved.add(name, &image(id, &[name]), None);
+        }
+        let mut records = saved.normalized();
+        mark(&mut records, &["sha256:2"], now);
+        assert_eq!(records.next_removal(HOUR, false, now).as_deref(), Some("old"));
+        assert!(records.may_remove(&image("old", &["app@sha256:1"])));
     }
 
     #[test]

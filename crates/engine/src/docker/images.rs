@@ -81,8 +81,9 @@ impl DockerEngine {
 /// Converts an image inspect response, or an entry of the image list.
 fn image_state(image: &Value) -> Option<ImageState> {
     let names = ["RepoTags", "RepoDigests"].into_iter().filter_map(|field| image[field].as_array()).flatten();
-    let references = names.filter_map(Value::as_str).filter(|name| !name.starts_with("<none>")).map(str::to_owned);
-    Some(ImageState { id: image["Id"].as_str()?.to_owned(), references: references.collect() })
+    let references = names.filter_map(Value::as_str).filter(|name| !name.starts_with("<none>"));
+    let references = references.map(ImageState::normalize_reference).collect();
+    Some(ImageState { id: image["Id"].as_str()?.to_owned(), references })
 }
 
 /// Returns whether an inspect response describes an image whose layers are all present.
@@ -157,5 +158,22 @@ impl Images for DockerEngine {
         tokio::time::timeout(READ_TIMEOUT, self.measure_disks())
             .await
             .map_err(|_| EngineError::Timeout { call: "report its disk space", after: READ_TIMEOUT })?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_image_stores_yield_the_same_references() {
+        let references = |tags: &[&str], digests: &[&str]| {
+            let image = serde_json::json!({ "Id": "sha256:1", "RepoTags": tags, "RepoDigests": digests });
+            Vec::from_iter(image_state(&image).unwrap().references)
+        };
+        let (pinned, bare) = ("hub:5000/app:v1@sha256:1", "hub:5000/app@sha256:1");
+        assert_eq!(references(&[], &[bare]), [bare]);
+        assert_eq!(references(&[pinned], &[pinned]), [bare]);
+        assert_eq!(references(&["app:v1", pinned], &[bare, pinned]), ["app:v1", bare]);
     }
 }
