@@ -5,13 +5,15 @@
 //! it has no session, or while its manager runs a release without that check. Losing the records is safe, because an
 //! image without a record is never removed.
 
+mod loads;
 mod pushed;
 mod records;
 
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, disk, names};
 use engine::EngineError;
-use images::{Downloader, ImageError, UnpackedSizes};
+use images::{Downloader, ImageError};
+use loads::Loads;
 use model::{Digest, PUSHED_IMAGE_PREFIX, image_key};
 use parking_lot::Mutex;
 use records::{PRESSURE_GRACE_PERIOD, Records};
@@ -42,9 +44,7 @@ pub(crate) struct PulledImages {
     records: Mutex<Records>,
     /// Pulls share this lock, and a removal holds it exclusively.
     engine_access: tokio::sync::RwLock<()>,
-    /// Pushed images are loaded one at a time, so that a layer that they share is downloaded only once, and so
-    /// that they do not count on the same free space.
-    loading: tokio::sync::Mutex<UnpackedSizes>,
+    loads: Loads,
     /// When a pushed image last did not fit.
     lacked_space_at: Mutex<Option<Instant>>,
     /// Serializes writes to the file.
@@ -77,9 +77,9 @@ impl PulledImages {
             Records::default()
         });
         PulledImages {
-            records: Mutex::new(records),
+            records: Mutex::new(records.normalized()),
             engine_access: tokio::sync::RwLock::new(()),
-            loading: tokio::sync::Mutex::default(),
+            loads: Loads::default(),
             lacked_space_at: Mutex::default(),
             file_access: tokio::sync::Mutex::new(()),
         }
@@ -116,12 +116,12 @@ async fn pull_from_managers(context: &AgentContext, id: &Digest, name: &str) -> 
     let AgentContext { engine, images, connector, .. } = context;
     let _pulling = images.engine_access.read().await;
     if engine.image_layers(name).await?.is_none() {
-        let mut sizes = images.loading.lock().await;
+        let _loading = images.loads.lock_for(name).lock_owned().await;
         // Another task may have loaded the image while this task waited for the lock.
         if engine.image_layers(name).await?.is_none() {
             let connector = Arc::clone(connector);
             let downloader = Downloader::resuming(move || connector.image_peers());
-            let loaded = Box::pin(pushed::load(&**engine, downloader, &mut sizes, id, name)).await;
+            let loaded = Box::pin(pushed::load(&**engine, downloader, &images.loads, id, name)).await;
             if let Err(pushed::LoadError::Download(ImageError::NoSpace(_))) = loaded {
                 *context.images.lacked_space_at.lock() = Some(Instant::now());
             }

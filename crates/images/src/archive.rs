@@ -41,7 +41,6 @@ pub async fn write_archive<F: Future<Output = Result<(), ImageError>>>(
     // A repeated layer is sent once, but unpacked each time.
     let distinct: Vec<&Layer> = layers.iter().filter(|layer| seen.insert(&layer.blob.digest)).collect();
     let mut unsent: u64 = distinct.iter().map(|layer| layer.blob.size).sum();
-    sizes.make_room();
     check_space(unsent.saturating_add(sizes.total(layers))).await?;
     for layer in distinct {
         let _ = out.send(header(&blob_path(&layer.blob.digest), layer.blob.size)).await;

@@ -21,7 +21,7 @@ const STEP_BYTES: usize = 16 << 10;
 
 /// Lower bounds for the unpacked sizes of layers. With them, a repeated attempt to load an image that does not fit
 /// fails without a download.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct UnpackedSizes(BTreeMap<Digest, u64>);
 
 /// Measures one layer.
@@ -44,8 +44,12 @@ struct TarCounter {
 // === impl UnpackedSizes ===
 
 impl UnpackedSizes {
-    /// Forgets all layers if there are too many. Call this between loads.
-    pub(crate) fn make_room(&mut self) {
+    /// Adds the measurements of a load that has ended. Forgets all layers if there are too many.
+    pub fn merge(&mut self, other: UnpackedSizes) {
+        for (layer, bytes) in other.0 {
+            let known = self.0.entry(layer).or_default();
+            *known = bytes.max(*known);
+        }
         if self.0.len() > MAX_LAYERS {
             self.0.clear();
         }

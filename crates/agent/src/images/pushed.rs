@@ -1,6 +1,7 @@
 //! Downloads a pushed image from the managers and loads it into the engine. A pushed image is one that a user uploaded
 //! to the swarm instead of a registry.
 
+use super::loads::{Load, Loads, Turn};
 use crate::disk;
 use engine::{Engine, EngineError};
 use futures::future::{Either, select, try_join_all};
@@ -41,7 +42,7 @@ impl From<LoadError> for EngineError {
 pub(super) async fn load(
     engine: &dyn Engine,
     mut downloader: Downloader,
-    sizes: &mut UnpackedSizes,
+    loads: &Loads,
     id: &Digest,
     name: &str,
 ) -> Result<(), LoadError> {
@@ -50,8 +51,37 @@ pub(super) async fn load(
         let platform = engine.describe().await?.platform;
         manifest = downloader.variant(&manifest, &platform).await?;
     }
-    let reusable = reusable_layers(engine, &manifest, name).await?;
-    match load_archive(engine, &mut downloader, sizes, &manifest, name, reusable).await {
+    match load_in_turn(engine, &mut downloader, loads, &manifest, name, false).await {
+        // Other loads need much of their space only until they end.
+        Err(LoadError::Download(ImageError::NoSpace(_))) => {
+            load_in_turn(engine, &mut downloader, loads, &manifest, name, true).await
+        }
+        result => result,
+    }
+}
+
+/// Waits until [`Loads`] admits the load, and then runs it.
+async fn load_in_turn(
+    engine: &dyn Engine,
+    downloader: &mut Downloader,
+    loads: &Loads,
+    manifest: &Manifest,
+    name: &str,
+    is_exclusive: bool,
+) -> Result<(), LoadError> {
+    let (turn, reusable) = loop {
+        let mut ended = loads.subscribe();
+        let reusable = reusable_layers(engine, manifest, name).await?;
+        // A load that ended during the search may have added layers.
+        if !ended.has_changed().unwrap_or_default()
+            && let Some(turn) = loads.try_start(name, Load::new(&manifest.layers[reusable..], is_exclusive))
+        {
+            break (turn, reusable);
+        }
+        let _never_closed = ended.changed().await;
+    };
+    let mut sizes = loads.sizes();
+    let result = match load_archive(engine, downloader, &turn, &mut sizes, manifest, name, reusable).await {
         // Retry with all layers. The omitted layers may have been pruned meanwhile, or the engine's containerd image
         // store may hold them with a different compression.
         Err(LoadError::Engine(error)) if reusable > 0 && !error.is_unavailable() => {
@@ -59,26 +89,30 @@ pub(super) async fn load(
                 image = name,
                 "failed to load only the new layers of a pushed image ({error}); retrying with all layers"
             );
-            load_archive(engine, &mut downloader, sizes, &manifest, name, 0).await
+            load_archive(engine, downloader, &turn, &mut sizes, manifest, name, 0).await
         }
         result => result,
-    }
+    };
+    loads.remember(sizes);
+    result
 }
 
 async fn load_archive(
     engine: &dyn Engine,
     downloader: &mut Downloader,
+    turn: &Turn<'_>,
     sizes: &mut UnpackedSizes,
     manifest: &Manifest,
     name: &str,
     omitted_layers: usize,
 ) -> Result<(), LoadError> {
     let (sender, receiver) = futures::channel::mpsc::channel(READ_AHEAD_CHUNKS);
-    let check = |bytes| check_space(engine, bytes);
+    let check = |bytes| check_space(engine, turn.reserve(bytes));
     let download = pin!(images::write_archive(downloader, manifest, name, omitted_layers, sizes, check, sender));
     match select(download, engine.image_load(name, receiver)).await {
         Either::Left((Ok(()), loading)) => loading.await?,
         Either::Left((Err(error), loading)) => {
+            turn.reserve(0);
             // Let the engine reach the end of the archive and delete what it has received. The next load can then use
             // that space.
             let _ = tokio::time::timeout(DISCARD_TIMEOUT, loading).await;
@@ -138,7 +172,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    /// A manager with one image. The first chunk is its manifest.
+    /// A manager with one image. The first chunk is its manifest, and the second is its layer, which takes a second for
+    /// each KiB.
     struct Manager(Vec<Vec<u8>>);
 
     #[async_trait::async_trait]
@@ -147,7 +182,11 @@ mod tests {
             Ok(digest_of(&self.0[0]))
         }
         async fn chunk(&self, digest: &Digest) -> Result<Bytes, ImageError> {
-            Ok(self.0.iter().find(|chunk| digest_of(chunk) == *digest).unwrap().clone().into())
+            let index = self.0.iter().position(|chunk| digest_of(chunk) == *digest).unwrap();
+            if index == 1 {
+                tokio::time::sleep(Duration::from_secs(self.0[1].len() as u64 >> 10)).await;
+            }
+            Ok(self.0[index].clone().into())
         }
         async fn replicate(&self, _: &Hold) -> Result<(), ImageError> {
             unreachable!("a node only downloads")
@@ -165,19 +204,41 @@ mod tests {
         assert!(matches!(EngineError::from(LoadError::Download(ImageError::Recovering)), EngineError::Busy(_)));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn image_is_loaded_only_if_its_archive_and_its_layers_fit() {
-        let (data, mut hasher, id) = (vec![1; 1 << 20], BlobHasher::default(), digest_of(b"{}"));
+    fn engine() -> EmbeddedEngine {
+        let env = seams::real::env();
+        EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone())
+    }
+
+    /// Loads an image with one layer of `kib` KiB, and returns the number of seconds that this took.
+    async fn load_image(engine: &EmbeddedEngine, loads: &Loads, name: &str, kib: usize) -> Result<u64, LoadError> {
+        let (data, mut hasher, id) = (vec![1; kib << 10], BlobHasher::default(), digest_of(b"{}"));
         hasher.add(&data);
         let layer = Layer { diff_id: digest_of(&data), compression: Compression::Gzip, blob: hasher.finish() };
         let manifest = Manifest { config: id.clone(), layers: vec![layer], variants: Vec::new() }.encode().unwrap();
         let manager: Arc<dyn ImagePeer> = Arc::new(Manager(vec![manifest, data, b"{}".to_vec()]));
-        let env = seams::real::env();
-        let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
+        let start = tokio::time::Instant::now();
+        load(engine, Downloader::new(vec![manager]), loads, &id, name).await?;
+        Ok(start.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_image_waits_for_a_large_one_only_if_both_do_not_fit() {
+        for (free_mib, seconds) in [(259, 2), (258, 1026)] {
+            let (engine, loads) = (engine(), Loads::default());
+            engine.set_disk_free_bytes(free_mib << 20);
+            let large = load_image(&engine, &loads, "large:1", 1024);
+            let small = load_image(&engine, &loads, "small:1", 2);
+            let both = Box::pin(futures::future::try_join(large, small)).await;
+            assert_eq!(both.unwrap(), (1024, seconds), "{free_mib} MiB");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn image_is_loaded_only_if_its_archive_and_its_layers_fit() {
+        let engine = engine();
         for (free_mib, fits) in [(0, false), (257, false), (258, true)] {
             engine.set_disk_free_bytes(free_mib << 20);
-            let downloader = Downloader::new(vec![Arc::clone(&manager)]);
-            let loaded = load(&engine, downloader, &mut UnpackedSizes::default(), &id, "web:1").await;
+            let loaded = load_image(&engine, &Loads::default(), "web:1", 1024).await;
             assert_eq!(matches!(loaded, Err(LoadError::Download(ImageError::NoSpace(_)))), !fits, "{loaded:?}");
             assert_eq!(engine.image("web:1").await.unwrap().is_some(), fits);
         }
