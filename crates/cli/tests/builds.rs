@@ -166,6 +166,20 @@ async fn copy_that_is_removed_during_the_build_or_the_push_gets_no_services() {
 }
 
 #[tokio::test]
+async fn image_of_a_copy_does_not_stay_on_the_engine() {
+    let daemon = FakeDaemon::start()
+        .on("GET /nodes", Reply::json(json!([])))
+        .on("GET /swarmlite/stack-copies/pr", Reply::json(json!({"Name": "pr", "Phase": "deployed"})))
+        .on("GET /swarm", Reply::json(json!({})))
+        .on("POST /swarmlite/stack-copies/pr/prepare", Reply::json(json!({})));
+    let fixture = Fixture::with_daemon("{web: {build: .}}", daemon);
+    let run = finish(fixture.command("stack deploy --build -c compose.yml pr")).await;
+    assert!(fixture.has_sent("pr-web:latest@sha256:"), "{}", run.stderr);
+    assert!(!fixture.dir.path().join("tags/pr-web:latest").exists());
+    assert_eq!(fixture.removed_image().await, "own");
+}
+
+#[tokio::test]
 async fn interrupted_build_leaves_no_tag() {
     use tokio::io::AsyncBufReadExt as _;
     let fixture = Fixture::new("{web: {build: .}}");

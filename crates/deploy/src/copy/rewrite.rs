@@ -192,6 +192,8 @@ impl Rewriter<'_> {
         let mut names = Names::new();
         for StackService { spec, build, .. } in &mut stack.services {
             let (Some(build), Some(old)) = (build.as_mut(), image_of(spec)) else { continue };
+            // The leader removes a copy, and cannot reach the engine that built its images.
+            build.is_temporary = true;
             let key = spec.name.strip_prefix(&self.prefix).unwrap_or(&spec.name);
             let own = format!("{}-{key}", self.settings.name).to_lowercase();
             let new = names.entry(old.clone()).or_insert(own).clone();

@@ -50,6 +50,8 @@ pub struct ImageBuild {
     pub service_contexts: BTreeMap<String, String>,
     /// The image's name in the Compose file, if it is built under another one. Dockerfiles may refer to that name.
     pub original_name: Option<String>,
+    /// Whether the image must not stay on the engine that builds it.
+    pub is_temporary: bool,
 }
 
 impl ImageBuild {
@@ -111,7 +113,15 @@ pub(super) fn build(
     }
     section.ignore(IGNORED_KEYS);
     section.end();
-    ImageBuild { context, flags, platforms, inline_dockerfile, secret_variables, service_contexts, original_name: None }
+    ImageBuild {
+        context,
+        flags,
+        platforms,
+        inline_dockerfile,
+        secret_variables,
+        service_contexts,
+        ..ImageBuild::default()
+    }
 }
 
 fn checked_dockerfile(text: &str) -> Result<String, &'static str> {

@@ -60,20 +60,23 @@ pub(crate) struct PrivateTag {
 }
 
 /// Waits for the end of its input, which lists additional tags of the image, and then removes those tags and the tag
-/// `$1`. Removing an image's last tag would delete the image and its build cache, so `$1` is first moved to an empty
-/// image. If that fails, the tag stays. Checking for another name instead would not be safe, because the name can move
-/// before the removal.
+/// `$1`. Removing an image's last tag deletes the image and its build cache. Unless `$2` is `true`, or if a container
+/// prevents that, `$1` is therefore first moved to an empty image. If that fails, the tag stays. Checking for another
+/// name instead would not be safe, because the name can move before the removal.
 const REMOVE_TAGS: &str = r#"for tag in $(cat); do docker rmi --no-prune "$tag"; done
 docker image inspect "$1" || exit
+[ "$2" = true ] && docker rmi "$1" && exit
 head -c 1024 /dev/zero | docker import - "$1" || exit
 docker rmi --no-prune "$1""#;
 
 impl PrivateTag {
-    /// Chooses a tag, which the caller then gives to an image.
-    pub(crate) fn new() -> io::Result<PrivateTag> {
+    /// Chooses a tag, which the caller then gives to an image. With `deletes_image`, the image goes with the tag, unless
+    /// it has another name or a container.
+    pub(crate) fn new(deletes_image: bool) -> io::Result<PrivateTag> {
         let tag = format!("localhost/swarmlite-temporary:{}", seams::real::env().rand.id25());
         let mut command = std::process::Command::new("sh");
-        command.args(["-c", REMOVE_TAGS, "sh", &tag]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.args(["-c", REMOVE_TAGS, "sh", &tag, &deletes_image.to_string()]);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         // In its own process group, the process does not receive the terminal's Ctrl-C.
         let remover = command.process_group(0).spawn();
         let remover = remover.map_err(|error| io::Error::other(format!("cannot run `sh`: {error}")))?;
@@ -84,13 +87,11 @@ impl PrivateTag {
         &self.tag
     }
 
-    /// Gives the image another temporary tag in `repository`, and returns that tag.
-    pub(super) async fn add_alias(&mut self, repository: &str) -> io::Result<String> {
-        let alias = format!("{repository}:{}", seams::real::env().rand.id25());
+    /// Gives the image another tag, which is removed together with this one.
+    pub(crate) async fn add_alias(&mut self, alias: &str) -> io::Result<()> {
         let input = self.remover.stdin.as_mut().expect("the input is a pipe");
         io::Write::write_all(input, format!("{alias}\n").as_bytes())?;
-        output(&["tag", &self.tag, &alias]).await?;
-        Ok(alias)
+        output(&["tag", &self.tag, alias]).await.map(drop)
     }
 }
 
@@ -152,7 +153,7 @@ impl ImageBuilder {
                 "your `docker build` has no {flag} flag; install Docker's buildx plugin, and unset DOCKER_BUILDKIT"
             )));
         }
-        let (tag, mut command) = (PrivateTag::new()?, command());
+        let (tag, mut command) = (PrivateTag::new(build.is_temporary)?, command());
         command.envs(self.requests_buildkit.then_some(("DOCKER_BUILDKIT", "1")));
         command.envs(build.secret_variables.iter().map(|(name, value)| (name, OsStr::from_bytes(&value.0))));
         command.arg("build").arg(format!("--tag={}", tag.as_str())).arg(format!("--platform={platform}"));

@@ -14,6 +14,7 @@ use crate::error::CliError;
 use docker_api::DigestList;
 use images::{Compression, Digest, ImageConfig, Layer, Manifest, familiar_name};
 use model::Platform;
+use seams::RandExt as _;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -131,7 +132,7 @@ pub(super) async fn export_named(
     if !has_name && id.trim_start_matches("sha256:").starts_with(given) {
         return Err(unnamed(given));
     }
-    let mut tag = PrivateTag::new().map_err(failed)?;
+    let mut tag = PrivateTag::new(false).map_err(failed)?;
     docker::output(&["tag", id, tag.as_str()]).await.map_err(failed)?;
     export(ctx, &name, &mut tag, &inspected, platforms, earlier).await
 }
@@ -181,14 +182,47 @@ async fn export_with_push(
     let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
     let sizes = known.0.values().map(|(layer, _)| (layer.blob.digest.clone(), layer.blob.size)).collect();
     let registry = LoopbackRegistry::new(Spool::new()?, sizes);
-    let target = source.add_alias(&format!("{}/{REPOSITORY}", listener.local_addr()?)).await?;
-    let push = ["push", &target];
-    let pushed = tokio::select! {
-        biased;
-        output = docker::output(&push) => output?,
-        error = registry.serve(&*listener) => return Err(error),
+    let target = format!("{}/{REPOSITORY}:{}", listener.local_addr()?, seams::real::env().rand.id25());
+    source.add_alias(&target).await?;
+    let push = async |platform: Option<&str>| {
+        let mut args = vec!["push"];
+        args.extend(platform.into_iter().flat_map(|platform| ["--platform", platform]));
+        args.push(&target);
+        received_variants(&registry, &docker::output(&args).await?, platforms, known)
     };
-    let digest = pushed.split_once(": digest: ").and_then(|(_, rest)| rest.split(' ').next());
+    tokio::select! {
+        biased;
+        variants = push_each(platforms, push) => variants,
+        error = registry.serve(&*listener) => Err(error),
+    }
+}
+
+/// Returns the variants for `platforms`. `push` pushes the whole image, or one platform of it.
+///
+/// If the containerd image store lacks any platform of an image's index, it sends only one variant. Each other one then
+/// needs its own push.
+async fn push_each(
+    platforms: &[String],
+    push: impl AsyncFn(Option<&str>) -> io::Result<Vec<Variant>>,
+) -> io::Result<Vec<Variant>> {
+    let mut variants = push(None).await?;
+    for wanted in platforms {
+        if !variants.iter().any(|variant| platform::parse(wanted).allows(&variant.platform)) {
+            // `--platform` fails if Docker is older than version 27 or the image lacks that platform.
+            variants.extend(push(Some(wanted)).await.unwrap_or_default());
+        }
+    }
+    Ok(select(variants, platforms, |variant| (variant.platform.clone(), String::new())))
+}
+
+/// Returns the variants for `platforms` among those that a push has sent. `output` is what `docker push` printed.
+fn received_variants(
+    registry: &LoopbackRegistry,
+    output: &str,
+    platforms: &[String],
+    known: &KnownLayers,
+) -> io::Result<Vec<Variant>> {
+    let digest = output.split_once(": digest: ").and_then(|(_, rest)| rest.split(' ').next());
     let received = |digest: Option<&str>| digest.and_then(|d| registry.get(d)).ok_or_else(|| missing("a blob"));
     let assemble = |digest: Option<&str>| -> io::Result<Variant> {
         let manifest: Value = received(digest)?.json()?;
@@ -196,32 +230,38 @@ async fn export_with_push(
         Variant::assemble(config, known, |index| received(manifest["layers"][index]["digest"].as_str()))
     };
     let top: Value = received(digest)?.json()?;
-    match top["manifests"].as_array() {
-        Some(index) => {
-            select_entries(index, platforms).into_iter().map(|entry| assemble(entry["digest"].as_str())).collect()
-        }
+    match top["manifests"].as_array().map(|index| select_entries(index, platforms)) {
+        Some(entries) if entries.is_empty() => Err(missing("an image")),
+        Some(entries) => entries.into_iter().map(|entry| assemble(entry["digest"].as_str())).collect(),
         None => Ok(vec![assemble(digest)?]),
     }
 }
 
-/// Returns the entries of an OCI index for these platforms. If there are none, returns the first image, or else a null
-/// entry.
+/// Returns the entries of an OCI index for these platforms.
 fn select_entries<'a>(index: &'a [Value], platforms: &[String]) -> Vec<&'a Value> {
     // The entries for attestations have the operating system "unknown".
-    let images = || index.iter().filter(|entry| entry["platform"]["os"] != "unknown");
-    let field = |entry: &Value, key: &str| entry["platform"][key].as_str().unwrap_or_default().to_owned();
-    let mut selected = Vec::new();
-    for wanted in platforms {
-        let (allowed, variant) = (platform::parse(wanted), wanted.split('/').nth(2).unwrap_or_default());
-        let matching = images().filter(|entry| {
-            allowed.allows(&Platform { os: field(entry, "os"), architecture: field(entry, "architecture") })
-        });
-        selected.extend(matching.min_by_key(|entry| field(entry, "variant") != variant));
+    let images = index.iter().filter(|entry| entry["platform"]["os"] != "unknown").collect();
+    select(images, platforms, |entry| {
+        let field = |key: &str| entry["platform"][key].as_str().unwrap_or_default().to_owned();
+        (Platform { os: field("os"), architecture: field("architecture") }, field("variant"))
+    })
+}
+
+/// Returns the candidate that suits each of the platforms best, in their order and without repetition. If none suits
+/// any, returns the first. `describe` returns a candidate's platform and its CPU variant, such as `v7`.
+fn select<T>(candidates: Vec<T>, platforms: &[String], describe: impl Fn(&T) -> (Platform, String)) -> Vec<T> {
+    let described: Vec<_> = candidates.iter().map(describe).collect();
+    let best = |wanted: &String| {
+        let (node, cpu) = (platform::parse(wanted), wanted.split('/').nth(2).unwrap_or_default());
+        let suitable = described.iter().enumerate().filter(|(_, (own, _))| node.allows(own) || own.runs_on(&node));
+        suitable.min_by_key(|(_, (own, own_cpu))| (!node.allows(own), own_cpu != cpu)).map(|(position, _)| position)
+    };
+    let mut positions: Vec<usize> = platforms.iter().filter_map(best).collect();
+    if positions.is_empty() {
+        positions.push(0);
     }
-    if selected.is_empty() {
-        selected.push(images().next().unwrap_or(&Value::Null));
-    }
-    selected
+    let mut candidates: BTreeMap<usize, T> = candidates.into_iter().enumerate().collect();
+    positions.iter().filter_map(|position| candidates.remove(position)).collect()
 }
 
 /// Exports an image with `docker save`.
@@ -286,8 +326,34 @@ fn missing(part: &str) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::select_entries;
+    use super::*;
     use serde_json::json;
+
+    fn variant(name: &str) -> Variant {
+        let Platform { os, architecture } = platform::parse(name);
+        let config = json!({ "os": os, "architecture": architecture, "rootfs": {} }).to_string();
+        let config = Spool::new().unwrap().copy_from(config.as_bytes()).unwrap();
+        Variant::assemble(config, &KnownLayers::default(), |_| Err(missing("a layer"))).unwrap()
+    }
+
+    #[tokio::test]
+    async fn incomplete_index_is_pushed_one_platform_at_a_time() {
+        let push = async |platform: Option<&str>| match platform {
+            None => Ok(vec![variant("linux/amd64")]),
+            Some("linux/s390x") => Err(missing("the platform")),
+            Some(platform) => Ok(vec![variant(platform)]),
+        };
+        for (wanted, expected) in [
+            ("linux/arm64 linux/s390x linux/amd64", "linux/arm64 linux/amd64"),
+            ("linux/arm64", "linux/arm64"),
+            ("linux/s390x", "linux/amd64"),
+        ] {
+            let wanted: Vec<String> = wanted.split(' ').map(String::from).collect();
+            let variants = push_each(&wanted, push).await.unwrap();
+            let found: Vec<String> = variants.iter().map(|variant| variant.platform.image_platform()).collect();
+            assert_eq!(found.join(" "), expected);
+        }
+    }
 
     #[test]
     fn index_entries_are_selected_by_platform() {
@@ -297,6 +363,7 @@ mod tests {
             );
         let select = |platforms: [&str; 2]| select_entries(&index, &platforms.map(String::from));
         assert_eq!(select(["linux/arm/v7", "linux/amd64"]), [&index[3], &index[1]]);
-        assert_eq!(select(["linux/arm64", "linux/s390x"]), [&index[1]]);
+        assert_eq!(select(["linux/arm64", "linux/amd64"]), [&index[2], &index[1]]);
+        assert_eq!(select(["linux/riscv64", "linux/s390x"]), [&index[1]]);
     }
 }

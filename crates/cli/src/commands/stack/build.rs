@@ -39,6 +39,8 @@ struct PlannedImage {
     contexts: BTreeMap<String, usize>,
     /// The bases that the Dockerfile may refer to by their names.
     named_bases: Vec<usize>,
+    /// Whether this image is among the `named_bases` of another one.
+    is_named_base: bool,
     /// The finished builds.
     builds: Vec<Built>,
 }
@@ -183,11 +185,16 @@ async fn build_one(
         }
         bases.push((base.name.as_str(), &built.inspected));
     }
-    let tag = builder.build(&plan.build, platform, &contexts, quiet).await?;
+    let mut tag = builder.build(&plan.build, platform, &contexts, quiet).await?;
     check_base_images(&bases).await?;
     let (name, inspected) = (&plan.name, docker::inspect(tag.as_str()).await?);
     // The name serves the user and later builds. The export does not depend on it.
-    if let Err(error) = docker::output(&["tag", tag.as_str(), name.as_str()]).await {
+    let named = match (plan.build.is_temporary, plan.is_named_base) {
+        (false, _) => docker::output(&["tag", tag.as_str(), name.as_str()]).await.map(drop),
+        (true, true) => tag.add_alias(name).await,
+        (true, false) => Ok(()),
+    };
+    if let Err(error) = named {
         ctx.note(format_args!("Warning: the new image does not have the name {name} on your engine: {error}"));
     }
     Ok(Built { platform: platform.to_owned(), tag, inspected })
@@ -259,6 +266,7 @@ fn find_bases(planned: &mut [PlannedImage]) {
             let is_named = plan.dockerfile.as_ref().map(|text| may_refer_to(text, &plan.build.flags, &base.name));
             if is_named != Some(false) {
                 plan.named_bases.push(position);
+                base.is_named_base = true;
             }
             // A name is only a guess, so it does not extend the platforms that the file gives the base.
             let is_base = is_named == Some(true) && base.build.platforms.is_empty();
