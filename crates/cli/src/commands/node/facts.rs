@@ -163,6 +163,13 @@ impl Facts {
             problems.push("its Docker Engine is a snap: replace it with the package docker.io".into());
         }
         problems.extend(self.obstacle_to_prerequisites());
+        if self.has("no-modules-package") {
+            problems.push(
+                "Docker Engine needs kernel-modules-extra, which no repository has for the running kernel: run \
+                 `dnf install kernel-modules-extra` on it, and reboot it into the new kernel"
+                    .into(),
+            );
+        }
         if let Some((version, swarm_mode)) = &self.engine {
             if !matches!(swarm_mode.as_str(), "" | "inactive") {
                 problems.push(
@@ -303,6 +310,7 @@ mod tests {
             ("has=musl", "is musl"),
             ("has=docker\nhas=podman-docker", "remove the package podman-docker"),
             ("has=no-engine-package", "add Docker's repository"),
+            ("has=no-modules-package", "dnf install kernel-modules-extra"),
             ("read-only=/usr/bin", "/usr is read-only"),
             ("time=700", "by 301 s"),
             ("port=4789/udp\nport=2377/tcp\nport=7946/tcp", "uses 2377/tcp, 4789/udp:"),

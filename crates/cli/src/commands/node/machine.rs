@@ -176,8 +176,8 @@ impl Machine {
         match output.code {
             0 => Ok(output.stdout),
             EXIT_NO_SUDO => Err(self.error(format!(
-                "the user is not root and cannot use sudo without a password ({reason}): log in as root, or give the \
-                 user a NOPASSWD rule in /etc/sudoers.d"
+                "the user is not root and cannot use sudo without a password and a terminal ({reason}): log in as \
+                 root, or give the user a NOPASSWD rule and `Defaults:USER !requiretty` in /etc/sudoers.d"
             ))),
             code if reason.is_empty() => {
                 Err(self.error(format!("failed to {purpose}: exit code {code}, no error output")))

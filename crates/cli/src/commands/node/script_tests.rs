@@ -24,7 +24,7 @@ fn run_whole(setup: &str, script: &str, arguments: &[&str]) -> Run {
     assert!(script.contains(search_path), "the script would run the real package tools");
     let mut script = script.replace(search_path, "PATH=$ROOT/bin:/usr/local/bin");
     // The first prefix is the only one that the temporary directory's own path may contain.
-    for prefix in ["/var/", "/usr/local/bin", "/usr/bin/swarmlite", "/etc/systemd/"] {
+    for prefix in ["/var/", "/usr/local/bin", "/usr/bin/swarmlite", "/etc/systemd/", "/lib/modules/", "/sys/module/"] {
         script = script.replace(prefix, &format!("{path}{prefix}"));
     }
     let script = script.replace("/run/swarmlite-setup.lock", "lock");
@@ -51,8 +51,7 @@ impl Run {
     fn installed(&self) -> String {
         let call = self.log.lines().rfind(|call| call.contains(" install ") && !call.contains("--download"));
         let words = call.unwrap_or_default().split(' ').skip(2);
-        // Whether AppArmor is installed depends on the kernel that runs the test.
-        let packages = words.filter(|word| !word.starts_with(['-', 'D']) && *word != "apparmor");
+        let packages = words.filter(|word| !word.starts_with(['-', 'D']));
         packages.collect::<Vec<_>>().join(" ")
     }
 
@@ -75,6 +74,25 @@ fn prerequisites_come_from_the_package_manager() {
         let run = run(setup, PREREQUISITES, &[]);
         assert!(run.is_ok && run.log.contains("systemctl start docker.service"), "{setup}: {}", run.stderr);
         assert_eq!(run.installed(), packages, "{setup}");
+    }
+}
+
+#[test]
+fn missing_kernel_modules_are_installed_for_the_running_kernel() {
+    let offered = "echo kernel-modules-extra 6.12.0 >>packages";
+    for (release, setup, packages) in [
+        ("6.12.0-5.el10", offered, Some("docker-ce kernel-modules-extra-6.12.0-5.el10")),
+        ("6.12.0-5.el10+64k", offered, Some("docker-ce kernel-64k-modules-extra-6.12.0-5.el10")),
+        ("6", "touch modules", Some("docker-ce")),
+        ("6", "rm -r lib", Some("docker-ce")),
+        ("6", "fake dockerd docker", Some("")),
+        ("6", "true", None),
+    ] {
+        let setup = format!("fake dnf nft; echo docker-ce 29 >packages; kernel {release}; {setup}");
+        let run = run(&setup, PREREQUISITES, &[]);
+        assert_eq!(run.is_ok, packages.is_some(), "{setup}: {}", run.stderr);
+        assert_eq!(run.installed(), packages.unwrap_or_default(), "{setup}");
+        assert!(run.is_ok || run.stderr.contains("reboot into the new kernel"), "{}", run.stderr);
     }
 }
 
@@ -149,7 +167,7 @@ fn input_reaches_the_script_if_sudo_logs_it() {
 }
 
 #[test]
-fn rpm_package_is_installed_with_rpm() {
+fn unsigned_rpm_package_is_installed_with_rpm() {
     let run = install("fake rpm dnf", "echo package", "rpm");
     assert!(run.is_ok && run.log.contains("rpm --upgrade --replacepkgs"), "{}{}", run.log, run.stderr);
 }

@@ -31,6 +31,9 @@ case $call in
         done
         ;;
     "rpm --query"*) echo swarmlite ;;
+    # Like RPM 6, reject an unsigned package.
+    "rpm --upgrade"*) echo "$call" | grep -q -e --nosignature ;;
+    modprobe*) [ -e modules ] ;;
     "docker --version") cat docker-version 2>/dev/null || echo "Docker version 28.2.2" ;;
     curl*) while [ "$1" != --output ]; do shift; done && cat served >"$2" ;;
 esac
@@ -42,6 +45,14 @@ fake() {
 }
 use_apt() {
     fake apt-get apt-cache dpkg dpkg-query
+}
+# Gives the machine a kernel of this release. It has the modules of iptables only if the file `modules` exists.
+kernel() {
+    mkdir -p "lib/modules/$1"
+    fake modprobe
+    rm bin/uname
+    printf '#!/bin/sh\necho %s\n' "$1" >bin/uname
+    chmod +x bin/uname
 }
 # Prints a stand-in for Swarmlite's binary. Arguments: its version, and the exit code of `swarmlite daemon --help`.
 binary() {

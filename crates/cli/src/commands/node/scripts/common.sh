@@ -78,6 +78,25 @@ dnf_engine() {
     done
 }
 
+# Succeeds if Docker Engine cannot start, because the kernel lacks the modules of iptables. Enterprise Linux 10 has them
+# in a separate package. A container has no modules of its own, and an engine that runs does not need them.
+lacks_modules() {
+    [ -d "/lib/modules/$(uname -r)" ] && [ ! -d /sys/module/xt_addrtype ] && has modprobe &&
+        ! modprobe --dry-run --quiet xt_addrtype && ! timeout 20 docker info >/dev/null 2>&1
+}
+
+# Prints the package with those modules for the running kernel, if dnf has it. Without the version, dnf would install
+# the modules of the newest kernel. A variant of the kernel, such as +64k, has its own package.
+dnf_modules() {
+    release=$(uname -r)
+    case $release in
+        *+*) package=kernel-${release##*+}-modules-extra-${release%+*} ;;
+        *) package=kernel-modules-extra-$release ;;
+    esac
+    available=$(dnf_query 300 "$package") || return 1
+    ! echo "$available" | grep -q '^kernel.*-modules-extra ' || echo "$package"
+}
+
 # Succeeds if the `docker` command is a wrapper of Podman, or a link to it.
 is_podman() {
     has docker && { readlink -f "$(command -v docker)" | sed 's,.*/,,'; timeout 20 docker --version 2>&1; } | grep -qi podman

@@ -28,6 +28,9 @@ manager=$(package_manager)
 if [ "$manager" = dnf ] && ! has dockerd && engine=$(dnf_engine 2>/dev/null) && [ -z "$engine" ]; then
     echo "has=no-engine-package"
 fi
+if [ "$manager" = dnf ] && lacks_modules && modules=$(dnf_modules 2>/dev/null) && [ -z "$modules" ]; then
+    echo "has=no-modules-package"
+fi
 for directory in /usr/bin /usr/local/bin /etc/systemd/system; do
     is_writable "$directory" || echo "read-only=$directory"
 done

@@ -29,7 +29,8 @@ if [ "$kind" != binary ]; then
         [ "$(rpm --query --queryformat '%{NAME}' --package "$upload")" = swarmlite ] ||
             fail "the file is not a package of Swarmlite"
         # Unlike dnf, rpm refuses a downgrade, and needs no repository.
-        package_tool rpm --upgrade --replacepkgs --replacefiles "$upload" || fail "rpm --upgrade failed"
+        # RPM 6 requires an OpenPGP signature by default. A release signs its checksums instead, and they were checked.
+        package_tool rpm --upgrade --replacepkgs --replacefiles --nosignature "$upload" || fail "rpm --upgrade failed"
     fi
     # The package has restarted the daemon, unless the machine's policy forbids packages to do so.
     pid=$(systemctl show --property MainPID --value swarmlite.service)

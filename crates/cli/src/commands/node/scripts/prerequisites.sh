@@ -31,6 +31,12 @@ case $(package_manager) in
                 set -- "$@" "$cli"
             fi
         fi
+        if lacks_modules; then
+            modules=$(dnf_modules) || fail "dnf cannot read its repositories: see 'dnf makecache'"
+            [ -n "$modules" ] || fail "Docker Engine needs kernel-modules-extra, which no repository has for the" \
+                "running kernel: run 'dnf install kernel-modules-extra', and reboot into the new kernel"
+            set -- "$@" "$modules"
+        fi
         has nft || set -- "$@" nftables
         [ $# = 0 ] || dnf_install "$@"
         ;;
