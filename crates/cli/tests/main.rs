@@ -17,6 +17,7 @@ mod networks;
 mod release;
 mod route_dns;
 mod secrets;
+mod sshd;
 mod stack_copies;
 mod stack_history;
 mod stack_removal;

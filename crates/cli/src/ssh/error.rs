@@ -1,6 +1,7 @@
 //! Turns the exit code and standard error of `ssh` into an error message with advice for the user.
 
 use super::destination::Destination;
+use docker_api::access_socket::SSH_USER;
 
 /// The exit code with which `ssh` reports its own errors.
 pub(super) const EXIT_SSH: i32 = 255;
@@ -30,8 +31,13 @@ impl SshError {
     pub(super) fn from_exit(destination: &Destination, code: Option<i32>, stderr: &str) -> SshError {
         let (login, detail) = (destination.login_command(), last_line(stderr));
         let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| stderr.contains(phrase));
-        let reason = if code != Some(EXIT_SSH) {
-            format!("the session ended early ({detail}); check that `{login} true` succeeds")
+        let reason = if code != Some(EXIT_SSH) && destination.is_for_granted_keys() {
+            format!(
+                "the session ended early ({detail}); this account only serves `swarmlite -H` and `docker -H`, and its \
+                 sshd must not force another command: see `sshd -T -C user={SSH_USER}` on the manager"
+            )
+        } else if code != Some(EXIT_SSH) {
+            format!("the session ended early ({detail}); check the user's login shell, and sshd's `ForceCommand`")
         } else if mentions(&["HOST IDENTIFICATION HAS CHANGED", "has changed and you have requested"]) {
             format!(
                 "its host key has changed, so the connection may have been intercepted; if you reinstalled the machine, \
@@ -51,12 +57,13 @@ impl SshError {
         } else if mentions(&["Permission denied ("]) {
             format!(
                 "the login was refused ({detail}); check the user name, and add your public key to that user's \
-                 ~/.ssh/authorized_keys, or use `swarmlite access grant --ssh-key` if it is the managers' ssh-user"
+                 ~/.ssh/authorized_keys, or use `swarmlite access grant --ssh-key` if it is the managers' ssh-user; \
+                 sshd's `AllowUsers`, `AllowGroups` and `PermitRootLogin` must also admit the user"
             )
         } else if mentions(&["Could not resolve", "connect to host", "timed out"]) {
             format!("the connection failed ({detail}); check the address, the firewall, and that sshd is running")
         } else {
-            format!("{detail}; check that `{login} true` succeeds")
+            format!("{detail}; for details, run `{login} -v`, and see the log of sshd on the machine")
         };
         SshError::new(destination, reason)
     }
@@ -89,5 +96,13 @@ mod tests {
         }
         let refused = SshError::from_exit(&"swarmlite-ssh@one".parse().unwrap(), Some(255), "Permission denied (a).");
         assert!(refused.to_string().contains("swarmlite access ls"), "{refused}");
+    }
+
+    #[test]
+    fn granted_key_is_not_advised_to_run_a_command() {
+        for (code, expected) in [(1, "sshd -T -C user=swarmlite-ssh"), (255, "`ssh swarmlite-ssh@one -v`")] {
+            let error = SshError::from_exit(&"swarmlite-ssh@one".parse().unwrap(), Some(code), "closed").to_string();
+            assert!(error.contains(expected) && !error.contains(" true"), "{error}");
+        }
     }
 }

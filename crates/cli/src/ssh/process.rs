@@ -66,7 +66,7 @@ impl EarlyExit {
     pub(super) fn to_error(&self, destination: &Destination) -> SshError {
         if self.is_aborted {
             let login = destination.login_command();
-            let reason = format!("{}; check that `{login} true` finishes promptly and prints nothing", self.stderr);
+            let reason = format!("{}; run `{login} -v` to see where it stops", self.stderr);
             return SshError::new(destination, reason);
         }
         if self.code == Some(EXIT_SSH) {

@@ -13,22 +13,34 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout};
+use tokio::time::Instant;
 
 /// The limit for the standard output of a command.
 const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 /// The maximum path length of the directory that holds the control sockets. A socket's whole path must fit into 104
 /// bytes.
 const MAX_DIRECTORY_BYTES: usize = 48;
-/// The number of open files that a command with many sessions may need. Each `ssh` process takes three, so the default
+/// The number of open files that a command with many sessions may need. Each `ssh` process takes four, so the default
 /// limit of macOS, 256, is too low for 100 machines.
 const OPEN_FILES: u64 = 4096;
+/// How long a command waits for `sshd` to accept another session.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause between two requests for a session.
+const SESSION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An authenticated connection to a machine. Dropping it closes the connection.
 pub(crate) struct Session {
     destination: Destination,
     control_socket: PathBuf,
-    _master: SshProcess,
+    /// The `ssh` process that owns the connection, and its outputs.
+    _master: (Child, BufReader<ChildStdout>, ChildStderr),
+    /// The input of the master's own SSH session. Closing it ends that session.
+    idle_input: parking_lot::Mutex<Option<ChildStdin>>,
+    /// The master keeps running without a session for as long as a client is connected to its control socket.
+    _control_client: Option<UnixStream>,
 }
 
 /// The result of a remote command.
@@ -58,20 +70,43 @@ impl Session {
         let script = format!("echo {}; exec cat", READY_LINE.trim_end());
         let mut master = SshProcess::spawn(destination, &options, &["sh", "-c", &script])?;
         master.wait_ready().await.map_err(|exit| exit.to_error(destination))?;
-        Ok(Session { destination: destination.clone(), control_socket, _master: master })
+        let SshProcess { child, stdin, stdout, stderr } = master;
+        Ok(Session {
+            destination: destination.clone(),
+            // If the socket is missing, the first command reports that.
+            _control_client: UnixStream::connect(&control_socket).await.ok(),
+            control_socket,
+            _master: (child, stdout, stderr),
+            idle_input: Some(stdin).into(),
+        })
     }
 
     /// Runs the program `words[0]` with the arguments `words[1..]` and the input `stdin`. The remote shell does not
     /// expand the arguments. A nonzero exit code is not an error, except for 255, with which `ssh` reports a lost
     /// connection.
     pub(crate) async fn run(&self, words: &[&str], stdin: &[u8], timeout: Duration) -> Result<Output, SshError> {
-        tokio::time::timeout(timeout, self.run_to_end(words, stdin)).await.unwrap_or_else(|_| {
+        tokio::time::timeout(timeout, self.run_in_free_session(words, stdin)).await.unwrap_or_else(|_| {
             let reason = format!("a remote command did not finish within {timeout:?}, and may still be running");
             Err(SshError::after_login(&self.destination, reason))
         })
     }
 
-    async fn run_to_end(&self, words: &[&str], input: &[u8]) -> Result<Output, SshError> {
+    /// With `MaxSessions 1`, the master must first give up its own session. It does not do so earlier, because `sshd`
+    /// may close a connection that has none (`UnusedConnectionTimeout`).
+    async fn run_in_free_session(&self, words: &[&str], input: &[u8]) -> Result<Output, SshError> {
+        let deadline = Instant::now() + SESSION_TIMEOUT;
+        while Instant::now() < deadline {
+            if let Some(output) = self.run_to_end(words, input).await? {
+                return Ok(output);
+            }
+            drop(self.idle_input.lock().take());
+            tokio::time::sleep(SESSION_INTERVAL).await;
+        }
+        Err(SshError::after_login(&self.destination, "sshd refuses another session; raise its `MaxSessions`"))
+    }
+
+    /// Returns `None` if `sshd` refused the session, so that the command did not start.
+    async fn run_to_end(&self, words: &[&str], input: &[u8]) -> Result<Option<Output>, SshError> {
         let destination = &self.destination;
         let path = control_option(&self.control_socket);
         // If the shared connection is gone, `ssh` would log in again. `ProxyCommand=false` makes it fail instead.
@@ -102,7 +137,10 @@ impl Session {
         let stderr = errors.split_once(READY_LINE).map_or(&*errors, |(_, rest)| rest);
         match (status.code(), output.split_once(READY_LINE)) {
             (Some(code), Some((_, stdout))) if code != EXIT_SSH => {
-                Ok(Output { code, stdout: stdout.to_owned(), stderr: stderr.to_owned() })
+                Ok(Some(Output { code, stdout: stdout.to_owned(), stderr: stderr.to_owned() }))
+            }
+            (Some(EXIT_SSH), None) if !errors.contains(READY_LINE) && errors.contains("Session open refused") => {
+                Ok(None)
             }
             (Some(EXIT_SSH), _) => Err(SshError::after_login(destination, "the SSH connection was lost")),
             (code, _) => Err(SshError::from_exit(destination, code, stderr)),

@@ -174,6 +174,10 @@ fn is_degraded(exit: &EarlyExit) -> bool {
 fn explain(destination: &Destination, exit: &EarlyExit) -> SshError {
     let (login, socket) = (destination.login_command(), destination.socket());
     let reason = match exit.code {
+        // A granted key gets here if sshd runs another command. Access to the socket would make it an administrator.
+        Some(code) if destination.is_for_granted_keys() && [EXIT_NOT_FOUND, EXIT_DENIED.into()].contains(&code) => {
+            return exit.to_error(destination);
+        }
         Some(EXIT_NOT_FOUND) => format!(
             "`swarmlite` is not in the SSH user's PATH; to install it and make the machine a swarm node, run \
              `swarmlite node add {destination}`"
@@ -268,6 +272,8 @@ mod tests {
             assert_eq!(is_degraded(&exit), code == 75);
             let error = explain(&"ann@one".parse().unwrap(), &exit);
             assert!(error.to_string().contains(expected), "{error}");
+            let granted = explain(&"swarmlite-ssh@one".parse().unwrap(), &exit).to_string();
+            assert!(!granted.contains("usermod") && !granted.contains("node add"), "{granted}");
         }
     }
 }
