@@ -4,6 +4,8 @@
 #![allow(clippy::disallowed_methods)] // the test uses real sockets
 
 use crate::common::lab::{NetnsLab, ip, run};
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::UdpGsoSegment;
 use seams::Tasks;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -62,6 +64,13 @@ fn kernel_probes_share_port_and_obey_firewall() {
     a.send(B, "long", 1500).unwrap();
     assert_eq!(b.receive(), ("long".into(), 1500));
     assert!(a.send(B, "longer than the link", 1501).is_err());
+
+    // A veth pair delivers a batch of datagrams as one packet, as generic receive offload does.
+    let probe = |bytes: usize| [&b"\x08\0\0\0\0\0\0\0SLWPmerged"[..], &vec![0; bytes - 46]].concat();
+    let socket = lab.inside(A, || UdpSocket::bind((A, 0))).unwrap();
+    setsockopt(&socket, UdpGsoSegment, &(1400 - 28)).unwrap();
+    socket.send_to(&[probe(1400), probe(1350)].concat(), (B, PORT)).unwrap();
+    assert_eq!(b.receive(), ("merged".into(), 1400));
 
     // Probes are never fragmented.
     let host = lab.host(B);

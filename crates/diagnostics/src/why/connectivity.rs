@@ -506,7 +506,8 @@ impl Diagnosis<'_> {
                 let Some(DataPathReport::Probed { mtu, .. }) = self.reports.get(from).map(|r| &r.data_path) else {
                     continue;
                 };
-                let inner = length.saturating_sub(self.overhead(to));
+                // Releases up to 0.3.0 report the total size of probes that their kernel has merged.
+                let inner = length.min(mtu).saturating_sub(self.overhead(to));
                 for node in [*to, from] {
                     let known = fits.entry(node.clone()).or_insert(inner);
                     *known = inner.min(*known);

@@ -139,6 +139,13 @@ fn header_bytes(ip: IpAddr) -> usize {
     of_ip + UDP_HEADER_BYTES + TUNNEL_HEADER.len() + MAGIC.len()
 }
 
+/// Returns the payload of the first probe in a packet. With generic receive offload (GRO), as on WireGuard links, the
+/// kernel merges consecutive datagrams, and a raw socket receives them as one. The first is always the longest.
+fn first_payload(payloads: &[u8]) -> &[u8] {
+    let next = [&TUNNEL_HEADER[..], &MAGIC].concat();
+    &payloads[..payloads.windows(next.len()).position(|bytes| bytes == next).unwrap_or(payloads.len())]
+}
+
 #[async_trait]
 impl Probes for LinuxProbes {
     async fn send(&self, to: IpAddr, payload: &[u8], bytes: u32) -> io::Result<()> {
@@ -160,8 +167,10 @@ impl Probes for LinuxProbes {
             };
             let Some(datagram) = packet[..length].get(start + UDP_HEADER_BYTES..) else { continue };
             let payload = datagram.get(TUNNEL_HEADER.len()..).and_then(|rest| rest.strip_prefix(&MAGIC));
-            if let Some(payload) = payload {
-                return Ok((payload.to_vec(), u32::try_from(length + before).unwrap_or(u32::MAX)));
+            if let Some(payloads) = payload {
+                let payload = first_payload(payloads);
+                let size = before + length - (payloads.len() - payload.len());
+                return Ok((payload.to_vec(), u32::try_from(size).unwrap_or(u32::MAX)));
             }
         }
     }

@@ -214,6 +214,17 @@ fn mtu_mismatch_is_reported() {
 }
 
 #[test]
+fn mtu_never_exceeds_that_of_the_sending_link() {
+    let mut fixture = Fixture::new();
+    for n in 1..=3 {
+        let DataPathReport::Probed { mtu, from, .. } = &mut fixture.report(n).data_path else { panic!("not probed") };
+        *mtu = 1420;
+        from.values_mut().for_each(|length| *length = 2722);
+    }
+    assert_eq!(fixture.row("h1").mtu, Some(1370));
+}
+
+#[test]
 fn failed_probes_report_their_cause() {
     let mut fixture = Fixture::new();
     let failed = |failure| ProbeResponse { report: Err(failure), ahead_ms: 0 };
