@@ -26,6 +26,9 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// A grace period in which no node is suspected to be dead, because this node may not have heard of all live nodes. It
 /// begins when chitchat starts. It begins again whenever gossip ignores a node because it cannot track any more nodes.
 const SUSPICION_GRACE: Duration = Duration::from_secs(5);
+/// A gap in the wall clock after which gossip starts a new generation. The node's memory may have been restored from a
+/// snapshot, and its peers would ignore it until its heartbeat counter passes the last value that they saw.
+const CLOCK_GAP_MAX: Duration = Duration::from_secs(10);
 /// The timeout for stopping, which only closes a socket.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum total size of all nodes' metadata. A node normally has a few hundred bytes.
@@ -84,6 +87,7 @@ type LiveNodes = BTreeMap<ChitchatId, NodeState>;
 /// The reason why a chitchat instance ended.
 enum RunEnd {
     Stopped,
+    ClockGap,
     Failed(String),
 }
 
@@ -296,24 +300,28 @@ impl Runner {
         loop {
             let end = self.drive(&handle).await;
             handle.abort();
-            let reason = match end {
-                RunEnd::Stopped => {
-                    // Await the shutdown, so that the address is free when `stop` returns. The abort error is expected.
-                    let _ = handle.shutdown().await;
-                    return;
-                }
-                RunEnd::Failed(reason) => reason,
-            };
+            // Await the shutdown, so that the address is free afterward. The abort error is expected.
             let _ = handle.shutdown().await;
-            tracing::error!(why = reason, "gossip (node failure detection) failed on this node; restarting gossip");
+            let mut delay = match end {
+                RunEnd::Stopped => return,
+                RunEnd::ClockGap => {
+                    tracing::info!("this node was paused or its clock has jumped ahead; restarting gossip");
+                    Duration::ZERO
+                }
+                RunEnd::Failed(why) => {
+                    tracing::error!(why, "gossip (node failure detection) failed on this node; restarting gossip");
+                    RESTART_DELAY
+                }
+            };
             self.shared.counters.add(|c| c.restarts += 1);
             let mut log = RetryLog::default();
             handle = loop {
                 tokio::select! {
                     biased;
                     () = self.stop.stopped() => return,
-                    () = tokio::time::sleep(RESTART_DELAY) => {}
+                    () = tokio::time::sleep(delay) => {}
                 }
+                delay = RESTART_DELAY;
                 match self.spawn().await {
                     Ok(handle) => break handle,
                     Err(error) => {
@@ -339,6 +347,7 @@ impl Runner {
         let mut members_gone = false;
         let mut seed_tick = tokio::time::interval(self.config.timings.interval);
         seed_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_tick = self.seams.clock.unix_now();
         let mut died = std::pin::pin!(handle.termination_watcher());
         loop {
             tokio::select! {
@@ -365,6 +374,10 @@ impl Runner {
                     self.publish(&live.borrow().clone());
                 }
                 _ = seed_tick.tick() => {
+                    let before = std::mem::replace(&mut last_tick, self.seams.clock.unix_now());
+                    if last_tick > before + self.config.timings.interval + CLOCK_GAP_MAX {
+                        return RunEnd::ClockGap;
+                    }
                     if let Some(reason) = check_state_size(handle, self.config.timings.state_entries_max).await {
                         self.shared.counters.add(|c| c.state_overflows += 1);
                         return RunEnd::Failed(reason);

@@ -108,6 +108,19 @@ async fn heartbeats_survive_a_clock_set_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_whose_clock_jumps_ahead_starts_a_new_generation() {
+    let cluster = TestCluster::new();
+    let nodes = cluster.nodes(3).await;
+    wait_for_live(&nodes[1], 0..3).await;
+    nodes[1].clock_offset.send_replace(Duration::from_secs(30));
+    wait_until("gossip restarts", || nodes[1].gossip.counters().restarts == 1).await;
+    nodes[1].gossip.set_metadata("after", "").unwrap();
+    let is_heard = || nodes[0].gossip.metadata().get(&node_id(1)).is_some_and(|entries| entries.contains_key("after"));
+    wait_until("the new generation is live", is_heard).await;
+    assert_eq!(nodes.iter().map(|node| node.gossip.counters().restarts).sum::<u64>(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn metadata_is_spread_updated_and_removed() {
     let cluster = TestCluster::new();
     let nodes = cluster.nodes(4).await;

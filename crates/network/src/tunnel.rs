@@ -21,6 +21,8 @@ mod path_table;
 mod payload;
 mod peers;
 mod receive_loop;
+mod renewal;
+mod replay_notice;
 mod replay_window;
 mod session;
 mod shared_socket;
@@ -35,7 +37,7 @@ use frame::SEGMENT_HEADER_BYTES;
 use model::{PeerPath, SharedKey, Vni};
 use parking_lot::Mutex;
 use payload::UDP_HEADER_BYTES;
-use seams::Rand;
+use seams::Env;
 use session::{ENCRYPTION_OVERHEAD, SessionHistory};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -60,7 +62,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// This node's encrypted tunnels.
 pub(crate) struct EncryptedTunnels {
-    rand: Arc<dyn Rand>,
+    env: Env,
     /// The tunnel of each network, or the error from creating it.
     tunnels: Mutex<BTreeMap<Vni, Result<Arc<EncryptedTunnel>, String>>>,
     sockets: Mutex<BTreeMap<SocketAddr, Weak<Socket>>>,
@@ -72,8 +74,13 @@ pub(crate) struct EncryptedTunnels {
 // === impl EncryptedTunnels ===
 
 impl EncryptedTunnels {
-    pub(crate) fn new(rand: Arc<dyn Rand>) -> EncryptedTunnels {
-        EncryptedTunnels { rand, tunnels: Mutex::default(), sockets: Mutex::default(), removed: Mutex::default() }
+    pub(crate) fn new(env: &Env) -> EncryptedTunnels {
+        EncryptedTunnels {
+            env: env.clone(),
+            tunnels: Mutex::default(),
+            sockets: Mutex::default(),
+            removed: Mutex::default(),
+        }
     }
 
     /// Creates a network's tunnel, as a TAP device named `link` in `namespace`. It starts without peers and keys.
@@ -102,7 +109,7 @@ impl EncryptedTunnels {
         if let Some(wire) = sockets.get(&at).and_then(Weak::upgrade) {
             return Ok(wire);
         }
-        let shared = Arc::new(Socket::open(at, Arc::clone(&self.rand))?);
+        let shared = Arc::new(Socket::open(at, Arc::clone(&self.env.rand))?);
         let weak = Arc::downgrade(&shared);
         spawn_thread("swarmlite-open", move || receive_loop::run(&weak))?;
         sockets.insert(at, Arc::downgrade(&shared));
@@ -114,8 +121,7 @@ impl EncryptedTunnels {
             let mut removed = self.removed.lock();
             removed.iter().position(|(vni, _)| *vni == network).and_then(|at| removed.remove(at)).unzip().1
         };
-        let endpoint =
-            EncryptedTunnel::open(network, tunnel, tap, wire, history.unwrap_or_default(), Arc::clone(&self.rand));
+        let endpoint = EncryptedTunnel::open(network, tunnel, tap, wire, history.unwrap_or_default(), self.env.clone());
         let sender = Arc::clone(&endpoint);
         spawn_thread("swarmlite-seal", move || sender.send_loop())?;
         Ok(endpoint)

@@ -39,17 +39,17 @@ pub trait RandExt: Rand {
 
 impl<T: Rand + ?Sized> RandExt for T {}
 
-/// The operating system's randomness.
+/// The operating system's randomness. Every call asks the kernel, which reseeds its generator when a virtual machine is
+/// restored from a snapshot. A generator in this process would be restored too, and would repeat keys and nonces.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsRand;
 
 // === impl OsRand ===
 
 impl Rand for OsRand {
-    #[allow(clippy::disallowed_methods)] // this implements the I/O trait
     fn fill(&self, buf: &mut [u8]) {
-        use ::rand::Rng as _;
-        ::rand::rng().fill_bytes(buf);
+        use ::rand::TryRng as _;
+        ::rand::rngs::SysRng.try_fill_bytes(buf).expect("the operating system provides random bytes");
     }
 }
 

@@ -127,7 +127,7 @@ impl LinuxFabric {
     pub fn new(name: &str, tasks: Tasks) -> LinuxFabric {
         LinuxFabric {
             namespaces: Namespaces::new(name),
-            tunnels: Tunnels::new(EncryptedTunnels::new(seams::real::env().rand)),
+            tunnels: Tunnels::new(EncryptedTunnels::new(&seams::real::env())),
             vip_rules: Mutex::default(),
             published: Arc::new(HostRuleManager::new()),
             table_keeper: OnceLock::new(),

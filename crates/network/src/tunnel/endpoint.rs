@@ -8,17 +8,23 @@ use super::path_message::{MessageKind, PathMessage};
 use super::path_mtu::MIN_MTU;
 use super::payload::{Payload, capacity, for_each_payload};
 use super::peers::Peers;
-use super::session::{Decryptor, DropReason, ENCRYPTION_OVERHEAD, Encryptor, PacketHeader, SessionHistory, SessionId};
+use super::renewal::{Sending, Sessions};
+use super::replay_notice::ReplayNotice;
+use super::session::{Decryptor, DropReason, ENCRYPTION_OVERHEAD, PacketHeader, SessionHistory, SessionId};
 use super::shared_socket::SharedSocket;
 use super::tap::Tap;
 use crate::Mac;
 use crate::overlay::Tunnel;
 use model::{SharedKey, Vni};
 use parking_lot::{Mutex, RwLock};
-use seams::Rand;
+use seams::Env;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The minimum time between two notices about replayed datagrams.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The socket that tunnels share.
 pub(super) type Socket = SharedSocket<EncryptedTunnel>;
@@ -29,25 +35,33 @@ pub(super) struct EncryptedTunnel {
     pub(super) tunnel: Tunnel,
     tap: Tap,
     socket: Arc<Socket>,
-    rand: Arc<dyn Rand>,
+    env: Env,
     peers: RwLock<Peers>,
     /// The network's keys. The first one is used for encryption.
     keys: RwLock<Vec<SharedKey>>,
     incoming: Mutex<ReceiveState>,
-    /// The session of pings and pongs. Frames have their own, because reassembly relies on consecutive numbers.
-    path_encryptor: Mutex<Option<Encryptor>>,
+    /// No other lock is acquired while this one is held.
+    sessions: Mutex<SendSessions>,
     is_closed: AtomicBool,
+}
+
+/// Frames have sessions of their own, because reassembly relies on consecutive numbers.
+#[derive(Default)]
+struct SendSessions {
+    frames: Sessions,
+    messages: Sessions,
 }
 
 struct ReceiveState {
     decryptor: Decryptor,
     defragmenter: Defragmenter<(SessionId, u32)>,
     reassembler: Reassembler<(SessionId, u32)>,
+    /// The earliest time for the next [`ReplayNotice`].
+    next_notice: Duration,
 }
 
 #[derive(Default)]
 struct SendState {
-    encryptor: Option<Encryptor>,
     batch: Batch,
     /// The encoded segment that is being fragmented.
     oversized: Vec<u8>,
@@ -63,7 +77,7 @@ impl EncryptedTunnel {
         tap: Tap,
         socket: Arc<Socket>,
         history: SessionHistory,
-        rand: Arc<dyn Rand>,
+        env: Env,
     ) -> Arc<EncryptedTunnel> {
         let identity = tunnel.encrypted_for.unwrap_or(tunnel.local);
         socket.paths.write().set_identity(identity);
@@ -71,17 +85,18 @@ impl EncryptedTunnel {
             decryptor: Decryptor::new(identity, history),
             defragmenter: Defragmenter::default(),
             reassembler: Reassembler::default(),
+            next_notice: Duration::ZERO,
         };
         let endpoint = Arc::new(EncryptedTunnel {
             network,
             tunnel: tunnel.clone(),
             tap,
             socket,
-            rand,
+            env,
             peers: RwLock::default(),
             keys: RwLock::default(),
             incoming: Mutex::new(incoming),
-            path_encryptor: Mutex::default(),
+            sessions: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
         endpoint.socket.tunnels.write().insert(network, Arc::downgrade(&endpoint));
@@ -116,6 +131,10 @@ impl EncryptedTunnel {
         if let Some(node) = previous.filter(|node| !peers.has(*node)) {
             self.socket.change_paths(|paths| paths.remove(node, self.network));
         }
+        let count = peers.count();
+        // The receiving thread takes these two locks in the opposite order.
+        drop(peers);
+        self.incoming.lock().decryptor.set_peers(count);
     }
 
     pub(super) fn keys(&self) -> Vec<SharedKey> {
@@ -155,11 +174,11 @@ impl EncryptedTunnel {
         }
         // Without a path MTU, the kernel fragments the packets that exceed the MTU of its route.
         let max_len = route.mtu.map_or(usize::MAX, |mtu| capacity(mtu, node));
-        let SendState { encryptor, batch, oversized } = state;
+        let (SendState { batch, oversized }, sending) = (state, self.sending(&key));
         let send = |datagrams: &[u8], size: usize| self.socket.udp.send(datagrams, size, route.address);
         for_each_payload(frame, source, max_len, oversized, |len, write| {
             let out = batch.append(ENCRYPTION_OVERHEAD + len, send);
-            self.session(encryptor, &key).encrypt(node, out, write);
+            self.sessions.lock().frames.encryptor(&sending).encrypt(node, out, write);
         });
         batch.flush(send);
     }
@@ -167,10 +186,8 @@ impl EncryptedTunnel {
     /// Sends a ping or a pong. Does nothing if the network has no key yet.
     pub(super) fn send_path_message(&self, outgoing: &Outgoing) {
         let Outgoing { node, to, message, .. } = *outgoing;
-        let Some(key) = self.keys.read().first().cloned() else { return };
         let min_len = if message.kind == MessageKind::Ping { capacity(message.probe, node) } else { 0 };
-        let (mut encryptor, mut datagram) = (self.path_encryptor.lock(), Vec::new());
-        self.session(&mut encryptor, &key).encrypt(node, &mut datagram, |out| message.write(min_len, out));
+        let Some(datagram) = self.encrypt_message(node, |out| message.write(min_len, out)) else { return };
         let sent = if min_len > 0 {
             self.socket.udp.send_probe(&datagram, to)
         } else {
@@ -181,23 +198,57 @@ impl EncryptedTunnel {
         }
     }
 
-    /// Returns an encryptor that can encrypt one more datagram with `key`, starting a session if necessary.
-    fn session<'a>(&self, encryptor: &'a mut Option<Encryptor>, key: &SharedKey) -> &'a mut Encryptor {
-        if encryptor.as_ref().is_some_and(|encryptor| !encryptor.can_continue(key)) {
-            *encryptor = None;
+    /// Returns the datagram for a message to a node, or `None` if the network has no key yet.
+    fn encrypt_message(&self, node: IpAddr, write: impl FnOnce(&mut Vec<u8>)) -> Option<Vec<u8>> {
+        let key = self.keys.read().first().cloned()?;
+        let (sending, mut datagram) = (self.sending(&key), Vec::new());
+        self.sessions.lock().messages.encryptor(&sending).encrypt(node, &mut datagram, write).then_some(datagram)
+    }
+
+    fn sending<'a>(&'a self, key: &'a SharedKey) -> Sending<'a> {
+        let (network, peers, rand) = (self.network, self.peers.read().count(), &*self.env.rand);
+        Sending { network, key, peers, now: self.socket.now(), unix_now: self.env.clock.unix_now(), rand }
+    }
+
+    /// Sends a notice over the node's path, so that a replay from another address gets no response.
+    fn send_notice(&self, node: IpAddr, notice: &ReplayNotice) {
+        let Some(datagram) = self.encrypt_message(node, |out| notice.write(out)) else { return };
+        let to = self.socket.paths.read().route(node).address;
+        if let Err(error) = self.socket.udp.try_send(&datagram, to) {
+            tracing::trace!(%to, %error, "failed to report a replayed packet to its sender");
         }
-        encryptor.get_or_insert_with(|| {
-            let mut session = SessionId::default();
-            self.rand.fill(&mut session);
-            Encryptor::new(self.network, key, session)
-        })
+    }
+
+    /// Ends the sessions of all networks if the notice proves that this node's memory was rolled back.
+    fn receive_notice(&self, notice: &ReplayNotice) {
+        let is_behind =
+            |sessions: &SendSessions| sessions.frames.is_behind(notice) || sessions.messages.is_behind(notice);
+        if !is_behind(&self.sessions.lock()) {
+            return;
+        }
+        tracing::warn!(
+            "this node has repeated the numbers of encrypted packets, probably because its memory was restored from a \
+             snapshot; starting new sessions"
+        );
+        let tunnels: Vec<_> = self.socket.tunnels.read().values().filter_map(Weak::upgrade).collect();
+        for tunnel in tunnels {
+            let SendSessions { frames, messages } = &mut *tunnel.sessions.lock();
+            frames.end();
+            messages.end();
+        }
     }
 
     /// Handles a datagram from another node. Returns its content if that is a valid ping or pong.
     pub(super) fn receive(&self, from: SocketAddr, header: &PacketHeader, datagram: &mut [u8]) -> Option<PathMessage> {
-        let ReceiveState { decryptor, defragmenter, reassembler } = &mut *self.incoming.lock();
+        let ReceiveState { decryptor, defragmenter, reassembler, next_notice } = &mut *self.incoming.lock();
         let (positions, deliver) = (header.sequence_positions(), |frame: &[u8]| self.tap.write(frame));
-        match decryptor.decrypt(header, datagram, |plaintext| self.admit(from, plaintext)) {
+        let mut sender = None;
+        let decrypted = decryptor.decrypt(header, datagram, |plaintext| {
+            let payload = Payload::read(plaintext).ok_or(DropReason::Malformed)?;
+            sender = self.admit(from, &payload)?;
+            Ok(payload)
+        });
+        match decrypted {
             Ok(Payload::Segment(segment)) => reassembler.add(&segment, positions, deliver),
             Ok(Payload::Fragment(fragment)) => {
                 let ((session, number), _) = positions;
@@ -207,23 +258,34 @@ impl EncryptedTunnel {
                 reassembler.add(&segment, ((session, first), (session, next)), deliver);
             }
             Ok(Payload::Path(message)) => return Some(message),
+            Ok(Payload::Replay(notice)) => self.receive_notice(&notice),
             Err(reason) => {
+                if reason == DropReason::Replayed
+                    && *next_notice <= self.socket.now()
+                    && let Some((node, notice)) = sender.zip(decryptor.notice(header))
+                {
+                    *next_notice = self.socket.now() + NOTICE_INTERVAL;
+                    self.send_notice(node, &notice);
+                }
                 tracing::trace!(vxlan_id = %self.network, %from, ?reason, "dropped an encrypted overlay packet");
             }
         }
         None
     }
 
-    /// Decodes an authentic plaintext, and checks that it may come from this address.
-    fn admit<'a>(&self, from: SocketAddr, plaintext: &'a [u8]) -> Result<Payload<'a>, DropReason> {
-        let payload = Payload::read(plaintext).ok_or(DropReason::Malformed)?;
-        let is_hosted = |mac: [u8; 6]| self.node(Mac(mac)).is_some_and(|node| self.socket.is_source_of(node, from));
-        let is_valid = match &payload {
-            Payload::Segment(segment) => segment.mac_addresses().is_some_and(|(_, source)| is_hosted(source)),
-            Payload::Fragment(fragment) => is_hosted(fragment.source),
-            Payload::Path(message) => self.socket.paths.read().accepts(self.network, from, message),
+    /// Checks that an authentic payload may come from this address. Returns the node that sent it, unless it is a
+    /// notice, which is valid from anywhere and is never answered.
+    fn admit(&self, from: SocketAddr, payload: &Payload<'_>) -> Result<Option<IpAddr>, DropReason> {
+        let host_of = |mac: [u8; 6]| self.node(Mac(mac)).filter(|node| self.socket.is_source_of(*node, from));
+        let sender = match payload {
+            Payload::Segment(segment) => segment.mac_addresses().and_then(|(_, source)| host_of(source)),
+            Payload::Fragment(fragment) => host_of(fragment.source),
+            Payload::Path(message) => {
+                self.socket.paths.read().accepts(self.network, from, message).then_some(message.sender)
+            }
+            Payload::Replay(_) => return Ok(None),
         };
-        if is_valid { Ok(payload) } else { Err(DropReason::WrongSender) }
+        sender.map(Some).ok_or(DropReason::WrongSender)
     }
 
     /// Delivers a partly reassembled frame. Called when the socket has no more datagrams, or the next datagram belongs
@@ -232,3 +294,6 @@ impl EncryptedTunnel {
         self.incoming.lock().reassembler.flush(|frame| self.tap.write(frame));
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -30,7 +30,7 @@ pub fn reassemble_frames(payloads: &[Vec<u8>]) -> Vec<Vec<u8>> {
                 let first = position.wrapping_sub(fragment.index.into());
                 (defragmenter.add(&fragment, first), first, usize::from(fragment.count))
             }
-            Some(Payload::Path(_)) | None => continue,
+            Some(Payload::Path(_) | Payload::Replay(_)) | None => continue,
         };
         if let Some(segment) = segment {
             reassembler.add(&segment, (first, first.wrapping_add(count)), |frame| frames.push(frame.to_vec()));

@@ -3,6 +3,7 @@
 use super::fragment::Fragment;
 use super::frame::Segment;
 use super::path_message::PathMessage;
+use super::replay_notice::ReplayNotice;
 use super::session::ENCRYPTION_OVERHEAD;
 use std::net::IpAddr;
 
@@ -15,6 +16,7 @@ pub(super) enum Payload<'a> {
     Segment(Segment<'a>),
     Fragment(Fragment<'a>),
     Path(PathMessage),
+    Replay(ReplayNotice),
 }
 
 // === impl Payload ===
@@ -26,6 +28,7 @@ impl<'a> Payload<'a> {
             .map(Payload::Segment)
             .or_else(|| Fragment::read(bytes).map(Payload::Fragment))
             .or_else(|| PathMessage::read(bytes).map(Payload::Path))
+            .or_else(|| ReplayNotice::read(bytes).map(Payload::Replay))
     }
 }
 
@@ -77,5 +80,13 @@ mod tests {
                 assert_eq!(Payload::read(&bytes[..45]), None);
             }
         }
+    }
+
+    #[test]
+    fn replay_notice_round_trips_and_is_no_other_payload() {
+        let (notice, mut bytes) = (ReplayNotice { session: [3; 12], newest: u32::MAX - 1 }, Vec::new());
+        notice.write(&mut bytes);
+        assert_eq!(Payload::read(&bytes), Some(Payload::Replay(notice)));
+        assert_eq!(Payload::read(&bytes[..17]), None);
     }
 }

@@ -42,6 +42,11 @@ impl Peers {
         self.counts.keys().copied()
     }
 
+    /// Returns the number of those nodes.
+    pub(super) fn count(&self) -> usize {
+        self.counts.len()
+    }
+
     /// Returns true if the node has a container on the network.
     pub(super) fn has(&self, node: IpAddr) -> bool {
         self.counts.contains_key(&node)

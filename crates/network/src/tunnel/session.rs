@@ -10,8 +10,10 @@
 //! AES-GCM must never use a nonce twice with the same key. A counter alone cannot ensure that, because many nodes share
 //! a network's key and no node persists its counter. Each sender therefore starts a session: it picks a random session
 //! ID and derives a session key from that ID and the network's key. The nonce is the datagram's number in the session.
+//! `renewal.rs` decides when a session ends.
 
 use super::path_message::octets;
+use super::replay_notice::ReplayNotice;
 use super::replay_window::ReplayWindow;
 use model::{SharedKey, Vni};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -27,13 +29,14 @@ const TAG_BYTES: usize = 16;
 /// The bytes that a datagram adds to its payload.
 pub(super) const ENCRYPTION_OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
 /// The maximum number of sessions that keep a derived key and a full replay window. A node has one session for its
-/// frames on a network, and one for its pings. It starts another whenever the key changes or the 32-bit datagram
-/// counter is exhausted.
+/// frames on a network, and one for its pings.
 const MAX_ACTIVE_SESSIONS: usize = 4096;
+/// The number of active sessions per peer: its two current sessions, and their predecessors.
+const ACTIVE_SESSIONS_PER_PEER: usize = 4;
 /// The maximum number of active and inactive sessions together. An inactive session keeps only its highest datagram
 /// number. At this limit, new sessions are rejected until the key rotates. Sessions are never evicted to make space,
 /// because an evicted session's datagrams could be replayed.
-const MAX_SESSIONS: usize = 262_144;
+pub(super) const MAX_SESSIONS: usize = 262_144;
 
 /// A random session identifier.
 pub(super) type SessionId = [u8; 12];
@@ -55,6 +58,7 @@ pub(super) struct PacketHeader {
 }
 
 /// Encrypts this node's datagrams for one network.
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Encryptor {
     next: Option<PacketHeader>,
     key: LessSafeKey,
@@ -68,6 +72,7 @@ pub(super) struct Decryptor {
     active: BTreeMap<SessionKey, Session>,
     /// The keys of `active`, oldest first.
     order: VecDeque<SessionKey>,
+    max_active: usize,
     history: SessionHistory,
 }
 
@@ -159,6 +164,11 @@ impl Encryptor {
         self.next.is_some_and(|next| next.key == key.id)
     }
 
+    /// Returns true if a peer has received a number that this session has not used yet.
+    pub(super) fn is_behind(&self, notice: &ReplayNotice) -> bool {
+        self.next.is_some_and(|next| next.session == notice.session && next.number <= notice.newest)
+    }
+
     /// Appends a datagram whose payload `write` appends. Returns `false` if the session's counter is exhausted.
     pub(super) fn encrypt(&mut self, to: IpAddr, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let Some(header) = self.next else { return false };
@@ -177,7 +187,20 @@ impl Encryptor {
 impl Decryptor {
     /// Creates a decryptor that has no keys yet. It treats the datagrams recorded in `history` as replays.
     pub(super) fn new(local: IpAddr, history: SessionHistory) -> Decryptor {
-        Decryptor { local, keys: Vec::new(), active: BTreeMap::new(), order: VecDeque::new(), history }
+        let (active, order) = (BTreeMap::new(), VecDeque::new());
+        Decryptor { local, keys: Vec::new(), active, order, max_active: MAX_ACTIVE_SESSIONS, history }
+    }
+
+    /// Limits the active sessions to those that this many peers need. Most older ones have ended.
+    pub(super) fn set_peers(&mut self, peers: usize) {
+        self.max_active = (ACTIVE_SESSIONS_PER_PEER * (peers + 1)).min(MAX_ACTIVE_SESSIONS);
+    }
+
+    /// Returns the notice for the sender of a replayed datagram, or `None` if its session is unknown.
+    pub(super) fn notice(&self, header: &PacketHeader) -> Option<ReplayNotice> {
+        let id = (header.key, header.session);
+        let active = self.active.get(&id).map(|session| session.window.newest());
+        Some(ReplayNotice { session: header.session, newest: active.or_else(|| self.history.get(&id).copied())? })
     }
 
     /// Drops the keys and returns the replay state, for the network's next decryptor.
@@ -227,9 +250,7 @@ impl Decryptor {
         if !window.accept(header.number) {
             return Err(DropReason::Replayed);
         }
-        if self.active.len() == MAX_ACTIVE_SESSIONS {
-            self.deactivate_oldest();
-        }
+        while self.active.len() >= self.max_active && self.deactivate_oldest() {}
         self.history.remove(&id);
         self.order.push_back(id);
         self.active.insert(id, Session { key, window });

@@ -152,3 +152,18 @@ fn session_limit_rejects_new_sessions_until_rotation() {
     receiver.set_keys(vec![key(2)]);
     assert_eq!(decrypt(&mut receiver, &datagram, "new"), Ok(true));
 }
+
+#[test]
+fn ended_sessions_of_a_few_peers_keep_only_their_newest_number() {
+    let mut receiver = decryptor_at(2, &[1]);
+    receiver.set_peers(2);
+    let first_of = |number| encrypt(&mut Encryptor::new(NETWORK, &key(1), numbered_session(number)), "hello", 2);
+    for number in 0..100 {
+        assert_eq!(decrypt(&mut receiver, &first_of(number), "hello"), Ok(true));
+    }
+    assert_eq!((receiver.active.len(), receiver.history.len()), (12, 88));
+    for number in [0, 99] {
+        let notice = receiver.notice(&PacketHeader::read(&first_of(number)).unwrap());
+        assert_eq!(notice, Some(ReplayNotice { session: numbered_session(number), newest: 0 }));
+    }
+}
