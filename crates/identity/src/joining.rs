@@ -11,7 +11,7 @@ use model::{
 use rpc::proto::ca as pb;
 use rpc::{ChannelTimings, Channels};
 use seams::Env;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -34,6 +34,8 @@ pub struct JoinResult {
     pub identity: Identity,
     /// The managers and their addresses.
     pub managers: Vec<(NodeId, SocketAddr)>,
+    /// The data path addresses of the managers, as far as they are known.
+    pub data_paths: Vec<IpAddr>,
     /// The gossip keys, primary key first.
     pub gossip_keys: Vec<SharedKey>,
     /// The cluster's Raft timing.
@@ -213,6 +215,7 @@ async fn request_certificate(
     Ok(JoinResult {
         admitted_by: manager,
         identity,
+        data_paths: response.managers.iter().filter_map(|manager| manager.data_path.parse().ok()).collect(),
         managers: response.managers.into_iter().filter_map(parse_manager).collect(),
         gossip_keys: response.gossip_keys.into_iter().filter_map(gossip_key).collect(),
         raft_ticks: RaftTicks::clamped(response.raft_heartbeat_tick, response.raft_election_tick),

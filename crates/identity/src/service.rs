@@ -352,7 +352,12 @@ fn being_prepared() -> Status {
 
 /// Returns the managers in the Raft group, with their addresses.
 fn managers(state: &Snapshot) -> Vec<pb::Manager> {
-    state.managers().map(|(n, m)| pb::Manager { node_id: n.id.to_string(), addr: m.addr.clone() }).collect()
+    let managers = state.managers().map(|(node, manager)| pb::Manager {
+        node_id: node.id.to_string(),
+        addr: manager.addr.clone(),
+        data_path: node.description.as_ref().and_then(|d| d.data_path).map(|ip| ip.to_string()).unwrap_or_default(),
+    });
+    managers.collect()
 }
 
 /// Returns the name of a role as `proto/` spells it.

@@ -17,6 +17,7 @@ pub mod testing;
 
 mod access;
 mod acme;
+mod address_family;
 mod alert;
 mod attachment;
 mod audit;
@@ -75,6 +76,7 @@ mod volume_request;
 
 pub use access::{AccessRole, Grant, GrantedName, Grants, InvalidPattern, InvalidPortRange, NamePattern, PortRange};
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, ChallengeRecord, OpenOrder};
+pub use address_family::{AddressFamily, is_placeholder_address};
 pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use audit::{AuditEntry, AuditSection, PackedAuditEntry};

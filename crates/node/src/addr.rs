@@ -1,7 +1,8 @@
 //! Parses addresses as users write them (`ip`, `ip:port`, `interface`, `interface:port`) and resolves them on this
 //! host.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use model::{AddressFamily, is_placeholder_address};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The default control port, the same as Docker's.
 pub const CONTROL_PORT: u16 = 2377;
@@ -44,15 +45,41 @@ pub enum AddrError {
     /// The advertised address is `0.0.0.0` or `::`, so other nodes cannot use it.
     #[error("advertise address must be a non-zero IP address or network interface (with optional port number)")]
     Unspecified,
+    /// An IPv6 link-local address is valid only together with an interface, which differs from host to host.
+    #[error("other nodes cannot use the link-local address {0}: specify a global or unique local IPv6 address")]
+    LinkLocal(IpAddr),
+    /// The node would not listen on the address that it advertises.
+    #[error(
+        "cannot listen on {listen} and advertise {advertise}, because one is IPv4 and the other IPv6: specify \
+         addresses of one family for --listen-addr and --advertise-addr"
+    )]
+    MixedFamilies {
+        /// The listen address.
+        listen: IpAddr,
+        /// The advertised address.
+        advertise: IpAddr,
+    },
 }
 
-/// Resolves `text` on this host, using `default_port` if it has no port.
-pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
-    if let Ok(addr) = text.parse::<SocketAddr>() {
+/// Orders a host's addresses: those of the `preferred` family come first, and placeholders last.
+fn rank(ip: IpAddr, preferred: AddressFamily) -> (bool, bool) {
+    (is_placeholder_address(ip), AddressFamily::of(ip) != preferred)
+}
+
+/// Resolves `text` on this host, using `default_port` if it has no port. An interface that has addresses of both
+/// families yields the `preferred` one.
+pub(crate) fn parse(
+    text: &str,
+    default_port: u16,
+    preferred: AddressFamily,
+    interfaces: &dyn Interfaces,
+) -> Result<SocketAddr, AddrError> {
+    if let Ok(mut addr) = text.parse::<SocketAddr>() {
+        addr.set_ip(addr.ip().to_canonical());
         return if addr.port() == 0 { Err(AddrError::Port(text.into())) } else { Ok(addr) };
     }
     if let Ok(ip) = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, default_port));
+        return Ok(SocketAddr::new(ip.to_canonical(), default_port));
     }
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => match port.parse::<u16>() {
@@ -61,11 +88,9 @@ pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) 
         },
         None => (text, default_port),
     };
-    let of_interface: Vec<IpAddr> =
-        interfaces.addresses().into_iter().filter(|(name, _)| name == host).map(|(_, ip)| ip).collect();
-    // Prefers IPv4, as Docker does for an interface with both.
-    let ip = of_interface.iter().find(|ip| ip.is_ipv4()).or(of_interface.first());
-    ip.map(|ip| SocketAddr::new(*ip, port)).ok_or_else(|| AddrError::NotFound(text.into()))
+    let of_interface = interfaces.addresses().into_iter().filter(|(name, _)| name == host).map(|(_, ip)| ip);
+    let ip = of_interface.min_by_key(|ip| rank(*ip, preferred));
+    ip.map(|ip| SocketAddr::new(ip, port)).ok_or_else(|| AddrError::NotFound(text.into()))
 }
 
 /// Returns whether an interface is a bridge or veth pair created by an engine or by Swarmlite. Other hosts cannot reach
@@ -74,11 +99,47 @@ pub(crate) fn is_container_interface(interface: &str) -> bool {
     ["docker", "br-", "veth", "virbr", "slbr", "slw"].iter().any(|prefix| interface.starts_with(prefix))
 }
 
+/// Resolves the settings for a node's listen and advertised addresses. Where they leave a choice, the addresses have
+/// the `preferred` family.
+pub(crate) fn listen_and_advertise(
+    listen: &str,
+    advertised: &str,
+    preferred: AddressFamily,
+    interfaces: &dyn Interfaces,
+) -> Result<(SocketAddr, SocketAddr), AddrError> {
+    let first = parse(listen, CONTROL_PORT, preferred, interfaces)?;
+    let preferred = if first.ip().is_unspecified() { preferred } else { AddressFamily::of(first.ip()) };
+    let advertised = advertise(advertised, first, preferred, interfaces)?;
+    check_not_link_local(advertised.ip())?;
+    let family = AddressFamily::of(advertised.ip());
+    let listen = widened(parse(listen, CONTROL_PORT, family, interfaces)?, advertised.ip());
+    if !listen.ip().is_unspecified() && AddressFamily::of(listen.ip()) != family {
+        return Err(AddrError::MixedFamilies { listen: listen.ip(), advertise: advertised.ip() });
+    }
+    Ok((listen, advertised))
+}
+
+/// Returns `[::]` in place of `0.0.0.0` for a node that advertises an IPv6 address. Clients send `0.0.0.0` by default,
+/// and for Docker it means all addresses of both families.
+pub(crate) fn widened(listen: SocketAddr, advertised: IpAddr) -> SocketAddr {
+    let is_too_narrow = listen.ip() == Ipv4Addr::UNSPECIFIED && advertised.is_ipv6();
+    if is_too_narrow { (Ipv6Addr::UNSPECIFIED, listen.port()).into() } else { listen }
+}
+
+fn check_not_link_local(ip: IpAddr) -> Result<(), AddrError> {
+    if matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local()) { Err(AddrError::LinkLocal(ip)) } else { Ok(()) }
+}
+
 /// Returns the address to advertise for a node that listens on `listen`. Uses the user's setting, `text`, if it is not
 /// empty. The fallback is `listen`, or the host's only usable address if `listen` is a wildcard.
-pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
+fn advertise(
+    text: &str,
+    listen: SocketAddr,
+    preferred: AddressFamily,
+    interfaces: &dyn Interfaces,
+) -> Result<SocketAddr, AddrError> {
     if !text.is_empty() {
-        let addr = parse(text, listen.port(), interfaces)?;
+        let addr = parse(text, listen.port(), preferred, interfaces)?;
         return if addr.ip().is_unspecified() { Err(AddrError::Unspecified) } else { Ok(addr) };
     }
     if !listen.ip().is_unspecified() {
@@ -89,9 +150,8 @@ pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfa
         let local = ip.is_loopback() || matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
         !local && !is_container_interface(name)
     });
-    if candidates.iter().any(|(_, ip)| ip.is_ipv4()) {
-        candidates.retain(|(_, ip)| ip.is_ipv4());
-    }
+    let best = candidates.iter().map(|(_, ip)| rank(*ip, preferred)).min();
+    candidates.retain(|(_, ip)| Some(rank(*ip, preferred)) == best);
     match candidates.as_slice() {
         [] => Err(AddrError::NoAddress),
         [(_, ip)] => Ok(SocketAddr::new(*ip, listen.port())),
@@ -140,16 +200,21 @@ pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &
 }
 
 /// Resolves `--data-path-addr`: an address or an interface, without a port.
-pub(crate) fn data_path(text: &str, interfaces: &dyn Interfaces) -> Result<IpAddr, AddrError> {
+pub(crate) fn data_path(
+    text: &str,
+    preferred: AddressFamily,
+    interfaces: &dyn Interfaces,
+) -> Result<IpAddr, AddrError> {
     let invalid = || AddrError::DataPath(text.into());
     let bare = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let ip = match bare {
-        Ok(ip) => ip,
+        Ok(ip) => ip.to_canonical(),
         // The text is not a bare IP address, and interface names contain no colon. The colon therefore introduces a
         // port, which is not allowed.
         Err(_) if text.contains(':') => return Err(invalid()),
-        Err(_) => parse(text, CONTROL_PORT, interfaces).map_err(|_| invalid())?.ip(),
+        Err(_) => parse(text, CONTROL_PORT, preferred, interfaces).map_err(|_| invalid())?.ip(),
     };
+    check_not_link_local(ip)?;
     if ip.is_unspecified() { Err(invalid()) } else { Ok(ip) }
 }
 
@@ -176,6 +241,7 @@ pub(crate) fn is_default_listen(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use AddressFamily::{Ipv4, Ipv6};
 
     struct FakeInterfaces(&'static [(&'static str, &'static str)]);
     impl Interfaces for FakeInterfaces {
@@ -207,7 +273,7 @@ mod tests {
             ("10.1.1.1:0", Err(AddrError::Port("10.1.1.1:0".into()))),
             ("eth0:x", Err(AddrError::Port("eth0:x".into()))),
         ] {
-            assert_eq!(parse(text, CONTROL_PORT, &ONE), expected.map(|a| a.parse().unwrap()), "{text}");
+            assert_eq!(parse(text, CONTROL_PORT, Ipv4, &ONE), expected.map(|a| a.parse().unwrap()), "{text}");
         }
     }
 
@@ -243,7 +309,7 @@ mod tests {
             ("0.0.0.0", invalid("0.0.0.0")),
             ("::", invalid("::")),
         ] {
-            assert_eq!(data_path(text, &ONE), expected, "{text}");
+            assert_eq!(data_path(text, Ipv4, &ONE), expected, "{text}");
         }
     }
 
@@ -272,11 +338,35 @@ mod tests {
     #[test]
     fn advertise_picks_an_unambiguous_address() {
         let any: SocketAddr = "0.0.0.0:2377".parse().unwrap();
-        assert_eq!(advertise("", any, &ONE), Ok("10.0.0.5:2377".parse().unwrap()));
-        assert_eq!(advertise("", "127.0.0.3:2377".parse().unwrap(), &TWO), Ok("127.0.0.3:2377".parse().unwrap()));
-        assert_eq!(advertise("eth1", any, &TWO), Ok("192.168.0.9:2377".parse().unwrap()));
-        assert_eq!(advertise("0.0.0.0", any, &TWO), Err(AddrError::Unspecified));
-        assert!(matches!(advertise("", any, &TWO), Err(AddrError::Ambiguous(_))));
-        assert_eq!(advertise("", any, &FakeInterfaces(&[])), Err(AddrError::NoAddress));
+        assert_eq!(advertise("", any, Ipv4, &ONE), Ok("10.0.0.5:2377".parse().unwrap()));
+        assert_eq!(advertise("", "127.0.0.3:2377".parse().unwrap(), Ipv4, &TWO), Ok("127.0.0.3:2377".parse().unwrap()));
+        assert_eq!(advertise("eth1", any, Ipv4, &TWO), Ok("192.168.0.9:2377".parse().unwrap()));
+        assert_eq!(advertise("0.0.0.0", any, Ipv4, &TWO), Err(AddrError::Unspecified));
+        assert!(matches!(advertise("", any, Ipv4, &TWO), Err(AddrError::Ambiguous(_))));
+        assert_eq!(advertise("", any, Ipv4, &FakeInterfaces(&[])), Err(AddrError::NoAddress));
+    }
+
+    #[test]
+    fn listen_and_advertised_addresses_have_one_family() {
+        const BOTH: FakeInterfaces = FakeInterfaces(&[("eth0", "10.0.0.5"), ("eth0", "fd00::5")]);
+        const SIX: FakeInterfaces =
+            FakeInterfaces(&[("clat", "192.0.0.1"), ("eth0", "169.254.7.7"), ("eth0", "fd00::5"), ("eth0", "fe80::1")]);
+        for (host, listen, advertised, preferred, expected) in [
+            (&SIX, "0.0.0.0:2377", "", Ipv4, "[::]:2377 [fd00::5]:2377"),
+            (&SIX, "0.0.0.0:99", "eth0", Ipv4, "[::]:99 [fd00::5]:99"),
+            (&BOTH, "0.0.0.0:2377", "", Ipv4, "0.0.0.0:2377 10.0.0.5:2377"),
+            (&BOTH, "0.0.0.0:2377", "", Ipv6, "[::]:2377 [fd00::5]:2377"),
+            (&BOTH, "0.0.0.0:2377", "::ffff:10.0.0.5", Ipv6, "0.0.0.0:2377 10.0.0.5:2377"),
+            (&BOTH, "[::]:2377", "10.0.0.5", Ipv4, "[::]:2377 10.0.0.5:2377"),
+            (&BOTH, "eth0", "fd00::5", Ipv4, "[fd00::5]:2377 [fd00::5]:2377"),
+            (&BOTH, "fd00::5", "eth0", Ipv4, "[fd00::5]:2377 [fd00::5]:2377"),
+            (&BOTH, "10.0.0.5", "fd00::5", Ipv4, "cannot listen on 10.0.0.5 and advertise fd00::5"),
+            (&BOTH, "fd00::5", "10.0.0.5", Ipv4, "cannot listen on fd00::5 and advertise 10.0.0.5"),
+            (&SIX, "0.0.0.0:2377", "fe80::1", Ipv4, "other nodes cannot use the link-local address"),
+        ] {
+            let found = listen_and_advertise(listen, advertised, preferred, host);
+            let found = found.map_or_else(|error| error.to_string(), |(listen, own)| format!("{listen} {own}"));
+            assert!(found.starts_with(expected), "{listen} and {advertised:?}: {found}");
+        }
     }
 }

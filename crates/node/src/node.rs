@@ -17,7 +17,7 @@ use crate::storage::disk_keys::{DiskKeys, FoundKeys};
 use crate::storage::state::{Layout, Membership, StateError};
 use api::{InitOptions, JoinOptions, LocalState, LocalView, SwarmError};
 use ca::{Identity, IdentityError};
-use model::{NodeId, Role};
+use model::{AddressFamily, NodeId, Role};
 use seal::{Key, KeyStoreError, LockedStore};
 use seams::{RandExt as _, Tasks};
 use std::io;
@@ -209,8 +209,9 @@ impl Node {
     /// Warns if the daemon's address settings have changed since the node joined. Such changes are ignored, because
     /// other nodes still use the original addresses.
     fn warn_about_changed_settings(&self, membership: &Membership) {
-        let config = &self.inner.config;
-        let Ok((listen, advertise)) = join::addresses(config, &self.inner.context, &config.listen_addr, "") else {
+        let (config, family) = (&self.inner.config, AddressFamily::of(membership.advertise_addr.ip()));
+        let Ok((listen, advertise)) = join::addresses(config, &self.inner.context, &config.listen_addr, "", family)
+        else {
             return;
         };
         let Membership { listen_addr, advertise_addr, gossip_port, .. } = membership;
@@ -377,7 +378,7 @@ impl Node {
         };
         let (node_id, admitted_by) = (admitted.identity.node_id.clone(), admitted.admitted_by);
         let unfinished = UnfinishedJoin { node_id, admitted_by, plan };
-        let member = match self.start_admitted(admitted).await {
+        let member = match self.start_admitted(admitted, &options).await {
             Ok(member) => member,
             Err(error) => {
                 let error = self.roll_back(error).await;
@@ -405,8 +406,13 @@ impl Node {
     }
 
     /// Stores the membership that a manager has granted, and starts the member.
-    async fn start_admitted(&self, admitted: join::JoinGrant) -> Result<Arc<Member>, SwarmError> {
-        let join::JoinGrant { membership, identity, unlock_key, .. } = admitted;
+    async fn start_admitted(
+        &self,
+        admitted: join::JoinGrant,
+        options: &JoinOptions,
+    ) -> Result<Arc<Member>, SwarmError> {
+        let membership = admitted.fitted_membership(&self.inner.config, &self.inner.context, options)?;
+        let join::JoinGrant { identity, unlock_key, .. } = admitted;
         // Check the control port before starting the agent. If the join fails, this node asks the manager to remove it
         // from the swarm. That works only until the agent opens a session.
         if identity.role == Role::Manager {

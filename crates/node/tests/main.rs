@@ -9,6 +9,7 @@ mod certificates;
 mod cluster;
 mod external_ca;
 mod failed_join;
+mod families;
 mod full_disk;
 mod health;
 mod image_backups;

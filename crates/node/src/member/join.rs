@@ -9,8 +9,8 @@ use docker_api::errors::ENGINE_IN_SWARM_MODE;
 use gossip::GossipError;
 use identity::{CertificateError, JoinCredentials, JoinResult};
 use model::{
-    Cluster, ClusterId, ClusterSecurity, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeStatus, Role, SharedKey,
-    UnlockKey,
+    AddressFamily, Cluster, ClusterId, ClusterSecurity, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeStatus, Role,
+    SharedKey, UnlockKey,
 };
 use seams::{Rand, RandExt as _};
 use std::net::{IpAddr, SocketAddr};
@@ -51,7 +51,10 @@ pub(crate) struct JoinPlan {
 pub(crate) struct JoinGrant {
     /// The address of the manager that added this node to the swarm.
     pub(crate) admitted_by: SocketAddr,
-    pub(crate) membership: Membership,
+    /// The membership with the addresses of the [`JoinPlan`].
+    membership: Membership,
+    /// The managers' data path addresses. Managers of releases up to 0.3.0 do not send them.
+    data_paths: Vec<IpAddr>,
     pub(crate) identity: Identity,
     /// The swarm's unlock key, if autolock applies to this node. It encrypts the node's disk encryption keys.
     pub(crate) unlock_key: Option<UnlockKey>,
@@ -63,6 +66,38 @@ pub(crate) struct UnfinishedJoin {
     pub(crate) node_id: NodeId,
     pub(crate) admitted_by: SocketAddr,
     pub(crate) plan: JoinPlan,
+}
+
+// === impl JoinGrant ===
+
+impl JoinGrant {
+    /// Returns the membership with addresses of the families that the swarm uses. Only a manager's response shows them:
+    /// a manager can also answer at an address of the other family, and the data path can have a family of its own.
+    pub(crate) fn fitted_membership(
+        &self,
+        config: &NodeConfig,
+        context: &NodeContext,
+        options: &JoinOptions,
+    ) -> Result<Membership, SwarmError> {
+        let mut membership = self.membership.clone();
+        let managers: Vec<SocketAddr> = membership.managers.iter().map(|manager| manager.addr).collect();
+        if !managers.is_empty() {
+            (membership.listen_addr, membership.advertise_addr) =
+                joining_addresses(config, context, options, &managers)?;
+        }
+        let families: Vec<AddressFamily> = self.data_paths.iter().copied().map(AddressFamily::of).collect();
+        if let Some(&family) = families.iter().min() {
+            membership.data_path_addr = data_path_addr(context, &options.data_path_addr, family)?;
+            let own = membership.data_path().ip();
+            if !families.contains(&AddressFamily::of(own)) {
+                return Err(SwarmError::Invalid(format!(
+                    "cannot join with the data path address {own}, because the swarm's overlay networks run over \
+                     {family}: specify an {family} address of this host with --data-path-addr"
+                )));
+            }
+        }
+        Ok(membership.with_interface(&*context.interfaces))
+    }
 }
 
 // === impl UnfinishedJoin ===
@@ -114,25 +149,45 @@ fn invalid(e: AddrError) -> SwarmError {
 }
 
 /// Returns a node's listen and advertised addresses: from the request, else from the daemon's configuration, else
-/// detected from the host.
+/// detected from the host. Where that leaves a choice, they have the `preferred` family.
 pub(crate) fn addresses(
     config: &NodeConfig,
     context: &NodeContext,
     listen: &str,
     advertise: &str,
+    preferred: AddressFamily,
 ) -> Result<(SocketAddr, SocketAddr), SwarmError> {
     // If the user specifies no listen address, clients send Docker's default. Treat that value as unset, and use the
     // daemon's setting.
     let listen = if addr::is_default_listen(listen) { config.listen_addr.as_str() } else { listen };
-    let listen = addr::parse(listen, addr::CONTROL_PORT, &*context.interfaces).map_err(invalid)?;
     let advertise = if advertise.is_empty() { config.advertise_addr.as_str() } else { advertise };
-    let advertise = addr::advertise(advertise, listen, &*context.interfaces).map_err(invalid)?;
-    Ok((listen, advertise))
+    addr::listen_and_advertise(listen, advertise, preferred, &*context.interfaces).map_err(invalid)
+}
+
+/// Like [`addresses`], for a node that must use the address family of one of the `managers`.
+fn joining_addresses(
+    config: &NodeConfig,
+    context: &NodeContext,
+    options: &JoinOptions,
+    managers: &[SocketAddr],
+) -> Result<(SocketAddr, SocketAddr), SwarmError> {
+    let families = || managers.iter().map(|manager| AddressFamily::of(manager.ip()));
+    let family = families().min().unwrap_or(AddressFamily::Ipv4);
+    let (listen, advertise) = addresses(config, context, &options.listen_addr, &options.advertise_addr, family)?;
+    let (own, own_family) = (advertise.ip(), AddressFamily::of(advertise.ip()));
+    match managers.first() {
+        Some(manager) if families().all(|other| other != own_family) => Err(SwarmError::Invalid(format!(
+            "cannot join the {family} manager {manager} with the {own_family} address {own}, because all nodes of a \
+             swarm must use one address family: specify an {family} address of this host with --advertise-addr, or \
+             join a swarm that was created with an {own_family} address"
+        ))),
+        _ => Ok((listen, advertise)),
+    }
 }
 
 /// Returns the data path address, if the user specified one.
-fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, SwarmError> {
-    let given = (!text.is_empty()).then(|| addr::data_path(text, &*context.interfaces));
+fn data_path_addr(context: &NodeContext, text: &str, preferred: AddressFamily) -> Result<Option<IpAddr>, SwarmError> {
+    let given = (!text.is_empty()).then(|| addr::data_path(text, preferred, &*context.interfaces));
     given.transpose().map_err(invalid)
 }
 
@@ -141,7 +196,7 @@ fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, S
 pub(crate) async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
     let mut found = Vec::new();
     for text in texts {
-        if let Ok(addr) = addr::parse(text, addr::CONTROL_PORT, &*context.interfaces) {
+        if let Ok(addr) = addr::parse(text, addr::CONTROL_PORT, AddressFamily::Ipv4, &*context.interfaces) {
             found.push(addr);
             continue;
         }
@@ -178,14 +233,15 @@ pub(crate) async fn plan_init(
     options: InitOptions,
 ) -> Result<NewCluster, SwarmError> {
     check_engine(context).await?;
-    let data_path_addr = data_path_addr(context, &options.data_path_addr)?;
+    let data_path_addr = data_path_addr(context, &options.data_path_addr, AddressFamily::Ipv4)?;
     if options.subnet_size > SUBNET_SIZE_MAX {
         return Err(SwarmError::Invalid(format!(
             "invalid CIDR: subnet size {} must be at most {SUBNET_SIZE_MAX}",
             options.subnet_size
         )));
     }
-    let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
+    let (listen_addr, advertise_addr) =
+        addresses(config, context, &options.listen_addr, &options.advertise_addr, AddressFamily::Ipv4)?;
     let rand = &*context.env.rand;
     let cluster_id: ClusterId = rand.id25().parse().expect("id25 returns a valid ID");
     let node_id: NodeId = rand.id25().parse().expect("id25 returns a valid ID");
@@ -266,10 +322,10 @@ pub(crate) async fn plan_join(
     secret: String,
 ) -> Result<JoinPlan, SwarmError> {
     check_engine(context).await?;
-    let data_path_addr = data_path_addr(context, &options.data_path_addr)?;
+    let data_path_addr = data_path_addr(context, &options.data_path_addr, AddressFamily::Ipv4)?;
     let joiner = JoinCredentials::new(&options.join_token, secret, options.availability).map_err(certificate_error)?;
-    let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
     let remotes = resolve_remotes(context, &options.remote_addrs).await?;
+    let (listen_addr, advertise_addr) = joining_addresses(config, context, options, &remotes)?;
     // Both workers and managers need the gossip port. Check now that it is free, before a manager adds this node to the
     // swarm.
     let addr = SocketAddr::new(listen_addr.ip(), config.gossip_port);
@@ -289,7 +345,7 @@ pub(crate) async fn plan_join(
 /// Requests a certificate from the managers and builds this node's membership from it.
 pub(crate) async fn request_admission(context: &NodeContext, plan: &JoinPlan) -> Result<JoinGrant, SwarmError> {
     let joined = identity::join(&context.env, &plan.remotes, &plan.joiner).await.map_err(certificate_error)?;
-    let JoinResult { admitted_by, identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;
+    let JoinResult { admitted_by, identity, managers, data_paths, gossip_keys, raft_ticks, unlock_key } = joined;
     let membership = Membership {
         format: FORMAT,
         cluster_id: identity.cluster_id.clone(),
@@ -306,7 +362,6 @@ pub(crate) async fn request_admission(context: &NodeContext, plan: &JoinPlan) ->
         managers: managers.into_iter().map(|(node_id, addr)| KnownManager { node_id, addr }).collect(),
         gossip_keys,
         raft_ticks,
-    }
-    .with_interface(&*context.interfaces);
-    Ok(JoinGrant { admitted_by, membership, identity, unlock_key })
+    };
+    Ok(JoinGrant { admitted_by, membership, data_paths, identity, unlock_key })
 }

@@ -83,7 +83,7 @@ impl Node {
     /// Updates saved addresses that the host no longer has. Returns true if the membership has changed.
     pub(super) fn refresh_addresses(&self, membership: &mut Membership, role: Role) -> bool {
         let interfaces = &*self.inner.context.interfaces;
-        let next =
+        let mut next =
             membership.with_current_addrs(role, &self.inner.config.listen_addr, interfaces).with_interface(interfaces);
         let pairs = [(membership.advertise_addr, next.advertise_addr), (membership.listen_addr, next.listen_addr)];
         if let Some((old, new)) = pairs.into_iter().find(|(old, new)| old != new) {
@@ -94,6 +94,8 @@ impl Node {
                 tracing::warn!("this host no longer has the address {old}: using {new} instead");
             }
         }
+        // Releases up to 0.3.0 saved `0.0.0.0` for an IPv6 node too.
+        next.listen_addr = addr::widened(next.listen_addr, next.advertise_addr.ip());
         let has_changed = next != *membership;
         *membership = next;
         has_changed

@@ -113,7 +113,8 @@ impl Node {
         let listen = if addr::is_default_listen(&options.listen_addr) { &old_listen } else { &options.listen_addr };
         let advertise = if options.advertise_addr.is_empty() { &old_advertise } else { &options.advertise_addr };
         let (config, context) = (&self.inner.config, &self.inner.context);
-        let (listen_addr, advertise_addr) = join::addresses(config, context, listen, advertise)?;
+        let family = model::AddressFamily::of(now.advertise_addr.ip());
+        let (listen_addr, advertise_addr) = join::addresses(config, context, listen, advertise, family)?;
         let raft_id = join::new_raft_id(&*self.inner.context.env.rand);
         Ok(ForceNewIntent { raft_id, listen_addr, advertise_addr })
     }

@@ -17,7 +17,7 @@ use api::SwarmError;
 use bytes::Bytes;
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
-use model::{NodeId, Timestamp};
+use model::{AddressFamily, NodeId, Timestamp};
 use raft::LogPosition;
 use seal::Key;
 use seams::{Env, RandExt as _};
@@ -127,8 +127,12 @@ pub async fn restore(
     let backup = Backup::decrypt(file, key)?;
     let layout = Layout::new(&config.data_dir);
     ensure_empty(&layout, &context.env).await?;
-    let listen_addr = addr::parse(&config.listen_addr, addr::CONTROL_PORT, &*context.interfaces)?;
-    let advertise_addr = addr::advertise(&config.advertise_addr, listen_addr, &*context.interfaces)?;
+    let (listen_addr, advertise_addr) = addr::listen_and_advertise(
+        &config.listen_addr,
+        &config.advertise_addr,
+        AddressFamily::Ipv4,
+        &*context.interfaces,
+    )?;
     let member = Membership {
         format: MEMBERSHIP_FORMAT,
         cluster_id: backup.header.cluster_id.clone(),

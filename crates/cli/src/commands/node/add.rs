@@ -24,6 +24,7 @@ use crate::error::{CliError, until_interrupted};
 use crate::ssh::Destination;
 use clap::{Args, ValueEnum};
 use docker_api::Node;
+use model::AddressFamily;
 use seams::Tasks;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -114,7 +115,7 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
     if !(1..=MAX_MACHINES).contains(&destinations.len()) {
         return Err(CliError::text(format!("specify between 1 and {MAX_MACHINES} machines")));
     }
-    if destinations.len() > 1 && args.advertise_addr.as_ref().is_some_and(|value| value.parse::<IpAddr>().is_ok()) {
+    if destinations.len() > 1 && args.advertise_addr.as_deref().and_then(address::literal).is_some() {
         return Err(CliError::text(
             "machines cannot share one --advertise-addr: pass an interface name instead of an IP address, or add each machine separately",
         ));
@@ -223,20 +224,26 @@ fn plan<'a>(
 /// Chooses the address of each new node. By default, a joining node advertises the address from which it reaches a
 /// manager.
 async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target) -> Result<(), CliError> {
+    let running = target.manager_address();
+    let machines: Vec<&Facts> = jobs.iter().map(|job| job.facts).collect();
+    let family = match running {
+        Some(manager) => AddressFamily::of(manager.ip()),
+        None => address::family_of_new_swarm(&machines, args.advertise_addr.as_deref()),
+    };
     for job in jobs.iter_mut().filter(|job| job.facts.membership().is_none()) {
         let address = match &args.advertise_addr {
-            Some(value) => address::requested(job.facts, value),
-            None if job.creates_swarm && !job.facts.has("advertise-addr") => address::of_first_node(job.facts),
+            Some(value) => address::requested(job.facts, value, family),
+            None if job.creates_swarm && !job.facts.has("advertise-addr") => address::of_first_node(job.facts, family),
             None => continue,
         };
         job.address = Some(address.map_err(|problem| job.machine.error(problem))?);
     }
-    let running = target.manager_address();
     let planned = jobs.iter().find(|job| job.creates_swarm).and_then(|job| job.address);
     let Some(manager) = running.or(planned.map(|address| SocketAddr::new(address, CONTROL_PORT))) else {
         return Ok(());
     };
     let checks = jobs.iter_mut().filter(|job| job.joins()).map(|job| async move {
+        address::check_family(job.facts, job.address, manager.ip()).map_err(|problem| job.machine.error(problem))?;
         let source = job.machine.source_address(manager, false).await?;
         job.address = job.address.or((!job.facts.has("advertise-addr")).then_some(source));
         Ok(())

@@ -16,7 +16,7 @@ use crate::terminal::stdin_is_terminal;
 use clap::ValueEnum;
 use docker_api::{ClusterInfo, Node};
 use model::limits::{DATA_PATH_PORT, GOSSIP_PORT};
-use model::{Protocol, encrypted_port};
+use model::{AddressFamily, Protocol, encrypted_port};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -91,10 +91,12 @@ impl Plan {
 
         // The addresses of each machine in `jobs`.
         let mut addresses = Vec::new();
+        let manager = target.manager_address().map(|manager| manager.ip()).or(jobs.first().and_then(|job| job.address));
+        let family = manager.map_or(AddressFamily::Ipv4, AddressFamily::of);
         for (job, state) in jobs.iter().zip(&states) {
             let own = match nodes.iter().find(|node| is_node(job.facts, node)) {
                 Some(node) => addresses_of(node),
-                None => job.address.or_else(|| configured_address(job.facts, state)).into_iter().collect(),
+                None => job.address.or_else(|| configured_address(job.facts, state, family)).into_iter().collect(),
             };
             if own.is_empty() {
                 let destination = &job.machine.destination;
@@ -355,10 +357,10 @@ fn addresses_of(node: &Node) -> BTreeSet<IpAddr> {
 }
 
 /// Returns the address that `advertise-addr` in the daemon's configuration file selects.
-fn configured_address(facts: &Facts, state: &State) -> Option<IpAddr> {
+fn configured_address(facts: &Facts, state: &State, family: AddressFamily) -> Option<IpAddr> {
     let value = state.settings.get("advertise-addr")?;
-    let without_port = || address::requested(facts, value.rsplit_once(':')?.0.trim_matches(['[', ']'])).ok();
-    address::requested(facts, value).ok().or_else(without_port)
+    let without_port = || address::requested(facts, value.rsplit_once(':')?.0, family).ok();
+    address::requested(facts, value, family).ok().or_else(without_port)
 }
 
 /// Returns the interface that has one of a node's `addresses`, and that address.
@@ -452,7 +454,11 @@ root@two: ufw is active and needs these rules:
         let facts = Facts::sample("address=eth1 fd00::5/64");
         for value in ["eth1", "eth1:2377", "fd00::5", "[fd00::5]:2377"] {
             let state = State::parse(&format!("setting=advertise-addr={value}"));
-            assert_eq!(configured_address(&facts, &state).unwrap().to_string(), "fd00::5", "{value}");
+            assert_eq!(
+                configured_address(&facts, &state, AddressFamily::Ipv4).unwrap().to_string(),
+                "fd00::5",
+                "{value}"
+            );
         }
     }
 

@@ -186,6 +186,8 @@ impl Opening {
         let start = words.iter().position(|word| !word.starts_with("family=") && !word.starts_with("priority="))?;
         let (source, rest) = match words.get(start..)? {
             ["source", address, rest @ ..] => (Some(address.strip_prefix("address=")?), rest),
+            rest if words.contains(&"family=ipv4") => (Some("0.0.0.0/0"), rest),
+            rest if words.contains(&"family=ipv6") => (Some("::/0"), rest),
             rest => (None, rest),
         };
         let openings = match rest {
@@ -316,7 +318,14 @@ mod tests {
             assert_eq!(missing(&firewalld(line, ""), "fd00::2"), ["internal 4789", "public 80"], "{line}");
             assert_eq!(missing(&firewalld("", line), "fd00::2"), ["internal 4789", "public 80"], "{line}");
         }
-        for line in [own.replace("accept", "drop"), own.replace("source", "source NOT"), own.replace("::2", "::3")] {
+        let ipv4_only = "\trule family=\"ipv4\" port port=\"4789\" protocol=\"udp\" accept";
+        assert_eq!(missing(&firewalld(ipv4_only, ipv4_only), "10.0.0.2"), ["public 80"]);
+        for line in [
+            ipv4_only.to_owned(),
+            own.replace("accept", "drop"),
+            own.replace("source", "source NOT"),
+            own.replace("::2", "::3"),
+        ] {
             assert_eq!(missing(&firewalld(&line, &line), "fd00::2"), ["internal 4789", "public 80"], "{line}");
         }
     }
