@@ -3,6 +3,7 @@
 use crate::budget::weight;
 use crate::key_path::KeyPath;
 use crate::paths::join;
+use crate::scalar::flag;
 use crate::secret_use::COMMAND_KEY;
 use crate::tree::{Entry, Node, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -96,6 +97,14 @@ fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, key_path: &KeyPath<'_>) ->
     let is_source = |entry: &&Entry| SOURCES.contains(&entry.key.as_str());
     if let Some(source) = over.iter().find(is_source).filter(|_| key_path.matches_any(&["secrets.*", "configs.*"])) {
         base.retain(|entry| entry.key == source.key || !is_source(&entry));
+        // A source also replaces an external object. The name must go too, or the stack would overwrite that object.
+        let is_external = |entry: &Entry| {
+            let is_on = || entry.node.value.text().and_then(|word| flag(&word)) == Some(true);
+            entry.key == "external" && (is_map(&entry.node) || is_on())
+        };
+        if base.iter().any(is_external) && !over.iter().any(|entry| entry.key == "external") {
+            base.clear();
+        }
     }
     let mut positions: BTreeMap<String, usize> =
         base.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect();
@@ -313,6 +322,20 @@ mod tests {
         ] {
             let expected = fingerprint(&tree(&format!("services: {{web: {{{expected}}}}}")));
             assert_eq!(service(base, over), expected, "{base} + {over}");
+        }
+    }
+
+    #[test]
+    fn source_replaces_an_external_secret() {
+        for (base, over, expected) in [
+            ("external: true, name: shop_key", "environment: KEY", "environment: KEY"),
+            ("external: {name: shop_key}", "file: key, name: own", "file: key, name: own"),
+            ("external: true, name: shop_key", "name: preview_key", "external: true, name: preview_key"),
+            ("external: false, name: shop_key", "file: key", "external: false, name: shop_key, file: key"),
+        ] {
+            let document = |fields: &str| tree(&format!("secrets: {{key: {{{fields}}}}}"));
+            let merged = merge(document(base), document(over), &KeyPath::Root);
+            assert_eq!(fingerprint(&merged), fingerprint(&document(expected)), "{base} + {over}");
         }
     }
 

@@ -151,11 +151,7 @@ impl<'a> Field<'a> {
 
     /// Reads a boolean. Strings are accepted too, because a value from a variable is always a string.
     pub(super) fn flag(&self) -> Option<bool> {
-        let flag = self.scalar().and_then(|word| match word.to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "y" | "1" => Some(true),
-            "false" | "no" | "off" | "n" | "0" => Some(false),
-            _ => None,
-        });
+        let flag = self.scalar().and_then(|word| crate::scalar::flag(&word));
         flag.or_else(|| self.expected("`true` or `false`"))
     }
 
